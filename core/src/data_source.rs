@@ -135,7 +135,10 @@ pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
             "pass the backup location that `backup follow` writes to",
         )
     };
-    let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), PastLimit::Time(time));
+    let name = name_point_in_time(
+        settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(),
+        PastLimit::Time(time),
+    );
     settings.insert("db", name.to_string_lossy().into_owned());
     Ok(())
 }

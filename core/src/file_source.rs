@@ -372,7 +372,9 @@ pub(crate) fn modified_time(path: &Path) -> Option<SystemTime> {
 /// live one.
 fn is_snapshot(path: &Path) -> bool {
     match ArchiveKind::detect_format(path) {
-        None if path.to_str().is_some_and(|name| name.ends_with(".age") && !name.ends_with(".pb.gz.age")) => DatabaseFile::from(&path).needs_key(),
+        None if path.to_str().is_some_and(|name| name.ends_with(".age") && !name.ends_with(".pb.gz.age")) => {
+            DatabaseFile::from(&path).needs_key()
+        }
         Some(kind) => kind.has_database(path),
         None => open_store(&path, Arc::default()).is_ok_and(|image| image.hash_offset().is_some()),
     }

@@ -69,7 +69,9 @@ const fn has_param(params: &[Param], name: &str) -> bool {
 const fn build_param_list<O: Operation>() -> ParamList {
     let reads_past = !O::SPEC.read_at.is_empty();
     match (reads_past && !has_param(O::Args::PARAMS, "at"), reads_past && !has_param(O::Args::PARAMS, "revision")) {
-        _ if !O::SPEC.reads_backup && !matches!(O::SPEC.target, OperationTarget::ClusterOrFile) => ParamList::for_args::<O::Args>(),
+        _ if !O::SPEC.reads_backup && !matches!(O::SPEC.target, OperationTarget::ClusterOrFile) => {
+            ParamList::for_args::<O::Args>()
+        }
         (false, false) => ParamList::for_both::<O::Args, BackupParams<false, false>>(),
         (false, true) => ParamList::for_both::<O::Args, BackupParams<false, true>>(),
         (true, false) => ParamList::for_both::<O::Args, BackupParams<true, false>>(),

@@ -55,7 +55,9 @@ pub(super) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
             }
         }
         match assess_backup(&path, metadata, Ok(file.size)) {
-            Ok(Some(backup)) if file.is_archived => contents.invalid.push(report_archived(&path, Some(backup.metadata.cluster_id))),
+            Ok(Some(backup)) if file.is_archived => {
+                contents.invalid.push(report_archived(&path, Some(backup.metadata.cluster_id)))
+            }
             Ok(backup) => contents.backups.extend(backup),
             Err(invalid) => contents.invalid.push(invalid),
         }
@@ -114,7 +116,9 @@ pub(super) async fn delete_incomplete(files: &Location, path: &Path) -> Result<b
 pub(super) async fn clear_uploads(ctx: &CallContext<'_>, files: &Location) {
     let is_ours = |name: &str| BackupFileName::parse(name).is_some_and(|name| name.is_tagged);
     match ctx.run_cancellable(files.clear_stale_uploads(&is_ours)).await {
-        Ok(names) => names.iter().for_each(|name| ctx.warn(format!("removed the upload of {name}, left by a killed run"))),
+        Ok(names) => {
+            names.iter().for_each(|name| ctx.warn(format!("removed the upload of {name}, left by a killed run")))
+        }
         // Listing uploads is a permission of its own. A warning from every run would hide the ones that matter.
         Err(error) if error.code() == codes::STORE_DENIED => tracing::debug!("unfinished uploads cannot be listed"),
         Err(error) => ctx.warn(format!("could not remove unfinished uploads: {}", error.to_single_line())),
@@ -125,7 +129,8 @@ pub(super) async fn clear_uploads(ctx: &CallContext<'_>, files: &Location) {
 pub(super) async fn find_snapshot_objects(files: &Location) -> Result<Vec<(PathBuf, StoredFile)>> {
     let listing = files.list().await?;
     let mut all: Vec<_> = listing.files.into_iter().map(|file| (files.address().join(&file.name), file)).collect();
-    for directory in listing.directories.iter().filter(|name| *name != super::log::LOG_DIR).map(|name| files.join(name)) {
+    for directory in listing.directories.iter().filter(|name| *name != super::log::LOG_DIR).map(|name| files.join(name))
+    {
         all.extend(directory.list().await?.files.into_iter().map(|file| (directory.address().join(&file.name), file)));
     }
     all.retain(|(_, file)| {

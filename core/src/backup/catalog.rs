@@ -2,7 +2,9 @@
 
 use super::identity::{BackupLineage, ClusterOrigin, HistoryId};
 use super::log::{ChangeLog, ChangeLogs, RecoveryRoute};
-use super::metadata::{BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp};
+use super::metadata::{
+    BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp,
+};
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
 use crate::change::revision_samples::was_restored_from;
@@ -31,7 +33,12 @@ impl BackupFile {
 
     /// Returns true if both may be of the same cluster, also from before and after a loss of its data.
     pub(crate) fn is_related_to(&self, other: &BackupFile) -> bool {
-        let has_origin = self.metadata.lineage.iter().zip(&other.metadata.lineage).all(|(own, other)| own.origin.is_same(&other.origin));
+        let has_origin = self
+            .metadata
+            .lineage
+            .iter()
+            .zip(&other.metadata.lineage)
+            .all(|(own, other)| own.origin.is_same(&other.origin));
         self.metadata.cluster_id == other.metadata.cluster_id && (has_origin || self.history_id() == other.history_id())
     }
 
@@ -81,7 +88,8 @@ impl BackupHistory<'_> {
         let mut routes: Vec<_> = self.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
         routes.extend(self.log.iter().flat_map(|log| log.list_last_routes()));
         // For the same revision, the later snapshot has the later users and roles.
-        let highest = routes.iter().max_by_key(|route| (route.revision, route.base.time, route.segments.len())).cloned();
+        let highest =
+            routes.iter().max_by_key(|route| (route.revision, route.base.time, route.segments.len())).cloned();
         let has_lineage = |route: &RecoveryRoute| {
             self.backups.iter().any(|backup| backup.path == route.base_path && backup.metadata.lineage.is_some())
         };
@@ -106,7 +114,8 @@ impl BackupCatalog {
         }
         for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.verified) {
             let (id, cluster_id) = (backup.history_id(), backup.metadata.cluster_id);
-            let history = histories.entry(id).or_insert(BackupHistory { id, cluster_id, backups: Vec::new(), log: None });
+            let history =
+                histories.entry(id).or_insert(BackupHistory { id, cluster_id, backups: Vec::new(), log: None });
             history.backups.push(backup);
         }
         histories.into_values().collect()
@@ -117,7 +126,8 @@ impl BackupCatalog {
     fn list_restores(&self, dirs: &CallerDirs) -> Vec<(HistoryId, HistoryId)> {
         let histories = self.list_histories();
         let replaces = |new: &BackupHistory<'_>, old: &BackupHistory<'_>| {
-            let is_restored = new.list_restore_sources().contains(&old.id) || was_restored_from(dirs, new.cluster_id, old.cluster_id);
+            let is_restored =
+                new.list_restore_sources().contains(&old.id) || was_restored_from(dirs, new.cluster_id, old.cluster_id);
             is_restored && old.find_last_write() < Some(new.find_first_time())
         };
         let pairs = histories.iter().flat_map(|old| histories.iter().map(move |new| (old, new)));
@@ -132,7 +142,12 @@ impl BackupCatalog {
     pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeSet<HistoryId> {
         let (restores, mut found, mut left) = (self.list_restores(dirs), BTreeSet::new(), vec![id]);
         while let Some(next) = left.pop() {
-            left.extend(restores.iter().filter(|(old, new)| *new == next && *old != id && found.insert(*old)).map(|(old, _)| *old));
+            left.extend(
+                restores
+                    .iter()
+                    .filter(|(old, new)| *new == next && *old != id && found.insert(*old))
+                    .map(|(old, _)| *old),
+            );
         }
         found
     }
@@ -156,7 +171,9 @@ impl BackupCatalog {
         let current = self.list_histories().into_iter().filter(|history| !replaced.contains(&history.id));
         let mut routes: Vec<_> = current.flat_map(|history| history.list_newest_routes()).collect();
         if routes.len() > 1 {
-            return Err(SeveralHistories::new(&self.location, "has several unrelated histories".to_owned(), &routes).into());
+            return Err(
+                SeveralHistories::new(&self.location, "has several unrelated histories".to_owned(), &routes).into()
+            );
         }
         Ok(routes.pop())
     }
@@ -194,7 +211,8 @@ impl BackupCatalog {
         protected.extend(self.logs.markers.iter().map(|marker| marker.base.file.clone()));
         for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.is_base) {
             let log = self.find_log(backup.history_id());
-            let registered = log.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|it| it.time).max();
+            let registered =
+                log.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|it| it.time).max();
             let time = backup.metadata.timestamp();
             let is_unknown = log.is_none() && !self.logs.problems.is_empty();
             if is_unknown || (Some(time) > registered && now.0 - time.0 < HOUR) {
@@ -229,7 +247,8 @@ impl BackupCatalog {
                 && log.manifest.is_encrypted
                 && log.manifest.find_last_time() > newest.map(|backup| backup.metadata.timestamp())
         };
-        if newest.is_some_and(|backup| backup.metadata.is_encrypted()) || self.logs.logs.iter().any(is_encrypted_later) {
+        if newest.is_some_and(|backup| backup.metadata.is_encrypted()) || self.logs.logs.iter().any(is_encrypted_later)
+        {
             return Err(PlaintextRefused { location: self.location.clone() }.into());
         }
         Ok(())
@@ -263,7 +282,12 @@ impl SeveralHistories {
             let name = quote_argument(&route.to_name().to_string_lossy());
             match route.limit {
                 PastLimit::Time(_) => format!("{name} (cluster {})", route.cluster_id),
-                _ => format!("{name} (cluster {}, revision {}, {})", route.cluster_id, route.revision, format_seconds(route.time.0)),
+                _ => format!(
+                    "{name} (cluster {}, revision {}, {})",
+                    route.cluster_id,
+                    route.revision,
+                    format_seconds(route.time.0)
+                ),
             }
         };
         SeveralHistories { location: location.clone(), problem, choices: routes.iter().map(describe).collect() }

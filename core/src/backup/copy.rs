@@ -21,7 +21,8 @@ pub(crate) struct BackupCopier<'c> {
 impl BackupCatalog {
     /// Lists the valid snapshots that another location lacks, the newest first.
     pub(crate) fn list_missing_in(&self, other: &BackupCatalog) -> Vec<BackupFile> {
-        let is_missing = |it: &&BackupFile| it.metadata.verified && !other.snapshots.backups.iter().any(|copy| copy.is_copy_of(it));
+        let is_missing =
+            |it: &&BackupFile| it.metadata.verified && !other.snapshots.backups.iter().any(|copy| copy.is_copy_of(it));
         self.snapshots.backups.iter().filter(is_missing).cloned().collect()
     }
 }
@@ -31,10 +32,15 @@ impl BackupCopier<'_> {
     ///
     /// # Errors
     /// A snapshot was not copied.
-    pub(crate) async fn copy_snapshots(&self, ctx: &CallContext<'_>, missing: &[BackupFile]) -> Result<Vec<BackupFile>> {
+    pub(crate) async fn copy_snapshots(
+        &self,
+        ctx: &CallContext<'_>,
+        missing: &[BackupFile],
+    ) -> Result<Vec<BackupFile>> {
         let (mut copied, mut failures) = (Vec::new(), Vec::new());
         for backup in missing {
-            let target = BackupTarget::open(ctx, self.to, backup.metadata.cluster_id, self.recipients, BackupJob::Snapshot)?;
+            let target =
+                BackupTarget::open(ctx, self.to, backup.metadata.cluster_id, self.recipients, BackupJob::Snapshot)?;
             let copy = async {
                 let fetched = fetch_file(ctx, &backup.path).await?;
                 target.add_snapshot(ctx, &CheckedSnapshot::from_backup(backup, fetched.data_path())).await
@@ -44,7 +50,9 @@ impl BackupCopier<'_> {
                 Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
                 // It has expired meanwhile.
                 Err(_) if self.from.is_gone(&backup.path).await => {}
-                Err(error) if matches!(error.code(), codes::BACKUP_CHANGED | codes::FILE_EXISTS | codes::OBJECT_ARCHIVED) => {
+                Err(error)
+                    if matches!(error.code(), codes::BACKUP_CHANGED | codes::FILE_EXISTS | codes::OBJECT_ARCHIVED) =>
+                {
                     ctx.warn(format!("{} is not copied: {}", backup.path.display(), error.to_single_line()));
                     failures.push((backup.path.clone(), error));
                 }
@@ -55,7 +63,9 @@ impl BackupCopier<'_> {
             }
         }
         match failures.into_iter().next() {
-            Some((path, source)) => Err(NotCopied { path, copied: copied.len(), missing: missing.len(), source }.into()),
+            Some((path, source)) => {
+                Err(NotCopied { path, copied: copied.len(), missing: missing.len(), source }.into())
+            }
             None => Ok(copied),
         }
     }
@@ -64,13 +74,19 @@ impl BackupCopier<'_> {
     ///
     /// # Errors
     /// A location failed, or a segment is corrupt. All other segments are copied then.
-    pub(crate) async fn copy_log(&self, ctx: &CallContext<'_>, history: HistoryId, allow_plaintext: bool) -> Result<usize> {
+    pub(crate) async fn copy_log(
+        &self,
+        ctx: &CallContext<'_>,
+        history: HistoryId,
+        allow_plaintext: bool,
+    ) -> Result<usize> {
         repeat_if_moved(async || {
             let (from, mut to) = (self.from.read_catalog().await?, self.to.read_catalog_if_any().await?);
             let Some(log) = from.find_log(history) else { return Ok(0) };
             let mut bases = from.list_missing_in(&to);
             bases.retain(|backup| log.has_base_named(&file_name(&backup.path)));
-            let has_plain = bases.iter().any(|base| !base.metadata.is_encrypted()) || LogCopy::plan(log, &from, &to).has_plaintext();
+            let has_plain = bases.iter().any(|base| !base.metadata.is_encrypted())
+                || LogCopy::plan(log, &from, &to).has_plaintext();
             if has_plain && self.recipients.is_empty() && !allow_plaintext && !log.manifest.is_encrypted {
                 to.check_plaintext(log.manifest.cluster_id)?;
             }

@@ -23,8 +23,9 @@ use rustix::fs::{CWD, Mode, OFlags, RenameFlags, open, renameat_with};
 use rustix::io::Errno;
 
 use super::metadata::{
-    BackupFile, BackupFileName, BackupMetadata, InvalidBackup, MAX_METADATA_SIZE, MetadataError, NAME_TIME_FORMAT, SnapshotListing,
-    assess_backup, find_invalid_name, has_backup_name, is_snapshot_name, metadata_path, parse_metadata,
+    BackupFile, BackupFileName, BackupMetadata, InvalidBackup, MAX_METADATA_SIZE, MetadataError, NAME_TIME_FORMAT,
+    SnapshotListing, assess_backup, find_invalid_name, has_backup_name, is_snapshot_name, metadata_path,
+    parse_metadata,
 };
 use crate::codes;
 use crate::error::{ErrorInfo, Result};
@@ -62,16 +63,21 @@ pub(super) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
                 }
             }
             Ok(meta) => {
-                let kind = if meta.is_dir() { "the snapshot is a directory" } else { "the snapshot is not a regular file" };
+                let kind =
+                    if meta.is_dir() { "the snapshot is a directory" } else { "the snapshot is not a regular file" };
                 contents.invalid.extend(find_invalid_name(&path, kind));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Without a link, another run has just deleted it.
                 let link = path.symlink_metadata().is_ok();
-                contents.invalid.extend(find_invalid_name(&path, "the snapshot is a broken symbolic link").filter(|_| link));
+                contents
+                    .invalid
+                    .extend(find_invalid_name(&path, "the snapshot is a broken symbolic link").filter(|_| link));
             }
             // One unreadable file does not hide the others.
-            Err(error) => contents.invalid.extend(find_invalid_name(&path, &format!("cannot read the snapshot: {error}"))),
+            Err(error) => {
+                contents.invalid.extend(find_invalid_name(&path, &format!("cannot read the snapshot: {error}")))
+            }
         }
     }
     Ok(contents.sort())
@@ -330,7 +336,8 @@ impl PendingBackup {
     /// The disk is full or reports an error.
     pub(super) fn commit(mut self, lock: &BackupDirLock, metadata: BackupMetadata) -> Result<BackupFile> {
         let path = self.path.clone();
-        write_metadata(&path, &metadata).map_err(|source| BackupDirError::from_io("write", &metadata_path(&path), source))?;
+        write_metadata(&path, &metadata)
+            .map_err(|source| BackupDirError::from_io("write", &metadata_path(&path), source))?;
         lock.flush_dir_entries()?;
         let renamed = match renameat_with(CWD, &self.unfinished, CWD, &path, RenameFlags::NOREPLACE) {
             // Some file systems do not support NOREPLACE. The name is reserved anyway.

@@ -64,7 +64,9 @@ pub(crate) async fn suggest_backup_before(
     let locations = read_locations(ctx.caller_dirs(), cluster);
     let catalogs = join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
     let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
-    for history in catalogs.iter().flatten().flat_map(BackupCatalog::list_histories).filter(|it| it.cluster_id == cluster) {
+    for history in
+        catalogs.iter().flatten().flat_map(BackupCatalog::list_histories).filter(|it| it.cluster_id == cluster)
+    {
         states.extend(history.backups.iter().map(|backup| (backup.metadata.timestamp().0, backup.path.clone())));
         let Some(log) = history.log else { continue };
         let routes = log.list_last_routes().into_iter().chain(log.find_route(PastLimit::Time(time), None));
@@ -102,22 +104,25 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
     let is_named = has_backup_name(file) || BackupLocation::of_file(file).is_bucket();
     let file = if is_named { file.to_owned() } else { file.canonicalize().ok()? };
     let location = BackupLocation::of_file(&file);
-    let catalog = match ctx.run_cancellable(BackupRepository::open(ctx, &location).ok()?.read_catalog_with_unsent(ctx)).await {
-        Ok(catalog) => catalog,
-        Err(error) => {
-            if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
-                let (file, error) = (file.display(), error.to_single_line());
-                ctx.warn(format!("cannot find out whether there are newer backups than {file}: {error}"));
+    let catalog =
+        match ctx.run_cancellable(BackupRepository::open(ctx, &location).ok()?.read_catalog_with_unsent(ctx)).await {
+            Ok(catalog) => catalog,
+            Err(error) => {
+                if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
+                    let (file, error) = (file.display(), error.to_single_line());
+                    ctx.warn(format!("cannot find out whether there are newer backups than {file}: {error}"));
+                }
+                return None;
             }
-            return None;
-        }
-    };
+        };
     let is_file = |path: &Path| metadata_path(path).file_name() == metadata_path(&file).file_name();
     let own = catalog.snapshots.backups.iter().find(|backup| is_file(&backup.path))?;
     let (cluster_id, time, revision) = (own.metadata.cluster_id, own.metadata.timestamp(), own.metadata.revision);
     let of_cluster = catalog.list_histories().into_iter().filter(|history| history.cluster_id == cluster_id);
-    let highest = of_cluster.filter_map(|history| catalog.find_newest_of(history.id)).max_by_key(|route| route.revision);
-    let newest = highest.map_or((own.path.clone(), time, revision), |route| (route.to_name(), route.time, route.revision));
+    let highest =
+        of_cluster.filter_map(|history| catalog.find_newest_of(history.id)).max_by_key(|route| route.revision);
+    let newest =
+        highest.map_or((own.path.clone(), time, revision), |route| (route.to_name(), route.time, route.revision));
     let omission = catalog.find_newest_of(own.history_id()).filter(|route| route.revision > revision).map(|route| {
         format!(
             "this snapshot has revision {revision}, but {location} has later changes, up to revision {} at {}. To restore them too, \

@@ -58,7 +58,8 @@ pub(crate) struct ClusterOrigin {
 impl ClusterOrigin {
     pub(crate) fn of_view(view: &ClusterView) -> Self {
         let urls: BTreeSet<&String> = view.members.iter().flat_map(|member| &member.member.client_urls).collect();
-        let is_local = |url: &&String| url.contains("://0.0.0.0") || Endpoint::parse(url, false).is_ok_and(|it| it.is_loopback());
+        let is_local =
+            |url: &&String| url.contains("://0.0.0.0") || Endpoint::parse(url, false).is_ok_and(|it| it.is_loopback());
         let host = urls.iter().all(is_local).then(|| compute_short_hash(rustix::system::uname().nodename().to_bytes()));
         ClusterOrigin { urls: urls.into_iter().map(compute_short_hash).collect(), host }
     }
@@ -177,7 +178,11 @@ pub(super) fn convert_event(event: &EncodedEvent) -> ChangeEvent<'_> {
 ///
 /// # Errors
 /// The cluster does not respond, or the user may not read all keys.
-pub(crate) async fn match_log(live: &dyn LiveHistory, log: &ChangeLog, count: usize) -> Result<(TipMatch, RecentEvents)> {
+pub(crate) async fn match_log(
+    live: &dyn LiveHistory,
+    log: &ChangeLog,
+    count: usize,
+) -> Result<(TipMatch, RecentEvents)> {
     if log.manifest.cluster_id != live.cluster_id() {
         return Ok((TipMatch::Differs, RecentEvents::default()));
     }
@@ -251,7 +256,9 @@ impl HistoryFinder<'_> {
         let (cluster_id, origin) = (self.live.cluster_id(), self.live.origin().clone());
         let (mut same_id, others): (Vec<_>, Vec<_>) =
             self.catalog.list_histories().into_iter().partition(|history| history.cluster_id == cluster_id);
-        same_id.sort_by_key(|history| (!origin.is_same(&history.find_origin()), std::cmp::Reverse(history.find_last_time())));
+        same_id.sort_by_key(|history| {
+            (!origin.is_same(&history.find_origin()), std::cmp::Reverse(history.find_last_time()))
+        });
         for history in &same_id {
             let is_continued = match self.recorded {
                 Some(recorded) => recorded == history.id,
@@ -259,7 +266,12 @@ impl HistoryFinder<'_> {
             };
             if is_continued {
                 let restored_from = history.list_restore_sources();
-                return BackupLineage { history_id: history.id, since: history.find_first_time(), restored_from, origin };
+                return BackupLineage {
+                    history_id: history.id,
+                    since: history.find_first_time(),
+                    restored_from,
+                    origin,
+                };
             }
         }
         let mut restored_from = Vec::new();
@@ -311,10 +323,15 @@ impl HistoryFinder<'_> {
 }
 
 /// Returns true if a snapshot of a cluster with a new ID has the data of a history.
-async fn is_restore_of(ctx: &CallContext<'_>, history: &BackupHistory<'_>, (snapshot, revision): (&Path, Revision)) -> bool {
+async fn is_restore_of(
+    ctx: &CallContext<'_>,
+    history: &BackupHistory<'_>,
+    (snapshot, revision): (&Path, Revision),
+) -> bool {
     // Unrelated Kubernetes clusters create the same first keys. A revision bump, as restores make it, tells them apart.
     const MIN_REVISION_BUMP: i64 = 1_000_000;
-    let older = history.backups.iter().filter(|old| old.metadata.revision <= revision && old.metadata.history.is_some());
+    let older =
+        history.backups.iter().filter(|old| old.metadata.revision <= revision && old.metadata.history.is_some());
     for old in older.take(MAX_RESTORE_SOURCES) {
         match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
             Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) => return true,

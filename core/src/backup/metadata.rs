@@ -205,7 +205,12 @@ fn strip_age(path: &Path) -> PathBuf {
 /// Reports a file that has the name of a backup, but is not one.
 pub(super) fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBackup> {
     let name = BackupFileName::from_path(path)?;
-    Some(InvalidBackup { path: path.to_owned(), cluster_id: Some(name.cluster_id), problem: problem.to_owned(), is_archived: false })
+    Some(InvalidBackup {
+        path: path.to_owned(),
+        cluster_id: Some(name.cluster_id),
+        problem: problem.to_owned(),
+        is_archived: false,
+    })
 }
 
 pub(super) fn report_archived(path: &Path, cluster_id: Option<ClusterId>) -> InvalidBackup {
@@ -231,7 +236,9 @@ pub(super) fn assess_backup(
         }
         (Ok(metadata), _) => metadata,
         (Err(MetadataError::Newer(form)), _) => {
-            return Err(invalid(format!("the metadata has format version {form}, but this etcdsh supports only version {METADATA_FORMAT}")));
+            return Err(invalid(format!(
+                "the metadata has format version {form}, but this etcdsh supports only version {METADATA_FORMAT}"
+            )));
         }
         // The file belongs to another tool.
         (Err(_), None) => return Ok(None),

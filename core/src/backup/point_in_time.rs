@@ -41,7 +41,11 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// A state cannot be restored, or the operation failed.
-pub(crate) async fn run_at_point_in_time(entry: &CatalogueEntry, ctx: &CallContext<'_>, mut args: Record) -> Result<OperationOutput> {
+pub(crate) async fn run_at_point_in_time(
+    entry: &CatalogueEntry,
+    ctx: &CallContext<'_>,
+    mut args: Record,
+) -> Result<OperationOutput> {
     let opening = Box::pin(open_points_in_time(entry, ctx, &mut args));
     let file = match ctx.run_cancellable(opening).await.map_err(Error::mark_not_sent)? {
         Some(file) => file,
@@ -52,7 +56,9 @@ pub(crate) async fn run_at_point_in_time(entry: &CatalogueEntry, ctx: &CallConte
                 done => return done,
             };
             // The cluster no longer has the revision, but its change log may.
-            let Some(again) = again.filter(|_| entry.spec.read_at.first().is_some_and(|name| *name == "db" || *name == "snapshot")) else {
+            let Some(again) =
+                again.filter(|_| entry.spec.read_at.first().is_some_and(|name| *name == "db" || *name == "snapshot"))
+            else {
                 return Err(error);
             };
             args = again;
@@ -86,9 +92,16 @@ fn read_limit(args: &Record) -> Result<Option<PastLimit>> {
     Ok(match (find_given(args, AT), find_given(args, REVISION)) {
         (None, None) => None,
         (Some(at), None) => Some(PastLimit::Time(from_value(at.clone()).map_err(|bad| bad.for_argument(AT))?)),
-        (None, Some(revision)) => Some(PastLimit::Revision(from_value(revision.clone()).map_err(|bad| bad.for_argument(REVISION))?)),
+        (None, Some(revision)) => {
+            Some(PastLimit::Revision(from_value(revision.clone()).map_err(|bad| bad.for_argument(REVISION))?))
+        }
         (Some(_), Some(_)) => {
-            return Err(BadArgument::invalid(AT, "cannot be combined with revision", "pass either a time or a revision").into());
+            return Err(BadArgument::invalid(
+                AT,
+                "cannot be combined with revision",
+                "pass either a time or a revision",
+            )
+            .into());
         }
     })
 }
@@ -97,7 +110,8 @@ fn read_limit(args: &Record) -> Result<Option<PastLimit>> {
 fn announce_time(ctx: &CallContext<'_>, given: &Value, time: UtcTimestamp) {
     let is_time_of_day = parse_time(given).is_none() && parse_elapsed(given).is_none();
     let has_zone = given.as_text().is_some_and(|text| text.contains(['Z', 'z', '+', '-', 'U']));
-    let offset = chrono::DateTime::from_timestamp_nanos(time.0).with_timezone(&chrono::Local).offset().local_minus_utc();
+    let offset =
+        chrono::DateTime::from_timestamp_nanos(time.0).with_timezone(&chrono::Local).offset().local_minus_utc();
     let resolved = format_with_local_time(time.0);
     if is_time_of_day && !has_zone && offset != 0 {
         ctx.warn(format!("a time of day without a zone is in UTC, so `--at` is {resolved}; for local time, give the date and the zone"));
@@ -110,7 +124,11 @@ fn announce_time(ctx: &CallContext<'_>, given: &Value, time: UtcTimestamp) {
 ///
 /// # Errors
 /// A state cannot be restored.
-pub(crate) async fn open_points_in_time(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: &mut Record) -> Result<Option<DbFile>> {
+pub(crate) async fn open_points_in_time(
+    entry: &CatalogueEntry,
+    ctx: &CallContext<'_>,
+    args: &mut Record,
+) -> Result<Option<DbFile>> {
     if let Some(identity) = args.get("identity").and_then(Value::as_text).filter(|path| !path.is_empty()) {
         ctx.identity.get_or_init(|| ctx.caller_dirs().absolute_path(identity));
     }
@@ -131,7 +149,9 @@ pub(crate) async fn open_points_in_time(entry: &CatalogueEntry, ctx: &CallContex
     let chosen = paths.iter().position(|(_, path)| is_location(path)).unwrap_or(0);
     // Such an operation reads a revision from the history of a cluster or snapshot.
     let has_own_revision = entry.has_own_param(REVISION) && matches!(limit, Some(PastLimit::Revision(_)));
-    if has_own_revision && !paths.get(chosen).is_some_and(|(_, path)| is_location(path) && split_point_in_time(path).is_none()) {
+    if has_own_revision
+        && !paths.get(chosen).is_some_and(|(_, path)| is_location(path) && split_point_in_time(path).is_none())
+    {
         limit = None;
     }
     let resumed = paths.get(chosen).and_then(|(_, path)| find_resumed(ctx, args, path, limit, given.as_ref()));
@@ -146,7 +166,10 @@ pub(crate) async fn open_points_in_time(entry: &CatalogueEntry, ctx: &CallContex
     for (at, (argument, path)) in paths.into_iter().enumerate() {
         let (named, given) = (split_point_in_time(&path), limit.filter(|_| at == chosen));
         if named.is_some() && given.is_some() {
-            let (name, problem) = (if time.is_some() { AT } else { REVISION }, format!("cannot be combined with the point in time in {}", path.display()));
+            let (name, problem) = (
+                if time.is_some() { AT } else { REVISION },
+                format!("cannot be combined with the point in time in {}", path.display()),
+            );
             return Err(BadArgument::invalid(name, problem, "give the point in time once").into());
         }
         let (path, limit) = match resumed.clone().filter(|_| at == chosen) {
@@ -162,7 +185,8 @@ pub(crate) async fn open_points_in_time(entry: &CatalogueEntry, ctx: &CallContex
             args.remove(AT);
             args.remove(REVISION);
         }
-        let skip_hash_check = ctx.file.as_ref().is_some_and(|file| file.skip_hash_check) && split_point_in_time(&name).is_none();
+        let skip_hash_check =
+            ctx.file.as_ref().is_some_and(|file| file.skip_hash_check) && split_point_in_time(&name).is_none();
         file = put_name(args, argument, name).map(|file| DbFile { skip_hash_check, ..file }).or(file);
     }
     Ok(file)
@@ -181,8 +205,13 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
         if catalog.list_histories().is_empty() && (limit == PastLimit::End || takes_later) {
             return Ok(None);
         }
-        let route = catalog.select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later })?;
-        let name = if limit == PastLimit::End || route.is_snapshot() { route.to_name() } else { name_point_in_time(path, limit) };
+        let route =
+            catalog.select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later })?;
+        let name = if limit == PastLimit::End || route.is_snapshot() {
+            route.to_name()
+        } else {
+            name_point_in_time(path, limit)
+        };
         open_route(ctx, &catalog, &route, &name).await.map(|()| Some(name))
     })
     .await
@@ -195,7 +224,8 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
 pub(crate) async fn repeat_if_moved<T>(work: impl AsyncFn() -> Result<T>) -> Result<T> {
     for _ in 1..MAX_ATTEMPTS {
         match work().await {
-            Err(error) if matches!(error.code(), codes::CHAIN_CHANGED | codes::FILE_UNREADABLE | codes::OBJECT_NOT_FOUND) => {}
+            Err(error)
+                if matches!(error.code(), codes::CHAIN_CHANGED | codes::FILE_UNREADABLE | codes::OBJECT_NOT_FOUND) => {}
             done => return done,
         }
     }
@@ -206,7 +236,9 @@ pub(crate) async fn repeat_if_moved<T>(work: impl AsyncFn() -> Result<T>) -> Res
 pub(crate) fn is_location(path: &Path) -> bool {
     match is_bucket_url(path) {
         true => !path.extension().is_some_and(|end| ["db", "age", "gz", "zst", "zip"].iter().any(|it| end == *it)),
-        false => path.is_dir() && file_source::find_database(path).is_err_and(|error| error.code() == codes::NO_DATABASE),
+        false => {
+            path.is_dir() && file_source::find_database(path).is_err_and(|error| error.code() == codes::NO_DATABASE)
+        }
     }
 }
 
@@ -223,7 +255,13 @@ async fn is_backup_location(ctx: &CallContext<'_>, path: &Path) -> Result<bool> 
 
 /// Finds the state of the restore that a token resumes. Since then, `10min` has come to mean another time, another base snapshot may
 /// serve it, and the location may have a newer state.
-fn find_resumed(ctx: &CallContext<'_>, args: &Record, location: &Path, limit: Option<PastLimit>, at: Option<&Value>) -> Option<PathBuf> {
+fn find_resumed(
+    ctx: &CallContext<'_>,
+    args: &Record,
+    location: &Path,
+    limit: Option<PastLimit>,
+    at: Option<&Value>,
+) -> Option<PathBuf> {
     const DAY: i64 = 24 * HOUR;
     let token = args.get("initial_cluster_token")?.as_text()?;
     let mut runs = list_runs(&ctx.caller_dirs().state).into_iter().map(|run| run.resume_args);
@@ -249,7 +287,11 @@ pub(crate) async fn find_profile_log(ctx: &CallContext<'_>) -> Option<(BackupCat
     let read = async {
         let repository = BackupRepository::open(ctx, &location)?;
         // Most locations have no change log, and their metadata files are not needed then.
-        if repository.list_logs().await?.logs.is_empty() { Ok(None) } else { repository.read_catalog_with_unsent(ctx).await.map(Some) }
+        if repository.list_logs().await?.logs.is_empty() {
+            Ok(None)
+        } else {
+            repository.read_catalog_with_unsent(ctx).await.map(Some)
+        }
     };
     let catalog = match tokio::time::timeout(LISTING_TIMEOUT, read).await {
         Ok(catalog) => catalog.map_err(|error: Error| error.to_single_line()),
@@ -283,7 +325,11 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
     let Some((catalog, history)) = found else {
         let help = "pass the backup location of `backup follow` as `--db`, or set `backups` in the profile";
         let refusal = BadArgument::invalid(argument, "requires a continuous backup of this cluster", help);
-        return if entry.spec.target == OperationTarget::ClusterOrFile && !has_own { Err(refusal.into()) } else { Ok(None) };
+        return if entry.spec.target == OperationTarget::ClusterOrFile && !has_own {
+            Err(refusal.into())
+        } else {
+            Ok(None)
+        };
     };
     let (location, listed) = (catalog.location.clone(), std::cell::Cell::new(Some(catalog)));
     let open = async || {
@@ -291,7 +337,8 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
             Some(catalog) => catalog,
             None => BackupRepository::open(ctx, &location)?.read_catalog_with_unsent(ctx).await?,
         };
-        let route = catalog.select_state(ctx, &StateQuery { limit, base: None, history: Some(history), takes_later: false })?;
+        let route =
+            catalog.select_state(ctx, &StateQuery { limit, base: None, history: Some(history), takes_later: false })?;
         // With other histories beside it, only the name of the base snapshot means this one.
         let is_pinned = route.is_snapshot() || catalog.list_histories().len() > 1;
         let name = if is_pinned { route.to_name() } else { name_point_in_time(location.path(), limit) };
@@ -313,7 +360,8 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
 /// The location cannot be read.
 pub(crate) async fn read_catalog_of(ctx: &CallContext<'_>, path: &Path) -> Result<(BackupCatalog, Option<String>)> {
     if !is_bucket_url(path) {
-        path.metadata().map_err(|source| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(source)))?;
+        path.metadata()
+            .map_err(|source| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(source)))?;
     }
     let (location, base) = match is_location(path) || path.is_dir() {
         true => (BackupLocation::parse(path), None),
@@ -326,7 +374,8 @@ pub(crate) async fn read_catalog_of(ctx: &CallContext<'_>, path: &Path) -> Resul
 async fn open_route(ctx: &CallContext<'_>, catalog: &BackupCatalog, route: &RecoveryRoute, name: &Path) -> Result<()> {
     let mut revision = route.revision;
     if !route.is_snapshot() {
-        let file = DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
+        let file =
+            DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
         let (snapshot, losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep).await?;
         revision = Revision(snapshot.revision);
         // A cluster that was restored has another history, and its clients are the same.
@@ -364,7 +413,11 @@ pub(crate) async fn write_route(
     let is_exact = route.is_snapshot() && route.time <= base_time;
     let write = move |base: &BoltFile| {
         let snapshot = PastStore { base, segments: &segments.files, until }.write_snapshot(&file, &path, compaction)?;
-        let losses = if is_exact { Vec::new() } else { list_losses(&snapshot, &ClusterRecords::read_unchecked(base)?, base_time) };
+        let losses = if is_exact {
+            Vec::new()
+        } else {
+            list_losses(&snapshot, &ClusterRecords::read_unchecked(base)?, base_time)
+        };
         Ok((snapshot, losses))
     };
     // `--skip-hash-check` must not turn a corrupt base snapshot into one with a valid SHA-256.
@@ -402,7 +455,9 @@ fn list_losses(snapshot: &PastSnapshot, base: &ClusterRecords, base_time: UtcTim
             "users, roles and passwords are those of the base snapshot from {time} ({users}), which can lag behind the cluster by an \
              hour: a user who was removed since then exists again. Members and alarms are those of the base snapshot too"
         ),
-        format!("leases without keys cannot be restored exactly: newer ones are missing{kept}. Leases with keys start their TTL again"),
+        format!(
+            "leases without keys cannot be restored exactly: newer ones are missing{kept}. Leases with keys start their TTL again"
+        ),
     ];
     if snapshot.guessed_leases > 0 {
         losses.push(format!(

@@ -23,7 +23,8 @@ pub(crate) async fn record_backups(ctx: &CallContext<'_>, recording: &mut Record
 impl Replay {
     /// Returns the location that was recorded, unless another one is given.
     pub(crate) fn choose_backup_dir(&self, given: Option<&Path>) -> Result<PathBuf> {
-        let help = "record the backup location too: set `backups` in the profile, or use `record FILE --backups LOCATION`";
+        let help =
+            "record the backup location too: set `backups` in the profile, or use `record FILE --backups LOCATION`";
         let directory: PathBuf = self.recall(LOCATION).map_err(|error| error.with_help(help))?;
         match given.filter(|given| *given != directory) {
             Some(other) => {
@@ -48,7 +49,8 @@ impl Replay {
             BackupFacts::Listed { restorable, status, .. } => (restorable, status),
             _ => Default::default(),
         };
-        recording.facts.backups = BackupFacts::Listed { location: directory.to_string_lossy().into_owned(), valid, restorable, status };
+        recording.facts.backups =
+            BackupFacts::Listed { location: directory.to_string_lossy().into_owned(), valid, restorable, status };
         recording.store(CONTENTS, Ok(contents));
     }
 
@@ -57,10 +59,14 @@ impl Replay {
         let view = self.lock().facts.view.clone();
         let mut metadata = BackupMetadata::for_planned_backup(view.cluster_id, time);
         if let Some((member, status)) = view.members.iter().find_map(|m| Some((&m.member, m.known_status()?))) {
-            (metadata.member_id, metadata.member, metadata.etcd) = (member.id, member.name.clone(), status.version.clone());
+            (metadata.member_id, metadata.member, metadata.etcd) =
+                (member.id, member.name.clone(), status.version.clone());
             (metadata.revision, metadata.size) = (view.newest_revision().unwrap_or(status.revision), status.db_size);
         }
-        BackupFile { path: directory.join(format!("{}-{}.db", view.cluster_id, time.format("%Y%m%dT%H%M%SZ"))), metadata }
+        BackupFile {
+            path: directory.join(format!("{}-{}.db", view.cluster_id, time.format("%Y%m%dT%H%M%SZ"))),
+            metadata,
+        }
     }
 
     /// Moves all backups in time, so that the newest valid one of the cluster has this age. A cluster without one gets one.
@@ -73,7 +79,8 @@ impl Replay {
         }
         let (directory, (mut contents, now)) = (self.choose_backup_dir(None)?, self.read_backups()?);
         let (cluster, wanted) = (self.lock().facts.view.cluster_id, now - TimeDelta::nanoseconds(age.0));
-        let newest = select_valid_backups(&contents.backups, cluster, to_timestamp(now)).first().map(|backup| backup.time.0);
+        let newest =
+            select_valid_backups(&contents.backups, cluster, to_timestamp(now)).first().map(|backup| backup.time.0);
         let shift = newest.map(|time| wanted - DateTime::from_timestamp_nanos(time));
         for metadata in contents.backups.iter_mut().map(|backup| &mut backup.metadata) {
             (metadata.time, metadata.started) = (metadata.time + shift.unwrap_or_default(), None);

@@ -44,10 +44,15 @@ impl BackupCatalog {
         let mut routes: Vec<RecoveryRoute> = match (limit, base) {
             (_, Some(_)) if logs.is_empty() => {
                 let (argument, help) = match limit {
-                    PastLimit::Time(_) => (AT, "pass the backup location of `backup follow`; a snapshot has no times, but `--revision` reads its history"),
+                    PastLimit::Time(_) => (
+                        AT,
+                        "pass the backup location of `backup follow`; a snapshot has no times, but `--revision` reads its history",
+                    ),
                     _ => (REVISION, "pass the backup location of `backup follow` in place of the snapshot"),
                 };
-                return Err(BadArgument::invalid(argument, "requires a running cluster or a continuous backup", help).into());
+                return Err(
+                    BadArgument::invalid(argument, "requires a running cluster or a continuous backup", help).into()
+                );
             }
             (PastLimit::End, None) => self.find_newest(ctx.caller_dirs())?.into_iter().collect(),
             (PastLimit::Revision(_), None) => logs.iter().flat_map(|log| list_distinct_routes(log, limit)).collect(),
@@ -57,7 +62,12 @@ impl BackupCatalog {
             routes.extend(self.list_snapshot_routes(Revision(revision), query, &routes));
         }
         if routes.len() > 1 {
-            return Err(SeveralHistories::new(&self.location, format!("has {} in several histories", describe_limit(limit)), &routes).into());
+            return Err(SeveralHistories::new(
+                &self.location,
+                format!("has {} in several histories", describe_limit(limit)),
+                &routes,
+            )
+            .into());
         }
         let route = routes.pop().ok_or_else(|| self.refuse_limit(&logs, query))?;
         if limit == PastLimit::End {
@@ -67,23 +77,35 @@ impl BackupCatalog {
     }
 
     /// Finds a snapshot with a revision in each history whose change log does not have it.
-    fn list_snapshot_routes(&self, revision: Revision, query: &StateQuery<'_>, known: &[RecoveryRoute]) -> Vec<RecoveryRoute> {
+    fn list_snapshot_routes(
+        &self,
+        revision: Revision,
+        query: &StateQuery<'_>,
+        known: &[RecoveryRoute],
+    ) -> Vec<RecoveryRoute> {
         let fits = |backup: &&&BackupFile| {
-            backup.metadata.revision == revision || query.takes_later && known.is_empty() && backup.metadata.revision > revision
+            backup.metadata.revision == revision
+                || query.takes_later && known.is_empty() && backup.metadata.revision > revision
         };
         let histories = self.list_histories().into_iter().filter(|history| {
             query.history.is_none_or(|id| id == history.id) && known.iter().all(|route| route.history_id != history.id)
         });
         let find = |backups: Vec<&BackupFile>| {
-            backups.iter().filter(fits).min_by_key(|backup| backup.metadata.revision).map(|backup| RecoveryRoute::for_snapshot(backup))
+            backups
+                .iter()
+                .filter(fits)
+                .min_by_key(|backup| backup.metadata.revision)
+                .map(|backup| RecoveryRoute::for_snapshot(backup))
         };
         histories.filter_map(|history| find(history.backups)).collect()
     }
 
     /// Returns the highest revision of all change logs, also if it cannot be restored, and the last time that they know of.
     pub(super) fn find_highest_revision(&self) -> Option<(Revision, UtcTimestamp)> {
-        let chains = self.logs.logs.iter().flat_map(|log| &log.manifest.chains).map(|it| (it.revision, it.find_last_time()));
-        let backups = self.snapshots.backups.iter().map(|backup| (backup.metadata.revision, backup.metadata.timestamp()));
+        let chains =
+            self.logs.logs.iter().flat_map(|log| &log.manifest.chains).map(|it| (it.revision, it.find_last_time()));
+        let backups =
+            self.snapshots.backups.iter().map(|backup| (backup.metadata.revision, backup.metadata.timestamp()));
         chains.chain(backups).reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))
     }
 
@@ -92,7 +114,9 @@ impl BackupCatalog {
         let (is_single, now) = (logs.len() == 1, UtcTimestamp::now());
         let describe = |log: &ChangeLog| match (is_single, log.summarize(now)) {
             (true, window) => window.to_string(),
-            (false, window) => format!("cluster {}, history {}: {window}", log.manifest.cluster_id, log.manifest.history_id),
+            (false, window) => {
+                format!("cluster {}, history {}: {window}", log.manifest.cluster_id, log.manifest.history_id)
+            }
         };
         logs.map(describe).collect()
     }
@@ -107,9 +131,15 @@ impl BackupCatalog {
         }
         let (asked, now) = (describe_limit(limit), UtcTimestamp::now());
         let PastLimit::Time(time) = limit else {
-            let ranges = logs.iter().flat_map(|log| log.list_whole_routes()).map(|it| format!("{} to {}", it.base.revision, it.revision));
+            let ranges = logs
+                .iter()
+                .flat_map(|log| log.list_whole_routes())
+                .map(|it| format!("{} to {}", it.base.revision, it.revision));
             let restorable = format!("restorable revisions: {}", ranges.collect::<Vec<_>>().join(", "));
-            let (reason, advice) = ("no base snapshot leads there", "choose one of those, or pass a single backup from `backup list`".to_owned());
+            let (reason, advice) = (
+                "no base snapshot leads there",
+                "choose one of those, or pass a single backup from `backup list`".to_owned(),
+            );
             return RestoreLimitError::NotRestorable { argument: REVISION, asked, reason, restorable, advice }.into();
         };
         let spans: Vec<_> = logs.iter().flat_map(|log| log.summarize(now).spans).collect();
@@ -122,17 +152,31 @@ impl BackupCatalog {
             (_, None) => "it is after the last time that is known",
             _ => "it is in a gap",
         };
-        let mut choices: Vec<_> = before.into_iter().chain(after).map(|time| format!("`--at {}`", format_rfc3339(time.0))).collect();
+        let mut choices: Vec<_> =
+            before.into_iter().chain(after).map(|time| format!("`--at {}`", format_rfc3339(time.0))).collect();
         let is_between = |backup: &&BackupFile| {
             let is_own = logs.iter().any(|log| log.manifest.history_id == backup.history_id());
-            is_own && backup.metadata.verified && Some(backup.metadata.timestamp()) > before && backup.metadata.timestamp() <= time
+            is_own
+                && backup.metadata.verified
+                && Some(backup.metadata.timestamp()) > before
+                && backup.metadata.timestamp() <= time
         };
         let backup = self.snapshots.backups.iter().find(is_between);
-        choices.extend(backup.map(|it| format!("the backup {} from {}", it.path.display(), format_seconds(it.metadata.timestamp().0))));
-        let revisions = before.zip(after).and_then(|(before, after)| describe_gap_revisions(logs, before, after)).unwrap_or_default();
+        choices.extend(
+            backup.map(|it| {
+                format!("the backup {} from {}", it.path.display(), format_seconds(it.metadata.timestamp().0))
+            }),
+        );
+        let revisions = before
+            .zip(after)
+            .and_then(|(before, after)| describe_gap_revisions(logs, before, after))
+            .unwrap_or_default();
         let advice = match choices.is_empty() {
             true => "pass a single backup from `backup list`".to_owned(),
-            false => format!("the nearest states are {}{revisions}. Without `--at`, the newest state is used", choices.join(", and ")),
+            false => format!(
+                "the nearest states are {}{revisions}. Without `--at`, the newest state is used",
+                choices.join(", and ")
+            ),
         };
         let restorable = Self::describe_windows(logs.iter().copied()).join("; ");
         RestoreLimitError::NotRestorable { argument: AT, asked, reason, restorable, advice }.into()
@@ -142,9 +186,12 @@ impl BackupCatalog {
 /// Finds the routes to a revision. Chains of earlier versions may have other data for it, if the revision went back between them.
 fn list_distinct_routes(log: &ChangeLog, limit: PastLimit) -> Vec<RecoveryRoute> {
     let mut routes = log.list_routes(limit);
-    let is_continued = log.manifest.chains.iter().zip(log.manifest.chains.iter().skip(1)).all(|(old, new)| {
-        old.is_closed || new.bases.iter().all(|base| base.revision >= old.revision)
-    });
+    let is_continued = log
+        .manifest
+        .chains
+        .iter()
+        .zip(log.manifest.chains.iter().skip(1))
+        .all(|(old, new)| old.is_closed || new.bases.iter().all(|base| base.revision >= old.revision));
     if is_continued {
         routes.drain(..routes.len().saturating_sub(1));
     }
@@ -156,7 +203,9 @@ fn describe_gap_revisions(logs: &[&ChangeLog], before: UtcTimestamp, after: UtcT
     let has_both = |route: &RecoveryRoute| route.base.time <= before && route.time >= after;
     logs.iter().flat_map(|log| log.list_whole_routes()).find(has_both)?;
     let gap = RecoveryWindow::describe_gap((before, after));
-    Some(format!("; the events {gap} are stored without their times, so `history` shows them and `--revision` restores them"))
+    Some(format!(
+        "; the events {gap} are stored without their times, so `history` shows them and `--revision` restores them"
+    ))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -27,7 +27,9 @@ pub(super) fn select_valid_backups<'b>(
     now: UtcTimestamp,
 ) -> Vec<ValidBackup> {
     // A backup with a time in the future comes from a wrong clock, so its age is unknown.
-    let is_valid = |it: &&BackupFile| it.metadata.cluster_id == cluster && it.metadata.verified && it.metadata.timestamp().0 <= now.0 + 60 * SECOND;
+    let is_valid = |it: &&BackupFile| {
+        it.metadata.cluster_id == cluster && it.metadata.verified && it.metadata.timestamp().0 <= now.0 + 60 * SECOND
+    };
     let describe = |BackupFile { path, metadata }: &BackupFile| ValidBackup {
         path: path.to_string_lossy().into_owned(),
         time: metadata.timestamp(),
@@ -38,9 +40,14 @@ pub(super) fn select_valid_backups<'b>(
 }
 
 /// Reads the backups of a cluster in a location, and their copies in the other locations of the profile.
-pub(crate) async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation, view: &ClusterView) -> BackupFacts {
+pub(crate) async fn read_backup_facts(
+    ctx: &CallContext<'_>,
+    location: &BackupLocation,
+    view: &ClusterView,
+) -> BackupFacts {
     let profile = ctx.require_settings().ok().filter(|profile| profile.backups.as_deref() == Some(location.path()));
-    let others: Vec<_> = profile.iter().flat_map(|it| &it.backups_also).map(BackupLocation::parse).filter(|it| it != location).collect();
+    let others: Vec<_> =
+        profile.iter().flat_map(|it| &it.backups_also).map(BackupLocation::parse).filter(|it| it != location).collect();
     let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
     let (catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
         (Ok(catalog), copies) => (catalog, copies),
@@ -48,28 +55,45 @@ pub(crate) async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLo
     };
     let (now, log) = (UtcTimestamp::now(), find_own_log(ctx, &catalog, view).await);
     let own = list_own_backups(&catalog, view, log);
-    let is_newest = |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
+    let is_newest =
+        |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
     let newest = own.iter().find(is_newest).copied();
     // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the old one.
-    let logs = || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
+    let logs =
+        || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
     let was_followed = logs().next().is_some() && !logs().any(|other| other.summarize(now).is_current());
-    let is_expected = profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|it| it == Some(true)));
+    let is_expected =
+        profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|it| it == Some(true)));
     let none = RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: now };
     let restorable = log.map(|log| log.summarize(now)).or((was_followed || is_expected).then_some(none));
     let is_encrypted = |backup: &BackupFile| backup.metadata.is_encrypted();
     let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
-    let mut unencrypted: Vec<_> = newest.filter(|it| !is_encrypted(it)).map(|it| format!("the newest backup {}", it.path.display())).into_iter().collect();
-    unencrypted.extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
+    let mut unencrypted: Vec<_> = newest
+        .filter(|it| !is_encrypted(it))
+        .map(|it| format!("the newest backup {}", it.path.display()))
+        .into_iter()
+        .collect();
+    unencrypted
+        .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
     let highest = own.iter().filter(|backup| backup.metadata.verified).max_by_key(|backup| backup.metadata.revision);
     let fullest = highest.and_then(|backup| catalog.find_newest_of(backup.history_id()));
     let mut damage = [catalog.logs.problems.clone(), log.map(ChangeLog::list_missing).unwrap_or_default()].concat();
-    let invalid = catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.is_archived);
+    let invalid =
+        catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.is_archived);
     damage.extend(invalid.map(|it| format!("{}: {}", it.path.display(), it.problem)));
     let status = BackupStatus {
         last_failure: find_last_failure(ctx.caller_dirs(), location.path()),
-        missing_copies: others.iter().zip(copies).filter_map(|(other, copies)| find_missing_copy(&own, other, copies, now)).collect(),
-        unencrypted: unencrypted.into_iter().filter(|_| profile.is_some_and(|profile| !profile.encrypt_to.is_empty())).collect(),
-        needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty()) && catalog.check_plaintext(view.cluster_id).is_err(),
+        missing_copies: others
+            .iter()
+            .zip(copies)
+            .filter_map(|(other, copies)| find_missing_copy(&own, other, copies, now))
+            .collect(),
+        unencrypted: unencrypted
+            .into_iter()
+            .filter(|_| profile.is_some_and(|profile| !profile.encrypt_to.is_empty()))
+            .collect(),
+        needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty())
+            && catalog.check_plaintext(view.cluster_id).is_err(),
         damage,
         fullest: fullest.map(|route| ValidBackup {
             path: route.to_name().to_string_lossy().into_owned(),
@@ -79,17 +103,22 @@ pub(crate) async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLo
         }),
     };
     let valid = select_valid_backups(own, view.cluster_id, now);
-    BackupFacts::Listed { location: location.to_string(), valid, restorable, status }
+    BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
 }
 
 /// Finds the change log that the cluster continues. If the cluster cannot be read, its origin decides.
-async fn find_own_log<'c>(ctx: &CallContext<'_>, catalog: &'c BackupCatalog, view: &ClusterView) -> Option<&'c ChangeLog> {
+async fn find_own_log<'c>(
+    ctx: &CallContext<'_>,
+    catalog: &'c BackupCatalog,
+    view: &ClusterView,
+) -> Option<&'c ChangeLog> {
     let live = LiveCluster::new(ctx.require_cluster().ok()?, view);
     match tokio::time::timeout(MATCH_TIMEOUT, find_live_log(&live, catalog.logs.logs.iter())).await {
         Ok(found) => found.map(|(log, _)| log),
         Err(_) => {
             let origin = ClusterOrigin::of_view(view);
-            let is_own = |log: &&ChangeLog| log.manifest.cluster_id == view.cluster_id && log.manifest.origin.is_same(&origin);
+            let is_own =
+                |log: &&ChangeLog| log.manifest.cluster_id == view.cluster_id && log.manifest.origin.is_same(&origin);
             catalog.logs.logs.iter().filter(is_own).max_by_key(|log| log.manifest.find_last_time())
         }
     }
@@ -97,10 +126,15 @@ async fn find_own_log<'c>(ctx: &CallContext<'_>, catalog: &'c BackupCatalog, vie
 
 /// Lists the backups of a cluster, also from before a loss of its data, but not those of another cluster with the same ID. The host is
 /// not compared, because this may be another one than that which saves the backups.
-fn list_own_backups<'c>(catalog: &'c BackupCatalog, view: &ClusterView, log: Option<&ChangeLog>) -> Vec<&'c BackupFile> {
+fn list_own_backups<'c>(
+    catalog: &'c BackupCatalog,
+    view: &ClusterView,
+    log: Option<&ChangeLog>,
+) -> Vec<&'c BackupFile> {
     let origin = ClusterOrigin::of_view(view);
     let of_cluster = || catalog.snapshots.backups.iter().filter(|backup| backup.metadata.cluster_id == view.cluster_id);
-    let has_origin = |backup: &&BackupFile| backup.metadata.lineage.as_ref().is_none_or(|it| it.origin.shares_urls(&origin));
+    let has_origin =
+        |backup: &&BackupFile| backup.metadata.lineage.as_ref().is_none_or(|it| it.origin.shares_urls(&origin));
     let mut histories: BTreeSet<HistoryId> = of_cluster().filter(has_origin).map(BackupFile::history_id).collect();
     histories.extend(log.map(|log| log.manifest.history_id));
     of_cluster().filter(|backup| histories.contains(&backup.history_id())).collect()
@@ -113,19 +147,26 @@ fn find_missing_copy(
     copies: Result<BackupCatalog>,
     now: UtcTimestamp,
 ) -> Option<(String, String)> {
-    let mut runs = own.iter().filter(|it| it.metadata.verified && !it.metadata.is_base && it.metadata.timestamp() <= now);
+    let mut runs =
+        own.iter().filter(|it| it.metadata.verified && !it.metadata.is_base && it.metadata.timestamp() <= now);
     let newest = runs.next()?;
     let copies = match copies {
         Ok(catalog) => catalog.snapshots,
         Err(error) => return Some((location.to_string(), error.to_single_line())),
     };
     let has_copy = |backup: &BackupFile| {
-        let is_as_new = |copy: &BackupFile| copy.history_id() == backup.history_id() && copy.metadata.time >= backup.metadata.time;
+        let is_as_new =
+            |copy: &BackupFile| copy.history_id() == backup.history_id() && copy.metadata.time >= backup.metadata.time;
         copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy))
     };
     // A run saves the backup first, so the copy of the newest one may still be on its way.
     let is_recent = now.0 - newest.metadata.timestamp().0 < COPY_TIME;
-    let is_uploading = copies.incomplete.iter().filter_map(|file| BackupFileName::from_path(&file.path)).any(|it| now.0 - to_timestamp(it.time).0 < COPY_TIME);
-    let is_fine = has_copy(newest) || is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
+    let is_uploading = copies
+        .incomplete
+        .iter()
+        .filter_map(|file| BackupFileName::from_path(&file.path))
+        .any(|it| now.0 - to_timestamp(it.time).0 < COPY_TIME);
+    let is_fine =
+        has_copy(newest) || is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
     (!is_fine).then(|| (location.to_string(), format!("it has no copy of {}", newest.path.display())))
 }

@@ -1,7 +1,7 @@
 //! Adds a backup to a directory or a bucket, from a cluster or from a local file, plain or encrypted.
 //!
 //! A check needs the whole plain snapshot in a file. Unless that file is the backup itself, it has no name, so that no kill leaves it
-//! behind. The upload follows the file while it grows, and is completed after the check.
+//! behind; for an encrypted base snapshot it is in memory, if it fits. The upload follows the file while it grows, and is completed after the check.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -66,22 +66,48 @@ pub(super) fn create_unnamed_file(dirs: &CallerDirs) -> Result<File> {
 /// Explains why the state directory is used, if writing to it failed.
 fn explain_work_file(ctx: &CallContext<'_>, source: Error) -> Error {
     match source.code() {
-        codes::DISK_FULL | codes::FILE_FAILED => WorkFileFailed { directory: ctx.caller_dirs().state.clone(), source }.into(),
+        codes::DISK_FULL | codes::FILE_FAILED => {
+            WorkFileFailed { directory: ctx.caller_dirs().state.clone(), source }.into()
+        }
         _ => source,
     }
 }
 
 /// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it after a kill.
-fn create_work_file(ctx: &CallContext<'_>) -> Result<(DatabaseFile, File)> {
+fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result<(DatabaseFile, File)> {
     let state = &ctx.caller_dirs().state;
-    let unnamed = create_unnamed_file(ctx.caller_dirs()).map_err(|error| explain_work_file(ctx, error))?;
-    let handles = Path::new(if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" });
-    let work = match handles.join(unnamed.as_raw_fd().to_string()) {
-        path if path.exists() => DatabaseFile::from_copy(state, path, unnamed),
-        _ => DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?,
+    let work = if in_memory {
+        DatabaseFile::create_temporary(state, state, true)?
+    } else {
+        let unnamed = create_unnamed_file(ctx.caller_dirs()).map_err(|error| explain_work_file(ctx, error))?;
+        let handles = Path::new(if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" });
+        match handles.join(unnamed.as_raw_fd().to_string()) {
+            path if path.exists() => DatabaseFile::from_copy(state, path, unnamed),
+            _ => DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?,
+        }
     };
     let file = OpenOptions::new().read(true).write(true).open(work.data_path());
     Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
+}
+
+/// Returns true if a file takes at most a quarter of the memory that the host has available, and of each limit of this process's
+/// control groups. The host may be that of a member.
+fn fits_in_memory(size: i64) -> bool {
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+    let (memory, groups) = (read("/proc/meminfo".as_ref()), read("/proc/self/cgroup".as_ref()));
+    let available = memory
+        .lines()
+        .find_map(|line| line.strip_prefix("MemAvailable:")?.trim().strip_suffix(" kB")?.parse::<i64>().ok());
+    let groups =
+        groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).flat_map(|group| Path::new(group).ancestors());
+    let files = groups.flat_map(|group| {
+        [
+            format!("/sys/fs/cgroup{}/memory.max", group.display()),
+            format!("/sys/fs/cgroup/memory{}/memory.limit_in_bytes", group.display()),
+        ]
+    });
+    let limits = files.filter_map(|file| read(file.as_ref()).trim().parse::<i64>().ok());
+    available.is_some_and(|kilobytes| size <= limits.fold(kilobytes.saturating_mul(1024), i64::min) / 4)
 }
 
 /// Reads a snapshot beside an upload or a watch, which need memory too.
@@ -111,15 +137,22 @@ impl CheckedSnapshot {
     ///
     /// # Errors
     /// The file cannot be read. Corruption is no error: the metadata records it.
-    pub(super) async fn check(ctx: &CallContext<'_>, path: &Path, origin: BackupMetadata, finder: &HistoryFinder<'_>) -> Result<Self> {
+    pub(super) async fn check(
+        ctx: &CallContext<'_>,
+        path: &Path,
+        origin: BackupMetadata,
+        finder: &HistoryFinder<'_>,
+    ) -> Result<Self> {
         let identify = async {
-            let read = |image: &BoltFile| Ok(read_revision_range(image, &read_applied_state(image)?)?.newest_revision());
+            let read =
+                |image: &BoltFile| Ok(read_revision_range(image, &read_applied_state(image)?)?.newest_revision());
             let revision = file_source::read_file(ctx, "folder", path, read).await.map_or(origin.revision, Revision);
             finder.identify_snapshot(ctx, path, (origin.timestamp(), revision)).await
         };
         let check = read_in_little_memory(ctx, path, |image| Ok(check_file(image)?));
         let (checked, history, lineage) = join3(check, read_history(ctx, path), identify).await;
-        let (checked, size) = (checked?, path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len());
+        let (checked, size) =
+            (checked?, path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len());
         let (revision, hash, total_keys) = match &checked.stats {
             // The rows of the last deletions may be compacted. A revision that is too low would look like lost data.
             Some(stats) => (Revision(checked.span.newest_revision()), stats.hash, stats.keys),
@@ -224,7 +257,8 @@ impl<'t> BackupTarget<'t> {
         lock: &BackupDirLock,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
         let pending = lock.start_backup(Utc::now())?;
-        let origin = async { self.receive_snapshot(ctx, source, NewFile::create(pending.snapshot_path(), false)?).await };
+        let origin =
+            async { self.receive_snapshot(ctx, source, NewFile::create(pending.snapshot_path(), false)?).await };
         let origin = origin.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
         let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), origin, finder).await?;
         let backup = pending.commit(lock, snapshot.metadata.clone())?;
@@ -238,11 +272,14 @@ impl<'t> BackupTarget<'t> {
         source: SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let (work, file) = create_work_file(ctx)?;
+        let size = source.0.statuses().map(|status| status.db_size).max().unwrap_or(0);
+        let is_secret = self.job == BackupJob::ChangeLog && !self.recipients.is_empty();
+        let (work, file) = create_work_file(ctx, is_secret && fits_in_memory(size))?;
         let (path, (finished, is_finished)) = (work.data_path().to_owned(), std::sync::mpsc::channel());
         let save = async {
             let new = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
-            let origin = self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
+            let origin =
+                self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
             let _ = finished.send(());
             match CheckedSnapshot::check(ctx, &path, origin, finder).await?.metadata {
                 metadata if metadata.verified => Ok(metadata),
@@ -250,16 +287,21 @@ impl<'t> BackupTarget<'t> {
             }
         };
         let name = self.reserve_name(Utc::now(), None, !self.recipients.is_empty())?;
-        let size = source.0.statuses().map(|status| status.db_size).max().unwrap_or(0);
         let (backup, metadata) = self.send(ctx, name, (&path, size, is_finished), self.recipients, save).await?;
         Ok((backup, CheckedSnapshot { metadata, path, origin: None, _work: Some(work) }))
     }
 
     /// Saves a snapshot to a file, and returns metadata with its times and its origin.
-    async fn receive_snapshot(&self, ctx: &CallContext<'_>, (view, member): SnapshotSource<'_>, file: NewFile) -> Result<BackupMetadata> {
+    async fn receive_snapshot(
+        &self,
+        ctx: &CallContext<'_>,
+        (view, member): SnapshotSource<'_>,
+        file: NewFile,
+    ) -> Result<BackupMetadata> {
         let started = UtcTimestamp::now();
         let saved = save_from_member(ctx, view, file, member).await?;
-        let etcd = view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
+        let etcd =
+            view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
         Ok(BackupMetadata {
             member_id: saved.member_id,
             member: saved.member,
@@ -284,7 +326,8 @@ impl<'t> BackupTarget<'t> {
         let no_keys = Recipients::default();
         let recipients = if metadata.is_encrypted() { &no_keys } else { self.recipients };
         let origin = origin.as_deref().map(file_name);
-        let name = self.reserve_name(metadata.time, origin.as_deref(), metadata.is_encrypted() || !recipients.is_empty())?;
+        let name =
+            self.reserve_name(metadata.time, origin.as_deref(), metadata.is_encrypted() || !recipients.is_empty())?;
         if let ReservedName::Final(name) = &name
             && BackupFileName::parse(name).is_none()
         {
@@ -382,7 +425,8 @@ impl<'t> BackupTarget<'t> {
 
     /// Writes the metadata file of a stored snapshot. After an error that file may exist, so the snapshot stays.
     async fn write_metadata(&self, name: &str, metadata: BackupMetadata) -> Result<BackupFile> {
-        let (files, path, text) = (&self.repository.files, self.build_path(name), metadata.to_text().map_err(Error::internal)?);
+        let (files, path, text) =
+            (&self.repository.files, self.build_path(name), metadata.to_text().map_err(Error::internal)?);
         if !files.create(&file_name(&metadata_path(&path)), text.into_bytes()).await? {
             return Err(BackupTargetError::NameTaken { path: metadata_path(&path) }.into());
         }
@@ -420,7 +464,9 @@ async fn read_history(ctx: &CallContext<'_>, path: &Path) -> Result<HistoryDiges
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot store the snapshot in {} while it is checked and uploaded", directory.display())]
 #[info(code = source.code())]
-#[help("no backup was saved; free enough space there for one snapshot, or set XDG_STATE_HOME to a writable directory on a larger disk")]
+#[help(
+    "no backup was saved; free enough space there for one snapshot, or set XDG_STATE_HOME to a writable directory on a larger disk"
+)]
 struct WorkFileFailed {
     directory: PathBuf,
     source: Error,

@@ -2,6 +2,8 @@
 
 use tokio::time::timeout;
 
+use crate::backup::BackupLocation;
+use crate::backup::status::read_backup_facts;
 use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts};
 use crate::change::diagnosis::finding::{ClusterFinding, build_rows};
 use crate::change::diagnosis::{DoctorRow, FindingCode, checks, facts, samples};
@@ -10,8 +12,6 @@ use crate::change::revision_samples::record_revision;
 use crate::change::unreachable_cluster::is_no_response;
 use crate::codes;
 use crate::endpoint::Endpoint;
-use crate::backup::BackupLocation;
-use crate::backup::status::read_backup_facts;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};
@@ -113,7 +113,7 @@ pub(super) async fn examine_cluster(
         backups.map(|directory| replay.choose_backup_dir(Some(&directory))).transpose()?;
         let facts = replay.lock().facts.clone();
         let (findings, facts) = assess_and_record(ctx, facts).await?;
-        let reading = build_reading("the recording".to_owned(), list_gauges(ctx, &facts));
+        let reading = build_reading("the recording".to_owned(), list_gauges(&facts));
         return Ok(ClusterExamination { findings, facts: Some(facts), reading });
     }
     let name = ctx.require_settings()?.display_name();
@@ -137,7 +137,7 @@ pub(super) async fn examine_cluster(
     let findings = match facts::gather_facts(ctx, sample, read_own_backups).await {
         Ok(facts) => {
             let (findings, facts) = assess_and_record(ctx, facts).await?;
-            let reading = build_reading(name, list_gauges(ctx, &facts));
+            let reading = build_reading(name, list_gauges(&facts));
             return Ok(ClusterExamination { findings, facts: Some(facts), reading });
         }
         Err(error) if is_no_response(&error) => {
@@ -168,13 +168,13 @@ fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
 }
 
 /// Lists the metrics for monitoring systems. `docs/scheduled-maintenance.md` has a row for each.
-fn list_gauges(ctx: &CallContext<'_>, facts: &ClusterFacts) -> Vec<ReadingGauge> {
+fn list_gauges(facts: &ClusterFacts) -> Vec<ReadingGauge> {
     let serving = facts.view.members.iter().filter(|member| facts.is_serving(member)).count();
     let mut gauges = vec![
         ReadingGauge::new("members", "Number of members.", facts.members.len()),
         ReadingGauge::new("members_serving", "Number of members that serve requests from this host.", serving),
     ];
-    gauges.extend(describe_backups(ctx, &facts.backups));
+    gauges.extend(describe_backups(&facts.backups));
     for (member, known) in facts.each_member() {
         for (kind, presented) in
             [("server", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())]

@@ -12,13 +12,13 @@ use crate::args::{Kind, Typed};
 use crate::backup::hints::suggest_backup_before;
 use crate::backup::point_in_time::{find_profile_log, is_location, read_catalog_of, warn_not_read};
 use crate::backup::selection::RestoreLimitError;
-use crate::format::changes::PastLimit;
 use crate::caller_dirs::CallerDirs;
 use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
 use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
 use crate::codes;
 use crate::data_source::{DbFile, split_point_in_time};
+use crate::format::changes::PastLimit;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
@@ -241,12 +241,15 @@ impl Operation for HistoryOperation {
         let newest = RowBuffer { hides_puts: args.deleted, ..RowBuffer::new(check_limit(args.limit)?, args.object) };
         let keys = select_keys(args.key, args.prefix)?;
         let last_revision = args.revision.map(Revision);
-        let mut filter = EventFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at, last_revision };
+        let mut filter =
+            EventFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at, last_revision };
         if let Some(file) = &ctx.file {
             let (path, limit) = split_point_in_time(&file.path).unwrap_or((file.path.clone(), PastLimit::End));
             match limit {
                 PastLimit::Time(time) => filter.until = filter.until.or(Some(time)),
-                PastLimit::Revision(revision) => filter.last_revision = filter.last_revision.or(Some(Revision(revision))),
+                PastLimit::Revision(revision) => {
+                    filter.last_revision = filter.last_revision.or(Some(Revision(revision)))
+                }
                 PastLimit::End => {}
             }
             if is_location(&path) || limit != PastLimit::End {
@@ -269,7 +272,12 @@ impl Operation for HistoryOperation {
 }
 
 /// Streams the history in a backup location: that of its change logs, or else of its newest snapshot.
-async fn read_location(ctx: &CallContext<'_>, path: &Path, filter: EventFilter, newest: RowBuffer) -> Result<RowStream<HistoryRow>> {
+async fn read_location(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    filter: EventFilter,
+    newest: RowBuffer,
+) -> Result<RowStream<HistoryRow>> {
     let (catalog, base) = read_catalog_of(ctx, path).await?;
     let routes = list_location_routes(ctx, &catalog, base.as_deref(), &filter)?;
     if !routes.is_empty() {
@@ -277,9 +285,13 @@ async fn read_location(ctx: &CallContext<'_>, path: &Path, filter: EventFilter, 
         return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
     }
     if let Some(argument) = filter.find_limit() {
-        return Err(RestoreLimitError::NotFollowed { location: catalog.location, argument, problem: String::new() }.into());
+        return Err(
+            RestoreLimitError::NotFollowed { location: catalog.location, argument, problem: String::new() }.into()
+        );
     }
-    let Some(route) = catalog.find_newest(ctx.caller_dirs())? else { return read_history(ctx, filter, newest, None).await };
+    let Some(route) = catalog.find_newest(ctx.caller_dirs())? else {
+        return read_history(ctx, filter, newest, None).await;
+    };
     ctx.inform(format!("reading {}: revision {}", route.base_path.display(), route.revision));
     read_history(&ctx.with_file(DbFile { path: route.base_path, skip_hash_check: false }), filter, newest, None).await
 }
@@ -506,9 +518,10 @@ impl EventFilter {
 
     /// Returns false if a row is known to be outside the range.
     fn has_time(&self, row: &HistoryRow) -> bool {
-        self.last_revision.is_none_or(|last| row.revision <= last) && row.time.is_none_or(|time| {
-            self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
-        })
+        self.last_revision.is_none_or(|last| row.revision <= last)
+            && row.time.is_none_or(|time| {
+                self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
+            })
     }
 }
 

@@ -3,6 +3,7 @@
 use futures_util::future::{join_all, join4};
 use tokio::time::timeout;
 
+use crate::backup::recorded::record_backups;
 use crate::change::access::{USERS_AND_ROLES, observe_lockout};
 use crate::change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
 use crate::change::diagnosis::DoctorRow;
@@ -12,7 +13,6 @@ use crate::change::replay::{RECORDING_FORMAT, Recording, name_host_check};
 use crate::change::{HostAccess, observe_hosts};
 use crate::file::NewFile;
 use crate::host::MemberDriver;
-use crate::backup::recorded::record_backups;
 use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
 use crate::ops::doctor::{assess_recording, check_sample, read_backups};
 use crate::ops::prelude::*;

@@ -9,7 +9,7 @@ fn time(second: u32) -> DateTime<Utc> {
 
 /// Saves a backup with a time in this second.
 fn save_backup_at(directory: &Path, second: u32) -> BackupFile {
-    let lock = BackupDirLock::acquire(directory, CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(directory, CLUSTER, BackupJob::Snapshot).unwrap();
     let pending = lock.start_backup(time(second)).unwrap();
     std::fs::write(pending.snapshot_path(), b"snapshot").unwrap();
     pending
@@ -42,7 +42,7 @@ fn backups_are_added_and_deleted_completely() {
     assert_eq!(second.path.file_name().unwrap(), "abc-20261127T123001Z_2.db");
     let found = read_directory(&directory).unwrap();
     assert_eq!((found.backups, found.invalid), (vec![third.clone(), second.clone(), backup.clone()], vec![]));
-    let lock = BackupDirLock::acquire(&directory, CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(&directory, CLUSTER, BackupJob::Snapshot).unwrap();
     [&backup, &backup, &second, &third].iter().for_each(|backup| lock.delete_backup(backup).unwrap());
     assert_eq!(names(&directory), [""; 0]);
 }
@@ -52,7 +52,7 @@ fn failed_deletion_does_not_stop_the_others() {
     let directory = tempfile::tempdir().unwrap();
     let all = [3, 2, 1].map(|second| save_backup_at(directory.path(), second));
     std::fs::create_dir(partial_metadata_path(&all[0].path)).unwrap();
-    let removed = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap().remove_all(&all);
+    let removed = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap().remove_all(&all);
     assert_eq!((removed.is_err(), read_directory(directory.path()).unwrap().backups), (true, vec![]));
 }
 
@@ -62,7 +62,7 @@ fn leftover_that_cannot_be_removed_does_no_harm() {
     let stuck = directory.path().join("abc-20261127T123001Z.db.unfinished");
     std::fs::create_dir(&stuck).unwrap();
     std::fs::write(directory.path().join("abc-20261127T123002Z.db.unfinished"), b"x").unwrap();
-    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     let mut removed: Vec<_> =
         lock.remove_leftovers().unwrap().into_iter().map(|(_, removed)| removed.is_ok()).collect();
     removed.sort();
@@ -80,7 +80,10 @@ fn concurrent_deletion_leaves_no_invalid_backup() {
         let runs = scope.spawn(|| {
             for second in 0..60 {
                 let backup = save_backup_at(directory.path(), second);
-                BackupDirLock::acquire(directory.path(), CLUSTER).unwrap().delete_backup(&backup).unwrap();
+                BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot)
+                    .unwrap()
+                    .delete_backup(&backup)
+                    .unwrap();
             }
         });
         while !runs.is_finished() {
@@ -93,7 +96,7 @@ fn concurrent_deletion_leaves_no_invalid_backup() {
 fn later_backup_in_a_second_is_newer_after_deletions() {
     let directory = tempfile::tempdir().unwrap();
     let all: Vec<_> = (0..11).map(|_| save_backup_at(directory.path(), 1)).collect();
-    BackupDirLock::acquire(directory.path(), CLUSTER).unwrap().delete_backup(&all[0]).unwrap();
+    BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap().delete_backup(&all[0]).unwrap();
     let last = save_backup_at(directory.path(), 1);
     assert_eq!(last.path.file_name().unwrap(), "abc-20261127T123001Z_12.db");
     let newest_first: Vec<_> = all[1..].iter().chain([&last]).rev().cloned().collect();
@@ -104,8 +107,8 @@ fn later_backup_in_a_second_is_newer_after_deletions() {
 fn next_run_removes_leftovers_of_a_killed_one() {
     let (directory, stem) = (tempfile::tempdir().unwrap(), "abc-20261127T123001Z");
     let whole = save_backup_at(directory.path(), 0);
-    let whole =
-        [whole.path.clone(), metadata_path(&whole.path)].map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
+    let whole = [whole.path.clone(), metadata_path(&whole.path)]
+        .map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
     // The files at each point at which a run can be killed, in order.
     let points: [&[&str]; 6] = [
         &["db.unfinished.0123456789abcdef.part"],
@@ -124,7 +127,7 @@ fn next_run_removes_leftovers_of_a_killed_one() {
         std::fs::write(&other, b"x").unwrap();
         let found = read_directory(directory.path()).unwrap();
         assert_eq!((found.backups.len(), found.invalid), (1, vec![]), "{left:?}");
-        let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+        let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
         let removed = remove_leftovers(&lock);
         assert_eq!(removed.len(), left.iter().filter(|end| end.starts_with("db")).count(), "{removed:?}");
         assert!(other.exists());
@@ -140,13 +143,15 @@ fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
     let plain = save_backup_at(directory.path(), 1);
     // A user's own encrypted copy is no backup.
     std::fs::write(plain.path.with_added_extension("age"), b"x").unwrap();
-    let (lock, before) = (BackupDirLock::acquire(directory.path(), CLUSTER).unwrap(), names(directory.path()));
+    let (lock, before) =
+        (BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap(), names(directory.path()));
     let start = || {
         let pending = lock.start_named_backup(&choose_tagged_name(CLUSTER, time(2), "db.age")).unwrap();
         std::fs::write(pending.snapshot_path(), b"secret").unwrap();
         pending
     };
-    let metadata = BackupMetadata { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.metadata.clone() };
+    let metadata =
+        BackupMetadata { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.metadata.clone() };
     let (encrypted, killed) = (start().commit(&lock, metadata.clone()).unwrap(), start());
     write_metadata(&killed.path, &metadata).unwrap();
     std::fs::write(killed.snapshot_path().with_added_extension("0123456789abcdef.part"), b"s").unwrap();
@@ -163,7 +168,7 @@ fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
 fn unfinished_backups_of_other_machines_are_kept() {
     let directory = tempfile::tempdir().unwrap();
     let lock = |machine: &str| {
-        let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+        let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
         lock._file.0.unlock().unwrap();
         BackupDirLock { scope: machine.to_owned(), ..lock }
     };
@@ -198,7 +203,7 @@ fn unfinished_backups_of_other_machines_are_kept() {
 #[test]
 fn failed_backup_leaves_no_files() {
     let directory = tempfile::tempdir().unwrap();
-    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     let pending = lock.start_backup(time(1)).unwrap();
     std::fs::write(pending.snapshot_path(), b"x").unwrap();
     drop(pending);
@@ -219,16 +224,16 @@ fn failed_backup_leaves_no_files() {
 #[test]
 fn only_one_run_per_cluster_holds_the_lock() {
     let directory = tempfile::tempdir().unwrap();
-    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     assert!(lock.is_locked());
-    let error = BackupDirLock::acquire(directory.path(), CLUSTER).err().unwrap();
+    let error = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).err().unwrap();
     assert_eq!(
         (error.code(), error.argument_name(), error.is_retryable()),
         ("backup_in_progress", Some("folder"), true)
     );
-    drop(BackupDirLock::acquire(directory.path(), ClusterId(7)).unwrap());
+    drop(BackupDirLock::acquire(directory.path(), ClusterId(7), BackupJob::Snapshot).unwrap());
     drop(lock);
-    BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+    BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
 }
 
 #[test]
@@ -290,7 +295,7 @@ fn invalid_backups_are_listed_and_other_files_ignored() {
     abc-20261127T123002Z.db: its note cannot be read: EOF while parsing an object at line 1 column 18
     abc-20261127T123001Z.db: its note is missing
     ");
-    let lock = BackupDirLock::acquire(directory.path(), CLUSTER).unwrap();
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     let before: Vec<_> = names(directory.path()).into_iter().filter(|name| !name.contains("T123008Z")).collect();
     assert_eq!(remove_leftovers(&lock), ["abc-20261127T123008Z.db.unfinished"]);
     assert_eq!(names(directory.path()), before);
@@ -306,9 +311,9 @@ fn unreadable_directory_is_an_error() {
     let errors = [
         read_directory(&directory.path().join("none")).unwrap_err(),
         read_directory(&file).unwrap_err(),
-        BackupDirLock::acquire(&file, CLUSTER).err().unwrap(),
-        BackupDirLock::acquire(&link, CLUSTER).err().unwrap(),
-        BackupDirLock::acquire(&file.join("folder"), CLUSTER).err().unwrap(),
+        BackupDirLock::acquire(&file, CLUSTER, BackupJob::Snapshot).err().unwrap(),
+        BackupDirLock::acquire(&link, CLUSTER, BackupJob::Snapshot).err().unwrap(),
+        BackupDirLock::acquire(&file.join("folder"), CLUSTER, BackupJob::Snapshot).err().unwrap(),
     ];
     let errors = summarize_errors(errors).replace(&directory.path().display().to_string(), "/DIR");
     insta::assert_snapshot!(errors, @"

@@ -22,16 +22,22 @@ pub(super) struct ClusterState {
 }
 
 /// Reads the state from a member other than the watched one, if there is one.
-pub(super) async fn read_cluster_state(cluster: &Arc<Cluster>, id: ClusterId, watched: Option<MemberId>) -> Result<ClusterState> {
+pub(super) async fn read_cluster_state(
+    cluster: &Arc<Cluster>,
+    id: ClusterId,
+    watched: Option<MemberId>,
+) -> Result<ClusterState> {
     let view = observe_cluster(cluster, ObserveDepth::Reads).await?;
     let source = view.list_serving_voters().into_iter().min_by_key(|voter| Some(voter.member.id) == watched);
-    let endpoint = source.and_then(|source| source.endpoint.as_ref()).filter(|_| view.confirmed && view.cluster_id == id);
+    let endpoint =
+        source.and_then(|source| source.endpoint.as_ref()).filter(|_| view.confirmed && view.cluster_id == id);
     let node = cluster.node(endpoint.ok_or_else(|| Error::internal("no member of the cluster is healthy"))?)?;
     let page = match node.read_http_page("/metrics", cluster.call_deadline()).await {
         Err(error) if error.is_retryable() => return Err(error),
         page => page.map(|page| page.text).unwrap_or_default(),
     };
-    let members: Vec<_> = view.members.iter().map(|it| (it.member.id, &it.member.peer_urls, it.member.is_learner)).collect();
+    let members: Vec<_> =
+        view.members.iter().map(|it| (it.member.id, &it.member.peer_urls, it.member.is_learner)).collect();
     let alarms: BTreeSet<_> = view.alarms.iter().map(|alarm| format!("{alarm:?}")).collect();
     let version = match page.lines().find(|line| line.starts_with(CLUSTER_VERSION_METRIC) && line.ends_with(" 1")) {
         Some(line) => line.to_owned(),
@@ -48,7 +54,8 @@ pub(super) async fn read_cluster_state(cluster: &Arc<Cluster>, id: ClusterId, wa
 async fn describe_access(cluster: &Cluster, view: &ClusterView, node: &Node, metrics: &str) -> Result<String> {
     let is_modern = |version: Version| (version.major, version.minor) >= (3, 5);
     // `AuthStatus` crashes members of 3.4, so every member must be known to be newer.
-    let is_safe = view.members.iter().all(|member| member.etcd_version().is_some_and(is_modern)) && view.downgrade_target().is_none();
+    let is_safe = view.members.iter().all(|member| member.etcd_version().is_some_and(is_modern))
+        && view.downgrade_target().is_none();
     let revision = metrics.lines().find_map(|line| line.strip_prefix(AUTH_REVISION_METRIC));
     // Only `AuthStatus` shows that authentication was enabled. It is a raft proposal, so a cluster that never had a user is spared it.
     if is_safe && revision != Some("1") {

@@ -38,7 +38,9 @@ fn select_expired_bases(
     now: UtcTimestamp,
 ) -> Vec<BackupFile> {
     let bases = catalog.list_bases(history);
-    let is_free = |base: &&BackupFile| now.0 - base.metadata.timestamp().0 > keep.0 && !protected.contains(&file_name(&base.path));
+    let is_free = |base: &&BackupFile| {
+        now.0 - base.metadata.timestamp().0 > keep.0 && !protected.contains(&file_name(&base.path))
+    };
     settings.keep_bases.select_expired(&bases, now).into_iter().filter(is_free).cloned().collect()
 }
 
@@ -67,7 +69,12 @@ pub(super) async fn clean_location(
         }
     }
     for log in replaced.iter().chain([&own]).filter_map(|history| catalog.find_log(*history)) {
-        let stale = catalog.logs.list_stale_markers(log, &catalog.list_bases(log.manifest.history_id), settings.keep_changes, now);
+        let stale = catalog.logs.list_stale_markers(
+            log,
+            &catalog.list_bases(log.manifest.history_id),
+            settings.keep_changes,
+            now,
+        );
         is_changed |= !stale.is_empty();
         repository.delete_markers(&stale).await?;
     }
@@ -83,20 +90,33 @@ pub(super) async fn clean_location(
         return Ok(());
     }
     let target = BackupTarget::open(ctx, repository, cluster_id, &settings.recipients, BackupJob::ChangeLog)?;
-    delete_backups(ctx, &target, &expired, |base| ctx.inform(format!("deleted the expired base snapshot {}", base.path.display()))).await.map(drop)
+    delete_backups(ctx, &target, &expired, |base| {
+        ctx.inform(format!("deleted the expired base snapshot {}", base.path.display()))
+    })
+    .await
+    .map(drop)
 }
 
 /// Lists the files that a writer of a history would delete now.
-pub(super) fn list_expired(ctx: &CallContext<'_>, catalog: &BackupCatalog, own: HistoryId, settings: &FollowSettings) -> Vec<PathBuf> {
+pub(super) fn list_expired(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    own: HistoryId,
+    settings: &FollowSettings,
+) -> Vec<PathBuf> {
     let (now, mut paths) = (UtcTimestamp::now(), Vec::new());
     let histories = catalog.list_replaced_by(ctx.caller_dirs(), own).into_iter().chain([own]);
     for log in histories.filter_map(|history| catalog.find_log(history)) {
         let (history, keep) = (log.manifest.history_id, log.manifest.choose_keep_changes(settings.keep_changes));
         let expiry = if history == own { log.plan_expiry(keep, now) } else { log.plan_final_expiry(keep, now) };
         let mut protected = catalog.list_protected(now);
-        expiry.bases.iter().for_each(|released| drop(protected.remove(&released.base.file)));
+        protected.retain(|name| expiry.bases.iter().all(|released| released.base.file != *name));
         paths.extend(expiry.list_paths());
-        paths.extend(select_expired_bases(catalog, (history, keep), (settings, &protected), now).into_iter().map(|base| base.path));
+        paths.extend(
+            select_expired_bases(catalog, (history, keep), (settings, &protected), now)
+                .into_iter()
+                .map(|base| base.path),
+        );
     }
     paths
 }

@@ -43,7 +43,9 @@ pub(super) async fn compare_hash(ctx: &CallContext<'_>, route: &RecoveryRoute) -
         return Ok(HashOutcome::Unreadable);
     }
     match compare_members(ctx, route).await {
-        Err(error) if matches!(error.code(), codes::IDENTITY_MISSING | codes::IDENTITY_WRONG | codes::OBJECT_ARCHIVED) => {
+        Err(error)
+            if matches!(error.code(), codes::IDENTITY_MISSING | codes::IDENTITY_WRONG | codes::OBJECT_ARCHIVED) =>
+        {
             Ok(HashOutcome::Unreadable)
         }
         Err(error) if CORRUPTION_CODES.contains(&error.code()) => Ok(HashOutcome::Corrupt(error)),
@@ -59,9 +61,12 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
     voters.sort_by_key(|voter| Some(voter.member.id) == leader);
     let mut outcome = HashOutcome::Unknown;
     for endpoint in voters.iter().filter_map(|voter| voter.endpoint.as_ref()) {
-        let Ok(Some((live, compacted))) = read_hash(cluster, &*cluster.node(endpoint)?, route.revision).await else { continue };
+        let Ok(Some((live, compacted))) = read_hash(cluster, &*cluster.node(endpoint)?, route.revision).await else {
+            continue;
+        };
         let (segments, until) = (route.fetch_segments(ctx).await?, route.limit);
-        let compute = move |base: &BoltFile| PastStore { base, segments: &segments.files, until }.compute_hashkv(compacted);
+        let compute =
+            move |base: &BoltFile| PastStore { base, segments: &segments.files, until }.compute_hashkv(compacted);
         let own = read_in_little_memory(ctx, &route.base_path, compute).await?;
         match (own.compacted == compacted, own.hash == live) {
             (true, true) => return Ok(HashOutcome::Equal),

@@ -65,7 +65,12 @@ pub(super) struct Housekeeper<'k> {
 }
 
 impl<'k> Housekeeper<'k> {
-    pub(super) fn new(ctx: &'k CallContext<'k>, shared: &'k FollowShared, repository: &BackupRepository, end: Option<Instant>) -> Self {
+    pub(super) fn new(
+        ctx: &'k CallContext<'k>,
+        shared: &'k FollowShared,
+        repository: &BackupRepository,
+        end: Option<Instant>,
+    ) -> Self {
         let now = Instant::now();
         Housekeeper {
             ctx,
@@ -111,7 +116,9 @@ impl<'k> Housekeeper<'k> {
                 match self.run_pass(spool, id).await {
                     Ok(()) => (pause, _) = (Duration::ZERO, failure.clear()),
                     Err(error) if error.code() == codes::WRITER_REPLACED => return Err(error),
-                    Err(error) if self.is_unproven && !error.is_retryable() && error.code() != codes::NO_QUORUM => return Err(error),
+                    Err(error) if self.is_unproven && !error.is_retryable() && error.code() != codes::NO_QUORUM => {
+                        return Err(error);
+                    }
                     Err(error) => {
                         failure.report(self.shared, "maintenance of the backups failed and will be retried", &error);
                         // Each attempt with a corrupt cluster leaves a corrupt backup.
@@ -153,7 +160,9 @@ impl<'k> Housekeeper<'k> {
         let can_save = is_recording && now >= self.next_base;
         let Some((_, base, last)) = self.last_pass.as_ref().filter(|(known, ..)| *known == id) else { return can_save };
         let is_sent = async |needed: Revision| match self.shared.writer() {
-            Some(writer) => writer.last_entry().await.manifest.find_chain(id.chain).is_some_and(|chain| chain.revision >= needed),
+            Some(writer) => {
+                writer.last_entry().await.manifest.find_chain(id.chain).is_some_and(|chain| chain.revision >= needed)
+            }
             None => false,
         };
         last.elapsed() >= self.longest_pause().min(self.shortest_interval())
@@ -182,7 +191,8 @@ impl<'k> Housekeeper<'k> {
         } else if state.is_some_and(|state| state.cluster != base.state.cluster) {
             Some("the members, the alarms or the etcd version have changed")
         } else {
-            (state.is_some_and(|it| it.access != base.state.access) && Instant::now() >= self.next_access_base).then_some(ACCESS_CHANGED)
+            (state.is_some_and(|it| it.access != base.state.access) && Instant::now() >= self.next_access_base)
+                .then_some(ACCESS_CHANGED)
         }
     }
 
@@ -214,14 +224,20 @@ impl<'k> Housekeeper<'k> {
         let cleaned = clean_log(self.ctx, (&writer, spool), log, &settings).await;
         let mut result = Ok(());
         if matches!(cleaned, Ok(true)) || Instant::now() >= self.next_catalog {
-            self.next_catalog = Instant::now() + settings.keep_changes.map_or(CATALOG_INTERVAL, |it| CATALOG_INTERVAL.min(it.to_duration() / 2));
+            self.next_catalog = Instant::now()
+                + settings.keep_changes.map_or(CATALOG_INTERVAL, |it| CATALOG_INTERVAL.min(it.to_duration() / 2));
             result = clean_location(self.ctx, (&writer, spool), &mut self.claimer, &settings).await;
         }
         based.and(cleaned).and(result)
     }
 
     /// Checks the newest base snapshot of a chain and its segments, and saves a new one if that is due.
-    async fn keep_base_current(&mut self, spool: &SegmentSpool, (writer, log): (&LogWriter, &ChangeLog), id: ChainId) -> Result<()> {
+    async fn keep_base_current(
+        &mut self,
+        spool: &SegmentSpool,
+        (writer, log): (&LogWriter, &ChangeLog),
+        id: ChainId,
+    ) -> Result<()> {
         let Some(chain) = log.manifest.find_chain(id.chain).filter(|chain| !chain.is_closed) else {
             self.shared.lock_state().rejected = Some(id);
             return Ok(());
@@ -236,17 +252,26 @@ impl<'k> Housekeeper<'k> {
         (self.last_pass, self.is_unproven) = (Some((id, route.base.clone(), Instant::now())), false);
         let size: u64 = route.segments.iter().skip(1).map(|segment| segment.file.size).sum();
         let is_large = size > MAX_SEGMENTS_SIZE.max(route.base.size);
-        let outdated = self.find_outdated(&route.base).or(is_large.then_some("the segments have become larger than the last one"));
+        let outdated =
+            self.find_outdated(&route.base).or(is_large.then_some("the segments have become larger than the last one"));
         let can_save = self.shared.lock_state().is_recording() && Instant::now() >= self.next_base;
         let checked = self.check_hash(writer, &route, id, outdated.is_some() && can_save).await;
         match checked.as_ref().ok().copied().flatten().or(outdated) {
-            Some(reason) if self.shared.lock_state().rejected != Some(id) => self.save_base(spool, id, reason).await.and(checked.map(drop)),
+            Some(reason) if self.shared.lock_state().rejected != Some(id) => {
+                self.save_base(spool, id, reason).await.and(checked.map(drop))
+            }
             _ => checked.map(drop),
         }
     }
 
     /// Compares the hash after a new connection, and before the next base snapshot. Returns a reason to save one.
-    async fn check_hash(&mut self, writer: &LogWriter, route: &RecoveryRoute, id: ChainId, is_last: bool) -> Result<Option<&'static str>> {
+    async fn check_hash(
+        &mut self,
+        writer: &LogWriter,
+        route: &RecoveryRoute,
+        id: ChainId,
+        is_last: bool,
+    ) -> Result<Option<&'static str>> {
         let pending = self.shared.lock_state().unchecked;
         let is_covered = pending.is_some_and(|check| route.revision >= check.needed);
         if !(is_covered && Instant::now() >= self.next_check || is_last && !route.segments.is_empty()) {
@@ -259,22 +284,31 @@ impl<'k> Housekeeper<'k> {
         self.next_check = Instant::now() + (start.elapsed() * PAUSE_FACTOR).max(pause);
         let required = pending.filter(|check| check.is_required && is_covered);
         let at_base = ChainPoint { chain: id.chain, time: route.base.time, revision: route.base.revision };
-        let end_check = || self.shared.lock_state().unchecked.take_if(|now| is_covered && Some(*now) == pending).map(drop);
+        let end_check =
+            || self.shared.lock_state().unchecked.take_if(|now| is_covered && Some(*now) == pending).map(drop);
         let (end, problem) = match (outcome, required) {
             (HashOutcome::Equal, _) => {
                 end_check();
                 self.shared.inform(format!("the hash at revision {} matches the cluster's", route.revision));
                 return Ok(None);
             }
-            (HashOutcome::Different, _) => (pending.map_or(at_base, |check| check.since), "the hash differs from the cluster's"),
+            (HashOutcome::Different, _) => {
+                (pending.map_or(at_base, |check| check.since), "the hash differs from the cluster's")
+            }
             // On an idle cluster, the next write makes the comparison possible.
-            (HashOutcome::Unknown, Some(check)) if route.revision == check.since.revision || !is_last => return Ok(None),
+            (HashOutcome::Unknown, Some(check)) if route.revision == check.since.revision || !is_last => {
+                return Ok(None);
+            }
             (HashOutcome::Unknown | HashOutcome::Unreadable | HashOutcome::Corrupt(_), Some(check)) => {
                 (check.since, "they cannot be compared with the cluster")
             }
             (HashOutcome::Unknown | HashOutcome::Unreadable, None) => return Ok(end_check().and(None)),
             (HashOutcome::Corrupt(error), None) => {
-                self.warn_once(format!("the change log since {} is corrupt: {}", route.base.file, error.to_single_line()));
+                self.warn_once(format!(
+                    "the change log since {} is corrupt: {}",
+                    route.base.file,
+                    error.to_single_line()
+                ));
                 return Ok(Some("the last one cannot be continued"));
             }
         };
@@ -285,7 +319,9 @@ impl<'k> Housekeeper<'k> {
             state.chain == Some(id) && state.watched.is_some()
         };
         if is_current {
-            writer.commit(|manifest| manifest.find_chain_mut(id.chain).into_iter().for_each(|chain| chain.close_at(end))).await?;
+            writer
+                .commit(|manifest| manifest.find_chain_mut(id.chain).into_iter().for_each(|chain| chain.close_at(end)))
+                .await?;
             self.shared.warn(format!("the events after revision {} are discarded: {problem}", end.revision));
             self.shared.lock_state().rejected = Some(id);
         }
@@ -304,7 +340,8 @@ impl<'k> Housekeeper<'k> {
         if reason == ACCESS_CHANGED {
             self.next_access_base = Instant::now() + ACCESS_BASE_INTERVAL;
         }
-        (self.last_pass, self.is_unproven, self.next_catalog) = (Some((id, base, Instant::now())), false, Instant::now());
+        (self.last_pass, self.is_unproven, self.next_catalog) =
+            (Some((id, base, Instant::now())), false, Instant::now());
         self.warning.clear();
         let mut state = self.shared.lock_state();
         (state.bases, state.lacks_base) = (state.bases + 1, false);
@@ -324,11 +361,13 @@ impl<'k> Housekeeper<'k> {
         let (catalog, live) = (repository.read_catalog_if_any().await?, LiveCluster::new(&self.shared.cluster, &view));
         settings.check_plaintext(&catalog, id.cluster_id)?;
         let recorded = catalog.logs.logs.iter().find(|log| log.manifest.find_chain(id.chain).is_some());
-        let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: recorded.map(|log| log.manifest.history_id) };
+        let finder =
+            HistoryFinder { catalog: &catalog, live: &live, recorded: recorded.map(|log| log.manifest.history_id) };
         let start = Instant::now();
-        let (backup, _) = BackupTarget::open(self.ctx, &repository, id.cluster_id, &settings.recipients, BackupJob::ChangeLog)?
-            .save_from_cluster(self.ctx, (&view, None), &finder)
-            .await?;
+        let (backup, _) =
+            BackupTarget::open(self.ctx, &repository, id.cluster_id, &settings.recipients, BackupJob::ChangeLog)?
+                .save_from_cluster(self.ctx, (&view, None), &finder)
+                .await?;
         self.next_base = Instant::now() + (start.elapsed() * PAUSE_FACTOR).saturating_sub(STATE_INTERVAL);
         if !backup.metadata.verified {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
@@ -353,7 +392,11 @@ impl<'k> Housekeeper<'k> {
                 let state = self.shared.lock_state();
                 (state.chain, state.confirmed)
             };
-            if chain != Some(id) || confirmed >= Some(saved) || self.has_ended(true) || start.elapsed() > CONFIRMATION_WAIT {
+            if chain != Some(id)
+                || confirmed >= Some(saved)
+                || self.has_ended(true)
+                || start.elapsed() > CONFIRMATION_WAIT
+            {
                 return chain == Some(id) && confirmed >= Some(saved);
             }
             sleep(MAX_PAUSE).await;

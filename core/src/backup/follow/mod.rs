@@ -58,15 +58,21 @@ pub(crate) struct FollowOutcome {
 ///
 /// # Errors
 /// The first start fails, the last events cannot be sent, or nothing can be restored at the end.
-pub(crate) async fn follow_cluster(ctx: &CallContext<'_>, repository: &BackupRepository, options: &FollowOptions) -> Result<FollowOutcome> {
+pub(crate) async fn follow_cluster(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    options: &FollowOptions,
+) -> Result<FollowOutcome> {
     let (cluster, (events, mut received)) = (Arc::clone(ctx.require_cluster()?), unbounded_channel());
     let settings = Mutex::new(Arc::new(FollowSettings::new(ctx, options, cluster.profile(), &repository.location)?));
-    let shared = Arc::new(FollowShared { cluster, max_lag: options.max_lag, events, settings, state: Mutex::default() });
+    let shared =
+        Arc::new(FollowShared { cluster, max_lag: options.max_lag, events, settings, state: Mutex::default() });
     let end = options.duration.and_then(|duration| Instant::now().checked_add(duration.to_duration()));
     let keeper = Housekeeper::new(ctx, &shared, repository, end);
     let mut run = FollowRun { ctx, shared: &shared, repository, end, keeper, history: None };
     let done = {
-        let (mut work, mut reload) = (Box::pin(run.run_sessions()), Box::pin(reload_settings(ctx, &shared, options, repository)));
+        let (mut work, mut reload) =
+            (Box::pin(run.run_sessions()), Box::pin(reload_settings(ctx, &shared, options, repository)));
         loop {
             tokio::select! {
                 biased;
@@ -111,15 +117,23 @@ async fn reload_settings(
     let (first, mut failure) = (shared.cluster.profile(), RepeatedFailure::default());
     // Settings from Nushell's configuration are in no file.
     let is_stored = reread_profile(ctx, first).is_ok_and(|it| {
-        (&it.name, &it.encrypt_to, &it.maintain, &it.backups) == (&first.name, &first.encrypt_to, &first.maintain, &first.backups)
+        (&it.name, &it.encrypt_to, &it.maintain, &it.backups)
+            == (&first.name, &first.encrypt_to, &first.maintain, &first.backups)
     });
     loop {
         sleep(SETTINGS_INTERVAL).await;
-        let (old, profile) = (shared.settings(), if is_stored { reread_profile(ctx, first) } else { Ok(first.clone()) });
-        let new = profile.and_then(|profile| FollowSettings::new(ctx, options, &profile, &repository.location)).and_then(|new| {
-            let is_dropped = new.must_check_plaintext() && !old.keys.is_empty();
-            if is_dropped { Err(PlaintextRefused { location: repository.location.clone() }.into()) } else { Ok(new) }
-        });
+        let (old, profile) =
+            (shared.settings(), if is_stored { reread_profile(ctx, first) } else { Ok(first.clone()) });
+        let new = profile
+            .and_then(|profile| FollowSettings::new(ctx, options, &profile, &repository.location))
+            .and_then(|new| {
+                let is_dropped = new.must_check_plaintext() && !old.keys.is_empty();
+                if is_dropped {
+                    Err(PlaintextRefused { location: repository.location.clone() }.into())
+                } else {
+                    Ok(new)
+                }
+            });
         match new {
             Err(error) => failure.report(shared, "the changed settings are not applied", &error),
             Ok(new) => {
@@ -211,7 +225,9 @@ impl FollowRun<'_> {
     async fn run_sessions(&mut self) -> Result<()> {
         let mut spool = self.lock_spool().await?;
         let mut resumed = block_in_place(|| spool.recover().or_else(|_| spool.read_position()))?;
-        if resumed.as_ref().is_some_and(|position| !position.recipients.is_empty()) && self.shared.settings().must_check_plaintext() {
+        if resumed.as_ref().is_some_and(|position| !position.recipients.is_empty())
+            && self.shared.settings().must_check_plaintext()
+        {
             return Err(PlaintextRefused { location: self.repository.location.clone() }.into());
         }
         let mut is_first = resumed.is_none();
@@ -237,12 +253,13 @@ impl FollowRun<'_> {
         loop {
             match ctx.run_cancellable(self.take_over(spool)).await {
                 _ if ctx.cancel_token().is_cancelled() => return Ok(false),
-                Ok(ClaimOutcome::Claimed(writer)) => return Ok(self.start_writing(writer).await),
+                Ok(ClaimOutcome::Claimed(writer)) => return Ok(self.start_writing(*writer).await),
                 Ok(ClaimOutcome::NoLog) => return Ok(true),
                 Ok(ClaimOutcome::Busy(history)) => {
                     (self.history, is_first) = (Some(history), false);
                     if !std::mem::replace(&mut has_warned, true) {
-                        let (location, timeout) = (&self.repository.location, self.repository.location.takeover_timeout() / SECOND);
+                        let (location, timeout) =
+                            (&self.repository.location, self.repository.location.takeover_timeout() / SECOND);
                         self.shared.warn(format!(
                             "another `backup follow` writes this cluster's change log in {location}; this one is a standby, and takes \
                              over when the other stops or records nothing for {timeout} seconds"
@@ -332,13 +349,19 @@ impl FollowRun<'_> {
     }
 
     /// Records and sends events. With a position, it records before it has claimed the log.
-    async fn run_session(&mut self, spool: &Arc<SegmentSpool>, mut resumed: Option<ChainPosition>) -> Result<SessionEnd> {
+    async fn run_session(
+        &mut self,
+        spool: &Arc<SegmentSpool>,
+        mut resumed: Option<ChainPosition>,
+    ) -> Result<SessionEnd> {
         let (ctx, shared, stop, stop_sending) = (self.ctx, self.shared, CancelToken::new(), CancelToken::new());
         let _stop_all = (stop.clone().drop_guard(), stop_sending.clone().drop_guard());
         let mut watching = tokio::spawn(watch::record_changes(Arc::clone(shared), Arc::clone(spool), stop.clone()));
         let (for_sender, token) = ((Arc::clone(shared), Arc::clone(spool)), stop_sending.clone());
         let mut sending =
-            tokio::spawn(async move { token.run_until_cancelled(send_until_replaced(&for_sender.0, &for_sender.1)).await });
+            tokio::spawn(
+                async move { token.run_until_cancelled(send_until_replaced(&for_sender.0, &for_sender.1)).await },
+            );
         let is_deleted = async {
             while !spool.is_deleted() {
                 sleep(Duration::from_secs(1)).await;
@@ -411,7 +434,8 @@ impl FollowRun<'_> {
         };
         let state = self.shared.lock_state();
         if !is_restorable {
-            let cause = state.last_failure.as_ref().map(|cause| format!("; the last failure was: {cause}")).unwrap_or_default();
+            let cause =
+                state.last_failure.as_ref().map(|cause| format!("; the last failure was: {cause}")).unwrap_or_default();
             return Err(FollowError::NothingSaved { location: self.repository.location.clone(), cause }.into());
         }
         let window = own.map(|log| log.summarize(self.repository.now()));
@@ -429,7 +453,9 @@ enum FollowError {
     #[info(code = "changes_unsent", retryable)]
     #[help("run `backup follow` on this host again; it sends them even if the cluster is down")]
     Unsent { path: PathBuf, source: Option<Error> },
-    #[error("the continuous backup ended without a base snapshot in {location}, so nothing can be restored from it{cause}")]
+    #[error(
+        "the continuous backup ended without a base snapshot in {location}, so nothing can be restored from it{cause}"
+    )]
     #[info(code = "not_restorable")]
     #[help("resolve the failure, and let `backup follow` run until it reports a base snapshot")]
     NothingSaved { location: BackupLocation, cause: String },

@@ -14,7 +14,7 @@ use crate::backup::prelude::*;
 
 pub(super) enum ClaimOutcome {
     /// The spool is at the end of the log, or begins a new chain.
-    Claimed(LogWriter),
+    Claimed(Box<LogWriter>),
     /// Another process writes the cluster's log.
     Busy(HistoryId),
     /// The first base snapshot will show which history the cluster has.
@@ -38,7 +38,8 @@ impl LogClaimer {
 
     /// Returns true if a log has no writer that makes progress. The lock of a spool shows that an earlier process with its ID has ended.
     pub(super) async fn is_free(&mut self, entry: &ManifestEntry, id: &str) -> Result<bool> {
-        let is_active = entry.manifest.writer.as_ref().is_some_and(|it| !it.is_stopped && (it.id != id || self.was_replaced));
+        let is_active =
+            entry.manifest.writer.as_ref().is_some_and(|it| !it.is_stopped && (it.id != id || self.was_replaced));
         if !is_active {
             return Ok(true);
         }
@@ -61,7 +62,12 @@ impl LogClaimer {
         }
     }
 
-    async fn claim(&mut self, mut entry: ManifestEntry, spool: &SegmentSpool, settings: &FollowSettings) -> Result<LogWriter> {
+    async fn claim(
+        &mut self,
+        mut entry: ManifestEntry,
+        spool: &SegmentSpool,
+        settings: &FollowSettings,
+    ) -> Result<LogWriter> {
         settings.record_in(&mut entry.manifest);
         let writer = LogWriter::claim(&self.repository, entry, &spool.id).await?;
         self.was_replaced = false;
@@ -77,7 +83,9 @@ impl LogClaimer {
         settings: &FollowSettings,
     ) -> Result<Option<LogWriter>> {
         let logs = self.read_logs(position.id.cluster_id, settings).await?;
-        let Some(log) = logs.iter().find(|log| log.manifest.chains.last().is_some_and(|it| is_continued(it, spool, position))) else {
+        let Some(log) =
+            logs.iter().find(|log| log.manifest.chains.last().is_some_and(|it| is_continued(it, spool, position)))
+        else {
             return Ok(None);
         };
         if !self.is_free(&log.to_entry(), &spool.id).await? {
@@ -150,7 +158,7 @@ impl LogClaimer {
         }
         let writer = self.claim(entry, spool, settings).await?;
         adopted.into_iter().try_for_each(|(position, proven)| spool.start_at(&position, proven))?;
-        Ok(ClaimOutcome::Claimed(writer))
+        Ok(ClaimOutcome::Claimed(Box::new(writer)))
     }
 
     /// Claims the log of the history that a new base snapshot continues or begins. Returns none if another process writes it.
@@ -167,15 +175,25 @@ impl LogClaimer {
             None => {
                 let mut newest = read_newest(&self.repository, history).await?;
                 newest.problems.pop().filter(|_| newest.entry.is_none()).map_or(Ok(()), Err)?;
-                let new = ManifestEntry { number: 0, modified: UtcTimestamp(0), manifest: LogManifest::new(history, cluster_id) };
+                let new = ManifestEntry {
+                    number: 0,
+                    modified: UtcTimestamp(0),
+                    manifest: LogManifest::new(history, cluster_id),
+                };
                 newest.entry.unwrap_or(new)
             }
         };
-        if self.is_free(&entry, &spool.id).await? { self.claim(entry, spool, settings).await.map(Some) } else { Ok(None) }
+        if self.is_free(&entry, &spool.id).await? {
+            self.claim(entry, spool, settings).await.map(Some)
+        } else {
+            Ok(None)
+        }
     }
 }
 
 /// Returns true if a spool has recorded a chain, and all that the manifest has of it.
 fn is_continued(chain: &LogChain, spool: &SegmentSpool, position: &ChainPosition) -> bool {
-    chain.id == position.id.chain && chain.is_open_to(&spool.id) && (position.revision, position.time) >= (chain.revision, chain.time)
+    chain.id == position.id.chain
+        && chain.is_open_to(&spool.id)
+        && (position.revision, position.time) >= (chain.revision, chain.time)
 }

@@ -129,7 +129,9 @@ impl<'r> ChangeRecorder<'r> {
     }
 
     fn confirm_probes(&mut self) {
-        while let Some(probe) = self.awaited.front().copied().filter(|it| !self.is_within && it.revision <= self.revision) {
+        while let Some(probe) =
+            self.awaited.front().copied().filter(|it| !self.is_within && it.revision <= self.revision)
+        {
             self.awaited.pop_front();
             self.received.drain(..self.received.partition_point(|(revision, _)| *revision < probe.revision));
             self.proof.add_probe(probe, self.received.front().map_or(self.time, |(_, time)| *time));

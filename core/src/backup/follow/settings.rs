@@ -47,7 +47,9 @@ pub(crate) struct FollowSettings {
 /// It is shorter than a second.
 pub(crate) fn check_period(name: &str, time: Option<ElapsedTime>) -> Result<Option<ElapsedTime>, BadArgument> {
     match time {
-        Some(time) if time.0 < SECOND => Err(BadArgument::invalid(name, "is less than a second", "pass a duration such as 1h")),
+        Some(time) if time.0 < SECOND => {
+            Err(BadArgument::invalid(name, "is less than a second", "pass a duration such as 1h"))
+        }
         time => Ok(time),
     }
 }
@@ -66,12 +68,21 @@ impl FollowSettings {
     ///
     /// # Errors
     /// A key or a rule is invalid.
-    pub(crate) fn new(ctx: &CallContext<'_>, options: &FollowOptions, profile: &Profile, location: &BackupLocation) -> Result<Self> {
+    pub(crate) fn new(
+        ctx: &CallContext<'_>,
+        options: &FollowOptions,
+        profile: &Profile,
+        location: &BackupLocation,
+    ) -> Result<Self> {
         let none = Record::default();
         let rules = if profile.backups.as_deref() == Some(location.path()) { &profile.maintain } else { &none };
-        let recipients = parse_recipients(ctx, if options.encrypt_to.is_empty() { &profile.encrypt_to } else { &options.encrypt_to })?;
+        let recipients = parse_recipients(
+            ctx,
+            if options.encrypt_to.is_empty() { &profile.encrypt_to } else { &options.encrypt_to },
+        )?;
         let [last, hourly, daily, weekly, monthly] =
-            ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly"].map(|name| read_rule(rules, name));
+            ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly"]
+                .map(|name| read_rule(rules, name));
         let read_period = |name| check_period(name, read_rule(rules, name)?);
         Ok(FollowSettings {
             keys: recipients.list_keys(),
@@ -79,7 +90,9 @@ impl FollowSettings {
             recipients,
             allow_plaintext: options.allow_plaintext,
             keep_changes: options.keep_changes.or(read_period("keep_changes")?),
-            keep_bases: options.keep_bases.unwrap_or(RetentionRules::parse([last?, hourly?, daily?, weekly?, monthly?])?),
+            keep_bases: options
+                .keep_bases
+                .unwrap_or(RetentionRules::parse([last?, hourly?, daily?, weekly?, monthly?])?),
             base_every: options.base_every.or(read_period("base_every")?).unwrap_or(DEFAULT_BASE_EVERY),
             merge_every: options.merge_every.unwrap_or(DEFAULT_MERGE_EVERY),
         })
@@ -92,7 +105,8 @@ impl FollowSettings {
     }
 
     pub(super) fn has_same_rules(&self, other: &FollowSettings) -> bool {
-        (self.keep_changes, self.keep_bases, self.base_every) == (other.keep_changes, other.keep_bases, other.base_every)
+        (self.keep_changes, self.keep_bases, self.base_every)
+            == (other.keep_changes, other.keep_bases, other.base_every)
     }
 
     /// Returns true if unencrypted data must not follow encrypted data.

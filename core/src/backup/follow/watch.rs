@@ -91,7 +91,9 @@ fn end_chain(shared: &FollowShared, spool: &SegmentSpool, reason: &str) -> Resul
     state.gaps += 1;
     let time = spool.find_proof(last.id.chain).map_or(last.time, |proof| proof.probe.time.max(last.time));
     let (time, revision) = (format_rfc3339(time.0), last.revision);
-    shared.warn(format!("the change log has a gap after revision {revision} at {time}, and a new base snapshot follows: {reason}"));
+    shared.warn(format!(
+        "the change log has a gap after revision {revision} at {time}, and a new base snapshot follows: {reason}"
+    ));
     Ok(())
 }
 
@@ -121,7 +123,8 @@ async fn watch_once(
     recorder.add_probe(source.probe);
     let now = Instant::now();
     let (clock, newest) = ((read_clock(), now), source.probe.revision);
-    let mut watch = RunningWatch { shared, spool, source: &source, recorder, clock, newest, heard: now, has_events: false };
+    let mut watch =
+        RunningWatch { shared, spool, source: &source, recorder, clock, newest, heard: now, has_events: false };
     {
         let mut state = shared.lock_state();
         (state.chain, state.watched) = (Some(watch.recorder.sealed.id), Some(source.member));
@@ -154,7 +157,8 @@ async fn connect(
     // The watch is started first, so it breaks if the member is replaced after the comparison.
     let replayed = source.live.replay_events(from, MAX_RECENT_REVISIONS).await?;
     let Some(position) = known else {
-        let position = ChainPosition::start_chain(source.live.cluster_id(), (from, source.probe.time), replayed.into_recent());
+        let position =
+            ChainPosition::start_chain(source.live.cluster_id(), (from, source.probe.time), replayed.into_recent());
         block_in_place(|| spool.start_at(&position, position.time))?;
         return Ok(Ok((source, stream, position)));
     };
@@ -165,12 +169,19 @@ async fn connect(
     let reason = match found {
         TipMatch::Differs => format!("the cluster now has other events up to revision {from}, so it was restored"),
         TipMatch::Unknown if !shared.settings().can_decrypt => {
-            format!("the events up to revision {from} cannot be compared, and this host has no private key to compare the hash")
+            format!(
+                "the events up to revision {from} cannot be compared, and this host has no private key to compare the hash"
+            )
         }
         TipMatch::Verified | TipMatch::Unknown => {
-            let time = spool.find_proof(position.id.chain).map_or(position.time, |proof| proof.probe.time.max(position.time));
+            let time =
+                spool.find_proof(position.id.chain).map_or(position.time, |proof| proof.probe.time.max(position.time));
             let (mut state, is_required) = (shared.lock_state(), found == TipMatch::Unknown);
-            let new = PendingCheck { since: ChainPoint { time, ..position.to_point() }, needed: source.probe.revision, is_required };
+            let new = PendingCheck {
+                since: ChainPoint { time, ..position.to_point() },
+                needed: source.probe.revision,
+                is_required,
+            };
             state.unchecked = Some(state.unchecked.map_or(new, |old| old.extend_to(new)));
             return Ok(Ok((source, stream, position)));
         }
@@ -289,8 +300,8 @@ impl RunningWatch<'_> {
             let waiting = &mut self.recorder.leases.lookups;
             let free = MAX_LEASE_LOOKUPS.saturating_sub(lookups.len()).min(waiting.len());
             lookups.extend(waiting.drain(..free).map(|lease| look_up_lease(cluster, lease)));
-            let has_all = |time| lookups.is_empty() && self.recorder.confirmed >= Some(time);
-            if stopped.is_some_and(|(since, time)| has_all(time) || since.elapsed() > STOP_WAIT) {
+            let confirmed = self.recorder.confirmed.filter(|_| lookups.is_empty());
+            if stopped.is_some_and(|(since, time)| confirmed >= Some(time) || since.elapsed() > STOP_WAIT) {
                 return Ok(WatchEnd::Stopped);
             }
             let end = tokio::select! {
@@ -339,7 +350,8 @@ impl RunningWatch<'_> {
         let hole = self.recorder.add_batch(events.iter().map(convert_event), is_whole, now)?;
         self.shared.lock_state().revisions += self.recorder.revision.0 - before.0;
         if let Some(hole) = hole {
-            let reason = format!("the member sent revision {} after revision {}", hole.received, self.recorder.revision);
+            let reason =
+                format!("the member sent revision {} after revision {}", hole.received, self.recorder.revision);
             let is_first = !self.has_events && self.recorder.revision == before;
             return Ok(Some(if is_first { WatchEnd::Gap(reason) } else { WatchEnd::Reconnect(reason) }));
         }
@@ -367,7 +379,9 @@ impl RunningWatch<'_> {
     fn check_member(&mut self) -> Result<Option<WatchEnd>> {
         check_unsent(self.shared, self.spool)?;
         self.recorder.set_recipients(&self.shared.settings().keys)?;
-        if let Some(reason) = find_common_gap(self.shared, &self.recorder.sealed, self.newest.0 - self.recorder.revision.0) {
+        if let Some(reason) =
+            find_common_gap(self.shared, &self.recorder.sealed, self.newest.0 - self.recorder.revision.0)
+        {
             return Ok(Some(WatchEnd::Gap(reason)));
         }
         let limit = if self.has_events { LATER_SILENCE } else { FIRST_SILENCE };

@@ -68,7 +68,9 @@ impl LogExpiry {
             }
         }
         let is_kept = |name: &String| {
-            SegmentName::parse(name).zip(self.horizon).is_none_or(|(it, horizon)| !is_expired(manifest, it.chain, it.part.range, horizon))
+            SegmentName::parse(name)
+                .zip(self.horizon)
+                .is_none_or(|(it, horizon)| !is_expired(manifest, it.chain, it.part.range, horizon))
         };
         manifest.unmerged = manifest.unmerged.iter().filter(|name| is_kept(name)).cloned().collect();
     }
@@ -110,9 +112,11 @@ impl ChangeLog {
             let is_expired = at < first_kept && chain.find_last_time() <= horizon;
             // The newest base snapshot before the horizon serves the horizon.
             let serving = chain.bases.iter().rposition(|base| base.time <= horizon && self.has_base(base)).unwrap_or(0);
-            let released = chain.bases.iter().enumerate().filter(|(at, base)| {
-                base.time <= horizon && (is_expired || *at < serving || !self.has_base(base))
-            });
+            let released = chain
+                .bases
+                .iter()
+                .enumerate()
+                .filter(|(at, base)| base.time <= horizon && (is_expired || *at < serving || !self.has_base(base)));
             let id = ChainId { cluster_id: self.manifest.cluster_id, chain: chain.id };
             expiry.bases.extend(released.map(|(_, base)| BaseMarker { id, base: base.clone() }));
             expiry.chains.extend(is_expired.then_some(chain.id));
@@ -130,12 +134,15 @@ impl ChangeLog {
 
     /// Lists the segments that are due to be merged: those of past periods, or all if they would fill a file.
     fn list_due(&self, period: ElapsedTime, now: UtcTimestamp) -> Vec<&LogSegment> {
-        let mut due: Vec<_> = self.lines.values().flatten().filter(|it| it.number > Some(self.manifest.merged_until)).collect();
+        let mut due: Vec<_> =
+            self.lines.values().flatten().filter(|it| it.number > Some(self.manifest.merged_until)).collect();
         due.sort_by_key(|segment| segment.number);
         let is_large = due.iter().map(|segment| segment.file.size).sum::<u64>() >= MERGED_SIZE;
         // The last segment of a period may still be on its way.
         let current = (now.0 - (period.0 / 2).min(30 * SECOND)) / period.0.max(1);
-        due.truncate(due.iter().rposition(|it| is_large || it.range.to.0 / period.0.max(1) < current).map_or(0, |at| at + 1));
+        due.truncate(
+            due.iter().rposition(|it| is_large || it.range.to.0 / period.0.max(1) < current).map_or(0, |at| at + 1),
+        );
         due
     }
 
@@ -151,7 +158,8 @@ impl ChangeLog {
 fn is_expired(manifest: &LogManifest, chain: u32, range: SegmentRange, horizon: UtcTimestamp) -> bool {
     // A base snapshot has the revision of its start and the time of its end, so it may need segments from before its time.
     let is_needed = |chain: &LogChain| {
-        chain.bases.is_empty() || chain.bases.iter().any(|base| range.last_revision > base.revision || range.to >= base.time)
+        chain.bases.is_empty()
+            || chain.bases.iter().any(|base| range.last_revision > base.revision || range.to >= base.time)
     };
     range.to <= horizon && !manifest.find_chain(chain).is_some_and(is_needed)
 }
@@ -247,24 +255,28 @@ impl LogWriter {
         let (directory, manifest) = (self.log_dir().join(SEGMENT_DIR), &log.manifest);
         let is_unused = |file: &String| {
             SegmentName::parse(file).is_some_and(|SegmentName { number, chain, part, .. }| {
-                let has_expired = expiry.horizon.is_some_and(|horizon| is_expired(manifest, chain, part.range, horizon));
+                let has_expired =
+                    expiry.horizon.is_some_and(|horizon| is_expired(manifest, chain, part.range, horizon));
                 number <= manifest.merged_until && (has_expired || log.is_merged(chain, part.range))
             })
         };
-        let (mut after, mut result) = (None, Ok(()));
-        while manifest.merged_until > 0 {
+        let mut after = None;
+        if manifest.merged_until == 0 {
+            return self.delete_old_entries(log).await;
+        }
+        loop {
             let files = directory.list_after(after.as_deref(), LISTED_SEGMENTS).await?;
             after = files.get(LISTED_SEGMENTS - 1).map(|last| last.name.clone());
-            let (names, mut deleted) = (files.into_iter().map(|file| file.name).filter(is_unused).collect::<Vec<_>>(), Vec::new());
-            result = delete_oldest(&directory, &names, &mut deleted).await;
+            let (names, mut deleted) =
+                (files.into_iter().map(|file| file.name).filter(is_unused).collect::<Vec<_>>(), Vec::new());
+            let result = delete_oldest(&directory, &names, &mut deleted).await;
             if !deleted.is_empty() {
                 ctx.inform(format!("deleted merged segments in {}: {}", directory.address().display(), deleted.len()));
             }
             if after.is_none() || deleted.is_empty() || deleted.len() < names.len() {
-                break;
+                return result.and(self.delete_old_entries(log).await);
             }
         }
-        result.and(self.delete_old_entries(log).await)
     }
 
     async fn delete_old_entries(&self, log: &ChangeLog) -> Result<()> {
@@ -285,7 +297,8 @@ impl LogWriter {
     pub(crate) async fn clear_uploads(&self) {
         let _ = self.log_dir().join(MERGED_DIR).clear_stale_uploads(&|name| MergedName::parse(name).is_some()).await;
         if !self.repository.location.is_bucket() {
-            let _ = self.log_dir().join(SEGMENT_DIR).clear_stale_uploads(&|name| SegmentName::parse(name).is_some()).await;
+            let _ =
+                self.log_dir().join(SEGMENT_DIR).clear_stale_uploads(&|name| SegmentName::parse(name).is_some()).await;
             let _ = self.log_dir().join(MANIFEST_DIR).clear_stale_uploads(&|name| name.ends_with(".json")).await;
         }
     }
@@ -293,7 +306,9 @@ impl LogWriter {
 
 /// Adds a segment to a merged file. Returns false if it is too large, corrupt or archived, and has to stay as it is.
 async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copies: &Path) -> Result<bool> {
-    let (PartIndex::Single(part), kind) = (&segment.index, (segment.chain, segment.is_encrypted)) else { return Ok(false) };
+    let (PartIndex::Single(part), kind) = (&segment.index, (segment.chain, segment.is_encrypted)) else {
+        return Ok(false);
+    };
     if part.size > MAX_PART_SIZE {
         return Ok(false);
     }
@@ -312,11 +327,20 @@ async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copi
 
 impl ChangeLogs {
     /// Lists the markers of a history's old base snapshots that its log has released. An interruption or an object lock has left them.
-    pub(crate) fn list_stale_markers(&self, log: &ChangeLog, bases: &[BackupFile], keep: Option<ElapsedTime>, now: UtcTimestamp) -> Vec<BaseMarker> {
+    pub(crate) fn list_stale_markers(
+        &self,
+        log: &ChangeLog,
+        bases: &[BackupFile],
+        keep: Option<ElapsedTime>,
+        now: UtcTimestamp,
+    ) -> Vec<BaseMarker> {
         let manifest = &log.manifest;
         let is_own = |marker: &BaseMarker| {
-            let is_legacy = manifest.history_id.0 == marker.id.cluster_id && Some(marker.base.time) <= manifest.legacy_time;
-            is_legacy || manifest.find_chain(marker.id.chain).is_some() || bases.iter().any(|it| file_name(&it.path) == marker.base.file)
+            let is_legacy =
+                manifest.history_id.0 == marker.id.cluster_id && Some(marker.base.time) <= manifest.legacy_time;
+            is_legacy
+                || manifest.find_chain(marker.id.chain).is_some()
+                || bases.iter().any(|it| file_name(&it.path) == marker.base.file)
         };
         let is_old = |marker: &BaseMarker| now.0 - marker.base.time.0 > manifest.choose_keep_changes(keep).0;
         let is_used = |marker: &BaseMarker| self.logs.iter().any(|log| log.has_base_named(&marker.base.file));

@@ -67,12 +67,20 @@ impl<'c> LogCopy<'c> {
     ///
     /// # Errors
     /// A location failed, or `backup follow` writes the same history to the target.
-    pub(crate) async fn run(&self, ctx: &CallContext<'_>, to: &BackupRepository, recipients: &Recipients) -> Result<Vec<Error>> {
+    pub(crate) async fn run(
+        &self,
+        ctx: &CallContext<'_>,
+        to: &BackupRepository,
+        recipients: &Recipients,
+    ) -> Result<Vec<Error>> {
         let source = &self.source.manifest;
-        let mut entry = self.known.map(ChangeLog::to_entry).unwrap_or_else(|| {
-            ManifestEntry { number: 0, modified: UtcTimestamp(0), manifest: LogManifest::new(source.history_id, source.cluster_id) }
+        let mut entry = self.known.map(ChangeLog::to_entry).unwrap_or_else(|| ManifestEntry {
+            number: 0,
+            modified: UtcTimestamp(0),
+            manifest: LogManifest::new(source.history_id, source.cluster_id),
         });
-        let is_active = entry.manifest.writer.as_ref().is_some_and(|writer| !writer.is_stopped && writer.id != COPY_WRITER);
+        let is_active =
+            entry.manifest.writer.as_ref().is_some_and(|writer| !writer.is_stopped && writer.id != COPY_WRITER);
         if is_active && to.files.read_clock().await?.0 - entry.modified.0 <= to.location.takeover_timeout() {
             return Err(LogInUse { location: to.location.clone() }.into());
         }
@@ -82,14 +90,17 @@ impl<'c> LogCopy<'c> {
             match entry.manifest.find_chain_mut(chain.id) {
                 Some(old) => old.clone_from(chain),
                 None => {
-                    let at = entry.manifest.chains.partition_point(|other| other.find_last_time() <= chain.find_last_time());
+                    let at =
+                        entry.manifest.chains.partition_point(|other| other.find_last_time() <= chain.find_last_time());
                     entry.manifest.chains.insert(at, chain.clone());
                 }
             }
         }
         let manifest = &mut entry.manifest;
-        (manifest.origin, manifest.is_encrypted) = (source.origin.clone(), source.is_encrypted || !recipients.is_empty());
-        (manifest.keep_seconds, manifest.keep_bases) = (manifest.keep_seconds.max(source.keep_seconds), source.keep_bases);
+        (manifest.origin, manifest.is_encrypted) =
+            (source.origin.clone(), source.is_encrypted || !recipients.is_empty());
+        (manifest.keep_seconds, manifest.keep_bases) =
+            (manifest.keep_seconds.max(source.keep_seconds), source.keep_bases);
         if *manifest != before {
             let writer = LogWriter::claim(to, entry, COPY_WRITER).await?;
             for chain in &self.chains {
@@ -103,7 +114,12 @@ impl<'c> LogCopy<'c> {
         Ok(problems)
     }
 
-    async fn copy_segments(&self, ctx: &CallContext<'_>, to: &BackupRepository, recipients: &Recipients) -> Result<Vec<Error>> {
+    async fn copy_segments(
+        &self,
+        ctx: &CallContext<'_>,
+        to: &BackupRepository,
+        recipients: &Recipients,
+    ) -> Result<Vec<Error>> {
         let log_dir = to.open_log_dir(self.source.manifest.history_id);
         let (mut merged, mut problems) = (MergedWriter::new(&log_dir, ctx.caller_dirs(), recipients), Vec::new());
         for segment in &self.segments {
@@ -115,7 +131,8 @@ impl<'c> LogCopy<'c> {
                 fetched => fetched?,
             };
             let moved = |_| super::ChangeLogError::Moved { path: segment.directory.address().to_owned() };
-            let (mut file, mut offset, mut is_valid) = (std::fs::File::open(fetched.data_path()).map_err(moved)?, 0, true);
+            let (mut file, mut offset, mut is_valid) =
+                (std::fs::File::open(fetched.data_path()).map_err(moved)?, 0, true);
             for part in &parts {
                 file.seek(SeekFrom::Start(offset)).map_err(moved)?;
                 offset += part.size;
@@ -133,7 +150,12 @@ impl<'c> LogCopy<'c> {
 ///
 /// # Errors
 /// The location failed.
-pub(crate) async fn expire_copy(ctx: &CallContext<'_>, to: &BackupRepository, log: &ChangeLog, keep: Option<ElapsedTime>) -> Result<()> {
+pub(crate) async fn expire_copy(
+    ctx: &CallContext<'_>,
+    to: &BackupRepository,
+    log: &ChangeLog,
+    keep: Option<ElapsedTime>,
+) -> Result<()> {
     if log.manifest.writer.as_ref().is_none_or(|writer| writer.id != COPY_WRITER) {
         return Ok(());
     }
@@ -154,10 +176,17 @@ fn find_base_copy(base: &BaseSnapshot, from: &BackupCatalog, to: &BackupCatalog)
 }
 
 /// Returns a chain with what its copy has from earlier runs: the source may have expired that since.
-fn merge_chain(source: &LogChain, old: Option<&LogChain>, find_copy: impl Fn(&BaseSnapshot) -> Option<BaseSnapshot>) -> LogChain {
-    let newer = old.filter(|old| !source.is_closed && (old.revision, old.time) > (source.revision, source.time)).unwrap_or(source);
+fn merge_chain(
+    source: &LogChain,
+    old: Option<&LogChain>,
+    find_copy: impl Fn(&BaseSnapshot) -> Option<BaseSnapshot>,
+) -> LogChain {
+    let newer = old
+        .filter(|old| !source.is_closed && (old.revision, old.time) > (source.revision, source.time))
+        .unwrap_or(source);
     let mut chain = LogChain { recorder: None, legacy_until: old.and_then(|old| old.legacy_until), ..newer.clone() };
-    chain.bases = source.bases.iter().filter_map(find_copy).chain(old.into_iter().flat_map(|old| old.bases.clone())).collect();
+    chain.bases =
+        source.bases.iter().filter_map(find_copy).chain(old.into_iter().flat_map(|old| old.bases.clone())).collect();
     chain.bases.sort_by(|a, b| (a.time, &a.file).cmp(&(b.time, &b.file)));
     chain.bases.dedup_by(|a, b| a.file == b.file);
     let mut spans: Vec<_> = source.proven.iter().chain(old.into_iter().flat_map(|old| &old.proven)).copied().collect();
@@ -165,7 +194,11 @@ fn merge_chain(source: &LogChain, old: Option<&LogChain>, find_copy: impl Fn(&Ba
     chain.proven.clear();
     spans.into_iter().for_each(|span| add_span(&mut chain.proven, span));
     if source.is_closed {
-        chain.close_at(super::manifest::ChainPoint { chain: chain.id, time: source.find_last_time(), revision: source.revision });
+        chain.close_at(super::manifest::ChainPoint {
+            chain: chain.id,
+            time: source.find_last_time(),
+            revision: source.revision,
+        });
     }
     chain
 }

@@ -26,7 +26,10 @@ impl BaseMarker {
         let fields: Vec<&str> = rest.splitn(4, '-').collect();
         let [time, revision, size, file] = *fields.as_slice() else { return None };
         let (time, revision, size) = (parse_name_time(time)?, Revision(revision.parse().ok()?), size.parse().ok()?);
-        Some(BaseMarker { id, base: BaseSnapshot { file: file.to_owned(), time, revision, size, state: BaseState::default() } })
+        Some(BaseMarker {
+            id,
+            base: BaseSnapshot { file: file.to_owned(), time, revision, size, state: BaseState::default() },
+        })
     }
 
     pub(super) fn to_name(&self) -> String {
@@ -100,8 +103,10 @@ impl LegacyFiles {
     pub(super) async fn add_chains(&self, entries: &mut Vec<ManifestEntry>) -> Result<()> {
         for cluster in self.segments.keys().map(|id| id.cluster_id).collect::<BTreeSet<_>>() {
             let known = entries.iter().position(|entry| entry.manifest.history_id == HistoryId(cluster));
-            let mut entry = known.map(|at| entries.swap_remove(at)).unwrap_or_else(|| {
-                ManifestEntry { number: 0, modified: UtcTimestamp(0), manifest: LogManifest::new(HistoryId(cluster), cluster) }
+            let mut entry = known.map(|at| entries.swap_remove(at)).unwrap_or_else(|| ManifestEntry {
+                number: 0,
+                modified: UtcTimestamp(0),
+                manifest: LogManifest::new(HistoryId(cluster), cluster),
             });
             let is_new = |(id, segments): &(&ChainId, &Vec<(SealedName, StoredFile)>)| {
                 let is_later = segments.iter().any(|(name, _)| Some(name.range.to) > entry.manifest.legacy_time);
@@ -125,15 +130,21 @@ impl LegacyFiles {
             && let PartIndex::Sealed(name) = &tip.index
         {
             let last = match tip.read_sealed(name).await {
-                Err(error) if matches!(error.code(), codes::CHAIN_BROKEN | codes::CHAIN_CHANGED | codes::OBJECT_ARCHIVED) => None,
+                Err(error)
+                    if matches!(error.code(), codes::CHAIN_BROKEN | codes::CHAIN_CHANGED | codes::OBJECT_ARCHIVED) =>
+                {
+                    None
+                }
                 parts => parts?.pop(),
             };
-            (chain.recent, chain.open_leases) = last.map(|last| (last.list_windows(), last.open_leases)).unwrap_or_default();
+            (chain.recent, chain.open_leases) =
+                last.map(|last| (last.list_windows(), last.open_leases)).unwrap_or_default();
         }
         let manifest = &mut entry.manifest;
         if entry.number == 0 {
             manifest.is_encrypted = chains.last().is_some_and(|(_, tip)| tip.is_encrypted);
-            manifest.writer = head.map(|head| WriterClaim { id: head.follower, session: String::new(), is_stopped: head.stopped });
+            manifest.writer =
+                head.map(|head| WriterClaim { id: head.follower, session: String::new(), is_stopped: head.stopped });
             entry.modified = modified.unwrap_or(entry.modified);
         }
         let ends = ids.iter().filter_map(|id| self.segments.get(id)).flatten().map(|(name, _)| name.range.to);
@@ -148,9 +159,11 @@ impl LegacyFiles {
     fn build_chain(&self, id: ChainId, head: Option<&LegacyHead>) -> Option<(LogChain, LogSegment)> {
         let (segments, head) = (self.segments.get(&id)?, head.filter(|head| head.id == id));
         let find_last_time = |name: &SealedName| {
-            head.filter(|head| shorten_hash(&head.hash) == name.hash).map_or(name.range.to, |head| head.time.max(name.range.to))
+            head.filter(|head| shorten_hash(&head.hash) == name.hash)
+                .map_or(name.range.to, |head| head.time.max(name.range.to))
         };
-        let (tip, file) = segments.iter().max_by_key(|(name, _)| (find_last_time(name), name.range.end(), name.size))?;
+        let (tip, file) =
+            segments.iter().max_by_key(|(name, _)| (find_last_time(name), name.range.end(), name.size))?;
         let from = segments.iter().map(|(name, _)| name.range.from).min()?;
         let mut chain = LogChain {
             recorder: head.map(|head| head.follower.clone()),
@@ -174,14 +187,17 @@ impl LegacyFiles {
         }
         for (id, until) in manifest.chains.iter().filter_map(|chain| Some((chain.id, chain.legacy_until?))) {
             let id = ChainId { cluster_id: manifest.cluster_id, chain: id };
-            let mut left: Vec<_> = self.segments.get(&id).into_iter().flatten().filter(|(it, _)| it.range.to <= until).collect();
+            let mut left: Vec<_> =
+                self.segments.get(&id).into_iter().flatten().filter(|(it, _)| it.range.to <= until).collect();
             left.sort_by_key(|(name, _)| (name.range.to, name.range.last_revision, name.size));
             // Of the segments with the same end, the last one is merged.
-            let by_hash: BTreeMap<&str, usize> = left.iter().enumerate().map(|(at, (name, _))| (&*name.hash, at)).collect();
+            let by_hash: BTreeMap<&str, usize> =
+                left.iter().enumerate().map(|(at, (name, _))| (&*name.hash, at)).collect();
             let mut next = left.len().checked_sub(1);
             while let Some((at, (name, file))) = next.and_then(|at| Some((at, left.get(at)?))) {
                 listing.segments.push(LogSegment::from_sealed(name, &self.directory, file));
-                let before_hole = || left.get(..at)?.iter().rposition(|(other, _)| other.range.end() <= name.range.start());
+                let before_hole =
+                    || left.get(..at)?.iter().rposition(|(other, _)| other.range.end() <= name.range.start());
                 next = by_hash.get(&*name.previous).copied().filter(|previous| *previous < at).or_else(before_hole);
             }
         }

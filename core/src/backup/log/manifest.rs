@@ -126,7 +126,13 @@ impl BaseSnapshot {
     pub(crate) fn new(backup: &BackupFile, state: BaseState) -> Self {
         let BackupFile { path, metadata } = backup;
         let time = UtcTimestamp((metadata.timestamp().0 + MILLISECOND - 1) / MILLISECOND * MILLISECOND);
-        BaseSnapshot { file: file_name(path), time, revision: metadata.revision, size: metadata.size.unsigned_abs(), state }
+        BaseSnapshot {
+            file: file_name(path),
+            time,
+            revision: metadata.revision,
+            size: metadata.size.unsigned_abs(),
+            state,
+        }
     }
 }
 
@@ -169,9 +175,11 @@ impl LogManifest {
         self.last_segment += 1;
         match self.terms.last_mut().filter(|term| term.session == session) {
             Some(term) => term.last = self.last_segment,
-            None => {
-                self.terms.push(WriterTerm { session: session.to_owned(), first: self.last_segment, last: self.last_segment })
-            }
+            None => self.terms.push(WriterTerm {
+                session: session.to_owned(),
+                first: self.last_segment,
+                last: self.last_segment,
+            }),
         }
         self.last_segment
     }
@@ -184,7 +192,18 @@ impl LogManifest {
 impl LogChain {
     pub(super) fn new(ChainPoint { chain: id, time, revision }: ChainPoint) -> Self {
         let (recent, open_leases, bases, proven) = Default::default();
-        LogChain { id, recorder: None, revision, time, recent, open_leases, bases, proven, is_closed: false, legacy_until: None }
+        LogChain {
+            id,
+            recorder: None,
+            revision,
+            time,
+            recent,
+            open_leases,
+            bases,
+            proven,
+            is_closed: false,
+            legacy_until: None,
+        }
     }
 
     pub(crate) fn find_last_time(&self) -> UtcTimestamp {
@@ -261,7 +280,8 @@ pub(super) async fn list_entries(repository: &BackupRepository, history: History
         let files = directory.list_after(Some(&after), MAX_ENTRIES_READ).await?;
         let Some(last) = files.last() else { return Ok(Vec::new()) };
         after.clone_from(&last.name);
-        let entries: Vec<_> = files.into_iter().filter_map(|file| Some((parse_entry_name(&file.name)?, file))).collect();
+        let entries: Vec<_> =
+            files.into_iter().filter_map(|file| Some((parse_entry_name(&file.name)?, file))).collect();
         if !entries.is_empty() {
             return Ok(entries);
         }
@@ -275,7 +295,9 @@ pub(super) async fn list_entries(repository: &BackupRepository, history: History
 pub(crate) async fn read_newest(repository: &BackupRepository, history: HistoryId) -> Result<NewestEntry> {
     let (directory, mut newest) = (repository.open_log_dir(history).join(MANIFEST_DIR), NewestEntry::default());
     let entries = list_entries(repository, history).await?;
-    let Some((number, modified)) = entries.first().map(|(number, file)| (*number, file.modified)) else { return Ok(newest) };
+    let Some((number, modified)) = entries.first().map(|(number, file)| (*number, file.modified)) else {
+        return Ok(newest);
+    };
     for (_, file) in &entries {
         let parsed = match directory.read(&file.name, MAX_JSON_SIZE).await {
             Ok(Some(bytes)) => parse_stored::<LogManifest>(&bytes),

@@ -53,7 +53,13 @@ impl MergedName {
         let (chain, rest) = fields.split_first()?;
         let (range, &[size, hash]) = SegmentRange::parse(rest)? else { return None };
         let is_encrypted = parse_data_end(end).or((end == "json").then_some(false))?;
-        Some(MergedName { chain: chain.parse().ok()?, range, size: size.parse().ok()?, index_hash: hash.to_owned(), is_encrypted })
+        Some(MergedName {
+            chain: chain.parse().ok()?,
+            range,
+            size: size.parse().ok()?,
+            index_hash: hash.to_owned(),
+            is_encrypted,
+        })
     }
 
     fn format_file(&self, end: &str) -> String {
@@ -88,7 +94,11 @@ pub(super) async fn send_file(directory: &Location, name: &str, mut file: &File,
     let mut chunk = read_chunk()?;
     if (chunk.len() as u64) < SMALL_FILE {
         // A file with other bytes is corrupt.
-        return if directory.create(name, chunk).await? { Ok(()) } else { replace_file(directory, name, file, shown).await };
+        return if directory.create(name, chunk).await? {
+            Ok(())
+        } else {
+            replace_file(directory, name, file, shown).await
+        };
     }
     let size = file.metadata().map_err(failed)?.len();
     if directory.find(name).await?.is_some_and(|stored| stored.size == size) {
@@ -160,7 +170,8 @@ impl<'m> MergedWriter<'m> {
         let recipients = if is_encrypted { &no_keys } else { self.recipients };
         let is_encrypted = is_encrypted || !recipients.is_empty();
         let is_continued = self.open.as_ref().is_some_and(|(name, parts, _)| {
-            (name.chain, name.is_encrypted, name.range.last_revision) == (chain, is_encrypted, part.range.after_revision)
+            (name.chain, name.is_encrypted, name.range.last_revision)
+                == (chain, is_encrypted, part.range.after_revision)
                 && name.size < MERGED_SIZE
                 && parts.len() < MAX_MERGED_PARTS
         });
@@ -175,7 +186,8 @@ impl<'m> MergedWriter<'m> {
             }
         };
         let appended = append_part(file, part, input, recipients);
-        let Some(part) = appended.map_err(|source| FileWriteError::from_io("write to", &self.dirs.state, source))? else {
+        let Some(part) = appended.map_err(|source| FileWriteError::from_io("write to", &self.dirs.state, source))?
+        else {
             self.open.take_if(|(_, parts, _)| parts.is_empty());
             return Ok(false);
         };

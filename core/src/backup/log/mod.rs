@@ -85,7 +85,8 @@ pub(super) async fn read_logs(repository: &BackupRepository) -> Result<ChangeLog
     let legacy = LegacyFiles::parse(&directory, &listing.files);
     legacy.add_chains(&mut entries).await?;
     let snapshots = if entries.is_empty() { Arc::default() } else { repository.list_sizes().await? };
-    let logs = entries.into_iter().map(|entry| ChangeLog::list_files(repository, entry, &legacy, Arc::clone(&snapshots)));
+    let logs =
+        entries.into_iter().map(|entry| ChangeLog::list_files(repository, entry, &legacy, Arc::clone(&snapshots)));
     let logs = try_join_all(logs).await?;
     let archived = logs.iter().flat_map(|log| log.lines.values().flatten()).filter(|it| it.file.is_archived).count();
     if archived > 0 {
@@ -102,7 +103,8 @@ impl ChangeLog {
         let directory = repository.files.join(LOG_DIR);
         let has_legacy = entry.manifest.chains.iter().any(|chain| chain.legacy_until.is_some());
         let files = if has_legacy { directory.list().await?.files } else { Vec::new() };
-        Self::list_files(repository, entry, &LegacyFiles::parse(&directory, &files), repository.list_sizes().await?).await
+        Self::list_files(repository, entry, &LegacyFiles::parse(&directory, &files), repository.list_sizes().await?)
+            .await
     }
 
     async fn list_files(
@@ -126,7 +128,8 @@ impl ChangeLog {
     /// Puts segments into the lines of their chains. Segments of a chain may overlap, but never contradict each other.
     fn add_segments(&mut self, segments: Vec<LogSegment>) {
         for segment in segments {
-            let is_named = |chain: &manifest::LogChain| segment.range.from < chain.time || segment.range.to <= chain.time;
+            let is_named =
+                |chain: &manifest::LogChain| segment.range.from < chain.time || segment.range.to <= chain.time;
             if self.manifest.find_chain(segment.chain).is_some_and(is_named) {
                 self.lines.entry(segment.chain).or_default().push(segment);
             }
@@ -149,7 +152,11 @@ impl ChangeLog {
     ///
     /// # Errors
     /// A file cannot be fetched.
-    pub(crate) async fn drop_corrupt(&mut self, ctx: &CallContext<'_>, is_valid: impl Fn(&str) -> bool) -> Result<Vec<Error>> {
+    pub(crate) async fn drop_corrupt(
+        &mut self,
+        ctx: &CallContext<'_>,
+        is_valid: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Error>> {
         Arc::make_mut(&mut self.snapshots).retain(|name, _| is_valid(name));
         let mut problems = Vec::new();
         for line in self.lines.values_mut() {
@@ -215,11 +222,16 @@ pub(super) mod optional_time_text {
     struct TimeText(#[serde(with = "super::time_text")] UtcTimestamp);
 
     #[expect(clippy::ref_option, reason = "serde passes a reference")]
-    pub(crate) fn serialize<S: serde::Serializer>(time: &Option<UtcTimestamp>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: serde::Serializer>(
+        time: &Option<UtcTimestamp>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         time.map(TimeText).serialize(serializer)
     }
 
-    pub(crate) fn deserialize<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<UtcTimestamp>, D::Error> {
+    pub(crate) fn deserialize<'de, D: serde::Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<UtcTimestamp>, D::Error> {
         Ok(Option::<TimeText>::deserialize(deserializer)?.map(|time| time.0))
     }
 }

@@ -146,7 +146,8 @@ impl ReplayedEvents {
             return TipMatch::Verified;
         }
         let count = self.list_recent().0.len().min(recent.0.len());
-        let windows: Vec<_> = [count.saturating_sub(1), count].into_iter().filter_map(|it| recent.compute_window(it)).collect();
+        let windows: Vec<_> =
+            [count.saturating_sub(1), count].into_iter().filter_map(|it| recent.compute_window(it)).collect();
         self.match_windows(&windows)
     }
 }

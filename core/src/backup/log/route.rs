@@ -133,7 +133,8 @@ impl ChangeLog {
     fn list_reaches<'l>(&'l self, chain: &'l LogChain) -> impl DoubleEndedIterator<Item = BaseReach<'l>> {
         chain.bases.iter().filter(|base| self.has_base(base)).map(move |base| {
             let line = self.list_segments(chain.id);
-            let line = line.get(line.partition_point(|it| it.range.last_revision < base.revision)..).unwrap_or_default();
+            let line =
+                line.get(line.partition_point(|it| it.range.last_revision < base.revision)..).unwrap_or_default();
             let (mut revision, mut until, mut count) = (base.revision, base.time, 0);
             while let Some(next) = line.get(count).filter(|next| next.range.after_revision <= revision) {
                 (revision, until, count) = (next.range.last_revision, next.range.to.max(base.time), count + 1);
@@ -185,8 +186,11 @@ impl ChangeLog {
         let mut missing = Vec::new();
         for chain in &self.manifest.chains {
             let lost = chain.bases.iter().filter(|base| !self.has_base(base));
-            missing.extend(lost.map(|base| format!("the base snapshot {} is missing or corrupt", self.location.join(&base.file).display())));
-            let ends: BTreeSet<_> = self.list_reaches(chain).map(|reach| reach.revision).filter(|it| *it < chain.revision).collect();
+            missing.extend(lost.map(|base| {
+                format!("the base snapshot {} is missing or corrupt", self.location.join(&base.file).display())
+            }));
+            let ends: BTreeSet<_> =
+                self.list_reaches(chain).map(|reach| reach.revision).filter(|it| *it < chain.revision).collect();
             missing.extend(ends.iter().map(|end| format!("the segment after revision {end} is missing or corrupt")));
         }
         missing

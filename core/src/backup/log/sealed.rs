@@ -81,7 +81,12 @@ pub(super) struct SegmentMetadata {
 
 impl SegmentMetadata {
     fn to_range(&self) -> SegmentRange {
-        SegmentRange { from: self.from, to: self.to, after_revision: self.after_revision, last_revision: self.last_revision }
+        SegmentRange {
+            from: self.from,
+            to: self.to,
+            after_revision: self.after_revision,
+            last_revision: self.last_revision,
+        }
     }
 
     pub(super) fn to_part(&self) -> SegmentPart {
@@ -120,7 +125,14 @@ impl SealedName {
         let fields: Vec<&str> = rest.split('-').collect();
         let (range, &[previous, hash, size]) = SegmentRange::parse(&fields)? else { return None };
         let is_encrypted = parse_data_end(end).or((end == "json").then_some(false))?;
-        Some(SealedName { id, range, previous: previous.to_owned(), hash: hash.to_owned(), size: size.parse().ok()?, is_encrypted })
+        Some(SealedName {
+            id,
+            range,
+            previous: previous.to_owned(),
+            hash: hash.to_owned(),
+            size: size.parse().ok()?,
+            is_encrypted,
+        })
     }
 
     fn format_file(&self, end: &str) -> String {

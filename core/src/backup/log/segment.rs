@@ -70,7 +70,10 @@ impl SegmentRange {
     pub(super) fn parse<'f, 'n>(fields: &'f [&'n str]) -> Option<(Self, &'f [&'n str])> {
         let [from, to, after, last, rest @ ..] = fields else { return None };
         let (after_revision, last_revision) = (Revision(after.parse().ok()?), Revision(last.parse().ok()?));
-        Some((SegmentRange { from: parse_name_time(from)?, to: parse_name_time(to)?, after_revision, last_revision }, rest))
+        Some((
+            SegmentRange { from: parse_name_time(from)?, to: parse_name_time(to)?, after_revision, last_revision },
+            rest,
+        ))
     }
 
     pub(super) fn start(&self) -> (Revision, UtcTimestamp) {
@@ -136,7 +139,9 @@ impl SegmentName {
 
 impl std::fmt::Display for SegmentName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let SegmentName { number, session, chain, part: SegmentPart { range, size, sha256, has_open_leases, .. }, .. } = self;
+        let SegmentName {
+            number, session, chain, part: SegmentPart { range, size, sha256, has_open_leases, .. }, ..
+        } = self;
         let (leases, end) = (if *has_open_leases { "L" } else { "N" }, choose_data_end(self.is_encrypted));
         write!(f, "{number:012}-{session}-{chain}-{range}-{size}-{sha256}-{leases}.{end}")
     }
@@ -196,7 +201,15 @@ impl SegmentListing {
             self.files.push(LogFile { chain, range, directory: directory.clone(), name: file.name.clone() });
             if file.size == name.part.size {
                 let (number, index) = (Some(name.number), PartIndex::Single(name.part));
-                self.segments.push(LogSegment { chain, range, is_encrypted: name.is_encrypted, number, directory, file, index });
+                self.segments.push(LogSegment {
+                    chain,
+                    range,
+                    is_encrypted: name.is_encrypted,
+                    number,
+                    directory,
+                    file,
+                    index,
+                });
             }
         }
         let directory = log_dir.join(MERGED_DIR);
@@ -216,7 +229,8 @@ impl SegmentListing {
 
 impl LogSegment {
     pub(super) fn from_sealed(name: &SealedName, directory: &Location, file: &StoredFile) -> Self {
-        let (chain, range, is_encrypted, index) = (name.id.chain, name.range, name.is_encrypted, PartIndex::Sealed(name.clone()));
+        let (chain, range, is_encrypted, index) =
+            (name.id.chain, name.range, name.is_encrypted, PartIndex::Sealed(name.clone()));
         LogSegment { chain, range, is_encrypted, number: None, directory: directory.clone(), file: file.clone(), index }
     }
 
@@ -234,7 +248,8 @@ impl LogSegment {
     }
 
     pub(super) async fn read_sealed(&self, name: &SealedName) -> Result<Vec<SegmentMetadata>> {
-        name.parse_metadata(&self.read_json(&name.metadata_file()).await?).map_err(|problem| self.report_corrupt(problem))
+        name.parse_metadata(&self.read_json(&name.metadata_file()).await?)
+            .map_err(|problem| self.report_corrupt(problem))
     }
 
     /// Fetches the file, and reads the description of its parts.
@@ -242,9 +257,9 @@ impl LogSegment {
         let parts = match &self.index {
             PartIndex::Single(part) => vec![part.clone()],
             PartIndex::Sealed(name) => self.read_sealed(name).await?.iter().map(SegmentMetadata::to_part).collect(),
-            PartIndex::Merged(name) => {
-                name.parse_index(&self.read_json(&name.index_file()).await?).map_err(|problem| self.report_corrupt(problem))?
-            }
+            PartIndex::Merged(name) => name
+                .parse_index(&self.read_json(&name.index_file()).await?)
+                .map_err(|problem| self.report_corrupt(problem))?,
         };
         Ok((parts, fetch_object(ctx, &self.directory, &self.file).await?))
     }

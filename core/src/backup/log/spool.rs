@@ -59,10 +59,25 @@ pub(crate) struct ChainPosition {
 }
 
 impl ChainPosition {
-    pub(crate) fn start_chain(cluster_id: ClusterId, (revision, time): (Revision, UtcTimestamp), recent: RecentEvents) -> Self {
+    pub(crate) fn start_chain(
+        cluster_id: ClusterId,
+        (revision, time): (Revision, UtcTimestamp),
+        recent: RecentEvents,
+    ) -> Self {
         let id = ChainId { cluster_id, chain: u32::try_from(random_number() % 900_000_000).unwrap_or(0) + 100_000_000 };
         let (hash, open_leases, recipients, recent) = (NO_HASH.to_owned(), Vec::new(), Vec::new(), Some(recent));
-        ChainPosition { form: LOG_FORMAT, id, hash, time, revision, open_leases, recipients, recent, last_events: None, pause: None }
+        ChainPosition {
+            form: LOG_FORMAT,
+            id,
+            hash,
+            time,
+            revision,
+            open_leases,
+            recipients,
+            recent,
+            last_events: None,
+            pause: None,
+        }
     }
 
     pub(crate) fn after_chain(cluster_id: ClusterId, chain: &LogChain, recent: RecentEvents) -> Self {
@@ -173,8 +188,9 @@ impl SegmentSpool {
     }
 
     pub(crate) fn read_position(&self) -> Result<Option<ChainPosition>> {
-        let unreadable = |problem: super::FormatProblem| {
-            SpoolError::Unreadable { path: self.path.join(POSITION_FILE), problem: problem.to_string() }
+        let unreadable = |problem: super::FormatProblem| SpoolError::Unreadable {
+            path: self.path.join(POSITION_FILE),
+            problem: problem.to_string(),
         };
         Ok(self.read_file(POSITION_FILE)?.map(|bytes| parse_stored(&bytes).map_err(unreadable)).transpose()?)
     }
@@ -237,8 +253,9 @@ impl SegmentSpool {
     /// Lists the sealed segments that were not sent, the oldest first.
     pub(super) fn list_sealed(&self) -> Result<Vec<SealedName>> {
         let names: BTreeSet<String> = self.list_names()?.into_iter().collect();
-        let is_sealed =
-            |file: &String| SealedName::parse(file).filter(|name| name.data_file() == *file && names.contains(&name.metadata_file()));
+        let is_sealed = |file: &String| {
+            SealedName::parse(file).filter(|name| name.data_file() == *file && names.contains(&name.metadata_file()))
+        };
         let mut sealed: Vec<SealedName> = names.iter().filter_map(is_sealed).collect();
         sealed.sort_by_key(|name| (name.range.to, name.range.start()));
         Ok(sealed)
@@ -262,12 +279,15 @@ impl SegmentSpool {
     pub(super) fn find_chain_start(&self, id: ChainId) -> Result<Option<LogChain>> {
         let position = self.read_position()?.filter(|position| position.id == id);
         let chain = match (self.list_sealed()?.iter().find(|name| name.id == id), position) {
-            (Some(first), _) => {
-                LogChain::new(ChainPoint { chain: id.chain, time: first.range.from, revision: first.range.after_revision })
-            }
+            (Some(first), _) => LogChain::new(ChainPoint {
+                chain: id.chain,
+                time: first.range.from,
+                revision: first.range.after_revision,
+            }),
             (None, Some(position)) => {
                 let is_encrypted = !position.recipients.is_empty();
-                let recent = position.recent.iter().flat_map(|it| it.list_windows(position.revision, is_encrypted)).collect();
+                let recent =
+                    position.recent.iter().flat_map(|it| it.list_windows(position.revision, is_encrypted)).collect();
                 LogChain { recent, ..LogChain::new(position.to_point()) }
             }
             (None, None) => return Ok(None),
@@ -291,7 +311,11 @@ impl SegmentSpool {
             }
         }
         for (id, proof) in proofs {
-            manifest.find_chain_mut(id).filter(|chain| chain.is_open_to(&self.id)).into_iter().for_each(|it| it.add_proof(&proof));
+            manifest
+                .find_chain_mut(id)
+                .filter(|chain| chain.is_open_to(&self.id))
+                .into_iter()
+                .for_each(|it| it.add_proof(&proof));
         }
         Ok((manifest.chains != before).then_some(appended))
     }
@@ -317,7 +341,8 @@ impl SegmentSpool {
         let mut proof = self.find_proof(chain).map(|proof| proof.cut_at(revision, time));
         if position.recent.is_none() {
             let last = position.last_events.take();
-            last.into_iter().for_each(|hash| position.recent.get_or_insert_default().push(shorten_hash(&hash).to_owned()));
+            last.into_iter()
+                .for_each(|hash| position.recent.get_or_insert_default().push(shorten_hash(&hash).to_owned()));
             position.recent.get_or_insert_default();
             self.write_position(&position)?;
             self.remove_file(LEGACY_HEAD_FILE)?;
@@ -401,7 +426,12 @@ fn scan_segment(file: &SegmentFile, before: &ChainPosition) -> Result<ChainPosit
 }
 
 /// Compresses and encrypts records into a file, and returns its size and SHA-256.
-fn pack_segment(mut records: impl Read, time: UtcTimestamp, recipients: &Recipients, path: &Path) -> io::Result<(u64, String)> {
+fn pack_segment(
+    mut records: impl Read,
+    time: UtcTimestamp,
+    recipients: &Recipients,
+    path: &Path,
+) -> io::Result<(u64, String)> {
     let mut compress = |output: &mut dyn Write| {
         let mut gzip = GzEncoder::new(output, Compression::fast());
         io::copy(&mut records, &mut gzip)?;
@@ -436,7 +466,8 @@ impl ChangeLog {
         let mut manifest = self.manifest.clone();
         let Some(appended) = spool.preview_unsent(&mut manifest)? else { return Ok(()) };
         let directory = ctx.open_location(path)?;
-        let files: BTreeMap<_, _> = directory.list().await?.files.into_iter().map(|file| (file.name.clone(), file)).collect();
+        let files: BTreeMap<_, _> =
+            directory.list().await?.files.into_iter().map(|file| (file.name.clone(), file)).collect();
         let find = |name: &SealedName| Some(LogSegment::from_sealed(name, &directory, files.get(&name.data_file())?));
         // A running writer may have sent some since the manifest was read. Then the manifest is nearly current.
         let is_continued = |name: &SealedName| {

@@ -187,7 +187,9 @@ impl LogWriter {
         self.commit(|manifest| {
             let is_new = manifest.find_chain(id.chain).is_none();
             manifest.chains.extend(start.filter(|_| is_new));
-            if let Some(chain) = manifest.find_chain_mut(id.chain).filter(|it| it.is_open_to(&spool.id) && !it.bases.contains(&base)) {
+            if let Some(chain) =
+                manifest.find_chain_mut(id.chain).filter(|it| it.is_open_to(&spool.id) && !it.bases.contains(&base))
+            {
                 chain.bases.push(base.clone());
             }
         })
@@ -214,10 +216,13 @@ impl LogWriter {
     async fn send_some(&self, spool: &SegmentSpool, recipients: &Recipients, mode: SendMode) -> Result<bool> {
         // The recorder goes on meanwhile. In this order, no proof lacks its segments, and a chain that is not current has ended.
         let (before, proofs, sealed) = (spool.read_position()?, spool.list_proofs()?, spool.list_sealed()?);
-        let current: Vec<u32> = before.into_iter().chain(spool.read_position()?).map(|position| position.id.chain).collect();
+        let current: Vec<u32> =
+            before.into_iter().chain(spool.read_position()?).map(|position| position.id.chain).collect();
         let is_due = {
             let state = self.state.lock().await;
-            let is_waiting = |name: &SealedName| current.contains(&name.id.chain) && state.entry.manifest.find_chain(name.id.chain).is_none();
+            let is_waiting = |name: &SealedName| {
+                current.contains(&name.id.chain) && state.entry.manifest.find_chain(name.id.chain).is_none()
+            };
             let age = state.written.map_or(i64::MAX, |written| (self.repository.now().0 - written.0).abs());
             let is_due = match mode {
                 SendMode::Segments => false,
@@ -243,7 +248,8 @@ impl LogWriter {
                 done.extend((!current.contains(&name.id.chain)).then_some((name, None)));
                 continue;
             };
-            let metadata = spool.read_sealed(name)?.filter(|it| chain.is_open_to(&spool.id) && chain.append_segment(it));
+            let metadata =
+                spool.read_sealed(name)?.filter(|it| chain.is_open_to(&spool.id) && chain.append_segment(it));
             let Some(metadata) = metadata else {
                 done.push((name, None));
                 continue;
@@ -253,7 +259,10 @@ impl LogWriter {
             done.push((name, self.send_segment(spool, (name, &metadata), number, recipients).await?));
         }
         for (id, proof) in &proofs {
-            next.find_chain_mut(*id).filter(|chain| chain.is_open_to(&spool.id)).into_iter().for_each(|chain| chain.add_proof(proof));
+            next.find_chain_mut(*id)
+                .filter(|chain| chain.is_open_to(&spool.id))
+                .into_iter()
+                .for_each(|chain| chain.add_proof(proof));
         }
         if is_due || next.last_segment != state.entry.manifest.last_segment {
             self.write_entry(&mut state, next, mode == SendMode::Stop && !has_more).await?;
@@ -261,7 +270,9 @@ impl LogWriter {
             ended.into_iter().try_for_each(|(id, _)| spool.remove_proof(*id))?;
         }
         for (name, sent) in done {
-            sent.filter(|_| self.repository.location.is_bucket()).into_iter().for_each(|sent| keep_copy(spool, name, &sent));
+            sent.filter(|_| self.repository.location.is_bucket())
+                .into_iter()
+                .for_each(|sent| keep_copy(spool, name, &sent));
             spool.remove_sealed(name)?;
         }
         Ok(has_more)
@@ -279,9 +290,12 @@ impl LogWriter {
         let mut file = File::open(&path).map_err(|source| spool.explain(source))?;
         let must_encrypt = !sealed.is_encrypted && !recipients.is_empty();
         if must_encrypt {
-            let encrypted = crate::backup::target::create_unnamed_file_in(spool.path()).map_err(|source| spool.explain(source))?;
+            let encrypted =
+                crate::backup::target::create_unnamed_file_in(spool.path()).map_err(|source| spool.explain(source))?;
             // A corrupt segment is left out, so that a new base snapshot follows.
-            let Some(new) = append_part(&encrypted, &part, &file, recipients).map_err(|source| spool.explain(source))? else {
+            let Some(new) =
+                append_part(&encrypted, &part, &file, recipients).map_err(|source| spool.explain(source))?
+            else {
                 return Ok(None);
             };
             (file, part) = (encrypted, new);

@@ -21,7 +21,8 @@ const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 
 const OTHER_HISTORY: &str = "its history differs from that of the new backup. It is from this cluster before it lost data, or from \
                              another cluster with the same ID, which should have its own backup location";
-const NO_EVIDENCE: &str = "it has no data in common with the new backup, so it may be from another cluster with the same ID";
+const NO_EVIDENCE: &str =
+    "it has no data in common with the new backup, so it may be from another cluster with the same ID";
 const UNREADABLE: &str = "it cannot be compared with the new backup. Run `snapshot verify` for details";
 
 /// The backups of one cluster in one location, after the rules.
@@ -67,12 +68,15 @@ pub(crate) async fn apply_rules(
     let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
     // A corrupt backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
     outcome.removed.retain(|backup| can_delete && (newest.metadata.verified || !backup.metadata.verified));
-    let (expired, has_other_history) = filter_continued(ctx, repository, (newest, snapshot), std::mem::take(&mut outcome.removed)).await;
+    let (expired, has_other_history) =
+        filter_continued(ctx, repository, (newest, snapshot), std::mem::take(&mut outcome.removed)).await;
     outcome.has_lost |= has_other_history;
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
         let abandoned = catalog.snapshots.incomplete.iter().filter(|file| file.is_abandoned).map(|file| &file.path);
-        let is_own = |path: &&PathBuf| BackupFileName::from_path(path).is_some_and(|it| it.cluster_id == newest.metadata.cluster_id);
+        let is_own = |path: &&PathBuf| {
+            BackupFileName::from_path(path).is_some_and(|it| it.cluster_id == newest.metadata.cluster_id)
+        };
         let protected = catalog.list_protected(repository.now());
         for path in abandoned.filter(is_own).filter(|path| !protected.contains(&file_name(path))) {
             match ctx.run_cancellable(bucket::delete_incomplete(&repository.files, path)).await {
@@ -81,7 +85,11 @@ pub(crate) async fn apply_rules(
                     outcome.invalid.retain(|invalid| invalid.path != *path);
                     ctx.warn(format!("removed {}, left by a killed run", file_name(path)));
                 }
-                Err(error) => ctx.warn(format!("could not remove {}, left by a killed run: {}", file_name(path), error.to_single_line())),
+                Err(error) => ctx.warn(format!(
+                    "could not remove {}, left by a killed run: {}",
+                    file_name(path),
+                    error.to_single_line()
+                )),
             }
         }
     }
@@ -100,7 +108,10 @@ pub(crate) async fn plan_rules(
     rules: RetentionRules,
 ) -> Result<RetentionOutcome> {
     let backups = &mut catalog.snapshots.backups;
-    let last = backups.iter().find(|backup| backup.metadata.verified && backup.is_related_to(&planned)).map(BackupFile::history_id);
+    let last = backups
+        .iter()
+        .find(|backup| backup.metadata.verified && backup.is_related_to(&planned))
+        .map(BackupFile::history_id);
     planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
     backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
     let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());
@@ -127,16 +138,25 @@ fn select_for_deletion(
     rules: RetentionRules,
     now: UtcTimestamp,
 ) -> RetentionOutcome {
-    let kept: Vec<_> = catalog.snapshots.backups.iter().filter(|backup| backup.is_related_to(newest)).cloned().collect();
-    let invalid = catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(newest.metadata.cluster_id)).cloned().collect();
+    let kept: Vec<_> =
+        catalog.snapshots.backups.iter().filter(|backup| backup.is_related_to(newest)).cloned().collect();
+    let invalid = catalog
+        .snapshots
+        .invalid
+        .iter()
+        .filter(|it| it.cluster_id == Some(newest.metadata.cluster_id))
+        .cloned()
+        .collect();
     let first_past = kept.partition_point(|backup| backup.metadata.timestamp() > now);
     if first_past > 0 {
         ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
     }
     let has_lost = describe_lost_revisions(kept.iter().skip(first_past)).map(|message| ctx.warn(message)).is_some();
     let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
-        let counted: Vec<_> = kept.iter().filter(|it| (has_backup_name(&it.path) || *it == newest) && is_counted(it)).cloned().collect();
-        let expired: BTreeSet<_> = rules.select_expired(&counted, now).into_iter().map(|backup| backup.path.clone()).collect();
+        let counted: Vec<_> =
+            kept.iter().filter(|it| (has_backup_name(&it.path) || *it == newest) && is_counted(it)).cloned().collect();
+        let expired: BTreeSet<_> =
+            rules.select_expired(&counted, now).into_iter().map(|backup| backup.path.clone()).collect();
         move |backup: &BackupFile| expired.contains(&backup.path) || !counted.contains(backup)
     };
     // Neither another history nor base snapshots take the place of a backup that the rules would keep.
@@ -146,7 +166,9 @@ fn select_for_deletion(
     let mut protected = catalog.list_protected(now);
     protected.extend(catalog.list_retained_bases(now));
     let is_expired = |backup: &&BackupFile| {
-        let is_free = has_backup_name(&backup.path) && backup.path != newest.path && !protected.contains(&file_name(&backup.path));
+        let is_free = has_backup_name(&backup.path)
+            && backup.path != newest.path
+            && !protected.contains(&file_name(&backup.path));
         is_free && among_all(backup) && among_own(backup) && among_runs(backup)
     };
     let removed = kept.iter().filter(is_expired).cloned().collect();
@@ -208,7 +230,9 @@ pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b Back
     let mut valid = backups.filter(|backup| backup.metadata.verified);
     let newest = valid.next()?;
     let earlier = valid.filter(|backup| backup.is_related_to(newest) && backup.metadata.precedes(&newest.metadata));
-    let highest = earlier.max_by_key(|backup| backup.metadata.revision).filter(|it| it.metadata.revision > newest.metadata.revision)?;
+    let highest = earlier
+        .max_by_key(|backup| backup.metadata.revision)
+        .filter(|it| it.metadata.revision > newest.metadata.revision)?;
     Some(format!(
         "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or the newest backup is from a member \
          that lags behind. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks data, restore \
@@ -248,7 +272,11 @@ async fn filter_continued(
         has_other |= matches!(found, Ok(Some(HistoryMatch::Differs)));
         let reason = match found {
             Ok(Some(HistoryMatch::Differs)) => OTHER_HISTORY,
-            Ok(Some(HistoryMatch::NoEvidence) | None) if old.metadata.lineage.is_none() && old.metadata.total_keys > 0 => NO_EVIDENCE,
+            Ok(Some(HistoryMatch::NoEvidence) | None)
+                if old.metadata.lineage.is_none() && old.metadata.total_keys > 0 =>
+            {
+                NO_EVIDENCE
+            }
             Ok(_) => {
                 continued.push(old);
                 continue;

@@ -86,7 +86,7 @@ pub(crate) enum BackupFacts {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restorable: Option<RecoveryWindow>,
         #[serde(default)]
-        status: BackupStatus,
+        status: Box<BackupStatus>,
     },
 }
 

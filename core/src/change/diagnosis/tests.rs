@@ -132,12 +132,17 @@ fn find_status(facts: &mut ClusterFacts) -> &mut BackupStatus {
 
 fn list_backups(all: &[(i64, i64)]) -> BackupFacts {
     let build = |(age, revision): &(i64, i64)| ValidBackup {
- started: None,
+        started: None,
         path: format!("/b/{revision}.db"),
         time: UtcTimestamp(now().0 - age),
         revision: Revision(*revision),
     };
-    BackupFacts::Listed { location: "/b".to_owned(), valid: all.iter().map(build).collect(), restorable: None, status: BackupStatus::default() }
+    BackupFacts::Listed {
+        location: "/b".to_owned(),
+        valid: all.iter().map(build).collect(),
+        restorable: None,
+        status: Box::default(),
+    }
 }
 
 /// Adds spans of the recovery window by the ages of their ends.

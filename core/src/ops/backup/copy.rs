@@ -84,9 +84,12 @@ impl Operation for BackupCopy {
         let source = ctx.run_cancellable(from.read_catalog()).await.map_err(rename("from"))?;
         let valid = count_valid(ctx, &source)?;
         let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
-        let (missing, copier) = (source.list_missing_in(&known), BackupCopier { from: &from, to: &to, recipients: &recipients });
+        let (missing, copier) =
+            (source.list_missing_in(&known), BackupCopier { from: &from, to: &to, recipients: &recipients });
         // A copy of a location that was encrypted later on may have its old backups as they are.
-        let mut plain = missing.iter().filter(|it| !it.metadata.is_encrypted() && source.check_plaintext(it.metadata.cluster_id).is_ok());
+        let mut plain = missing
+            .iter()
+            .filter(|it| !it.metadata.is_encrypted() && source.check_plaintext(it.metadata.cluster_id).is_ok());
         if recipients.is_empty() && !allow_plaintext {
             plain.try_for_each(|backup| known.check_plaintext(backup.metadata.cluster_id))?;
         }
@@ -121,7 +124,8 @@ impl Operation for BackupCopy {
 
 /// Counts the valid backups, and warns about the others.
 fn count_valid(ctx: &CallContext<'_>, source: &BackupCatalog) -> Result<usize> {
-    let (valid, corrupt): (Vec<_>, Vec<_>) = source.snapshots.backups.iter().partition(|backup| backup.metadata.verified);
+    let (valid, corrupt): (Vec<_>, Vec<_>) =
+        source.snapshots.backups.iter().partition(|backup| backup.metadata.verified);
     let invalid = source.snapshots.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem));
     for (path, problem) in invalid.chain(corrupt.iter().map(|backup| (&backup.path, SAVED_CORRUPT))) {
         ctx.warn(format!("{} is not copied: {problem}", path.display()));

@@ -106,10 +106,14 @@ impl Operation for BackupExtract {
         let _part_file = file.part_file_guard();
         let compaction = if args.compact { PastCompaction::All } else { PastCompaction::Keep };
         let write = async || {
-            let ((catalog, base), directory) = (read_catalog_of(ctx, &location).await?, ctx.caller_dirs().state.join("unpacked"));
-            let route = catalog.select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later: false })?;
-            let whole =
-                ctx.output.map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted())).transpose()?;
+            let ((catalog, base), directory) =
+                (read_catalog_of(ctx, &location).await?, ctx.caller_dirs().state.join("unpacked"));
+            let route = catalog
+                .select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later: false })?;
+            let whole = ctx
+                .output
+                .map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted()))
+                .transpose()?;
             let to = whole.as_ref().map_or(file.part_path(), DatabaseFile::data_path);
             Ok((write_route(ctx, &route, to, compaction).await?, route, whole))
         };
@@ -140,8 +144,7 @@ impl Operation for BackupExtract {
 impl Args {
     /// Returns the location, the file and the limit. A single path is the file.
     fn resolve(&self, ctx: &CallContext<'_>) -> Result<(PathBuf, PathBuf, PastLimit)> {
-        let missing =
-            BadArgument::invalid("file", "is missing", "give the file to write, after the backup location");
+        let missing = BadArgument::invalid("file", "is missing", "give the file to write, after the backup location");
         let (location, file) = match (self.folder.clone(), self.file.clone()) {
             (Some(file), None) if !file.is_dir() && !crate::caller_dirs::is_bucket_url(&file) => (None, file),
             (_, None) => return Err(missing.into()),

@@ -101,7 +101,12 @@ impl Operation for BackupFollow {
                 keep_daily = 30
             ),
             example!("Record the events of the next ten minutes", folder = "/backup/etcd", duration = "10min"),
-            example!("Show what a shorter period would delete", folder = "/backup/etcd", keep_changes = "2d", dry_run = true),
+            example!(
+                "Show what a shorter period would delete",
+                folder = "/backup/etcd",
+                keep_changes = "2d",
+                dry_run = true
+            ),
         ],
         runs_until_stopped: true,
         ..changes(Capability::Snapshot)
@@ -144,7 +149,9 @@ fn parse_options(args: &Args) -> Result<FollowOptions, BadArgument> {
         return Err(BadArgument::invalid("max_lag", "is less than 1", "pass a number of revisions, such as 20000"));
     }
     let choose = |(name, given), (old_name, old)| match (check_period(name, given)?, check_period(old_name, old)?) {
-        (Some(_), Some(_)) => Err(BadArgument::invalid(old_name, "is given under both of its names", "pass only one of them")),
+        (Some(_), Some(_)) => {
+            Err(BadArgument::invalid(old_name, "is given under both of its names", "pass only one of them"))
+        }
         (given, old) => Ok(given.or(old)),
     };
     let counts = [args.keep_last, args.keep_hourly, args.keep_daily, args.keep_weekly, args.keep_monthly];

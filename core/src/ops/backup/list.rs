@@ -137,7 +137,9 @@ impl Operation for BackupList {
             return Err(BadArgument::invalid("others", "cannot be combined with `--at` or `--revision`", help).into());
         }
         let (mut catalog, now, others) = match ctx.replay() {
-            Some(_) if check || others => return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into()),
+            Some(_) if check || others => {
+                return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into());
+            }
             Some(replay) => {
                 let (snapshots, now) = replay.read_backups()?;
                 (BackupCatalog { location, snapshots, logs: ChangeLogs::default() }, now, Vec::new())
@@ -173,13 +175,16 @@ fn select_past(
 ) -> Vec<BackupFile> {
     let snapshots = &mut catalog.snapshots;
     // Clocks differ between hosts, so one minute is tolerated.
-    let first_past = snapshots.backups.partition_point(|backup| backup.metadata.time > now + chrono::Duration::minutes(1));
+    let first_past =
+        snapshots.backups.partition_point(|backup| backup.metadata.time > now + chrono::Duration::minutes(1));
     let future: Vec<BackupFile> = snapshots.backups.drain(..first_past).collect();
     if !future.is_empty() {
         let handling = if at.is_some() || revision.is_some() { "ignored" } else { "listed after all others" };
         ctx.warn(describe_future_times(future.len(), handling));
     }
-    let is_within = |it: &BackupFile| at.is_none_or(|at| it.metadata.timestamp() <= at) && revision.is_none_or(|last| it.metadata.revision.0 <= last);
+    let is_within = |it: &BackupFile| {
+        at.is_none_or(|at| it.metadata.timestamp() <= at) && revision.is_none_or(|last| it.metadata.revision.0 <= last)
+    };
     snapshots.backups.retain(is_within);
     for cluster in snapshots.backups.iter().map(|backup| backup.metadata.cluster_id).collect::<BTreeSet<_>>() {
         let of_cluster = snapshots.backups.iter().filter(|backup| backup.metadata.cluster_id == cluster);
@@ -192,7 +197,12 @@ fn select_past(
     future
 }
 
-async fn list_all(ctx: &CallContext<'_>, catalog: &BackupCatalog, future: &[BackupFile], check: bool) -> Result<Vec<BackupRow>> {
+async fn list_all(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    future: &[BackupFile],
+    check: bool,
+) -> Result<Vec<BackupRow>> {
     let (past, mut rows) = (catalog.snapshots.backups.iter().map(|backup| (backup, None)), Vec::new());
     for (backup, remark) in past.chain(future.iter().map(|backup| (backup, Some(IN_FUTURE)))) {
         let found = if check { find_problem(ctx, backup).await? } else { Some(None) };
@@ -205,7 +215,11 @@ async fn list_all(ctx: &CallContext<'_>, catalog: &BackupCatalog, future: &[Back
             (None, Some(_)) => BackupCheckVerdict::Unknown,
             (None, None) => BackupCheckVerdict::Valid,
         };
-        rows.push(BackupRow { verdict: check.then_some(verdict), error: wrong.or(remark.map(str::to_owned)), ..build_row(backup) });
+        rows.push(BackupRow {
+            verdict: check.then_some(verdict),
+            error: wrong.or(remark.map(str::to_owned)),
+            ..build_row(backup)
+        });
     }
     rows.extend(catalog.snapshots.invalid.iter().map(|invalid| {
         let verdict = if invalid.is_archived { BackupCheckVerdict::Unknown } else { BackupCheckVerdict::Corrupt };
@@ -215,12 +229,18 @@ async fn list_all(ctx: &CallContext<'_>, catalog: &BackupCatalog, future: &[Back
 }
 
 /// Adds what the change logs restore, to the rows and as a summary. A check adds a row for each of their problems.
-async fn add_change_logs(ctx: &CallContext<'_>, catalog: &mut BackupCatalog, rows: &mut Vec<BackupRow>, check: bool) -> Result<()> {
+async fn add_change_logs(
+    ctx: &CallContext<'_>,
+    catalog: &mut BackupCatalog,
+    rows: &mut Vec<BackupRow>,
+    check: bool,
+) -> Result<()> {
     let (logs, mut problems) = (&mut catalog.logs.logs, catalog.logs.problems.clone());
     for log in logs.iter_mut() {
         problems.extend(log.list_missing());
         if check {
-            let is_valid = |name: &str| rows.iter().any(|row| file_name(row.path.as_ref()) == name && row.error.is_none());
+            let is_valid =
+                |name: &str| rows.iter().any(|row| file_name(row.path.as_ref()) == name && row.error.is_none());
             problems.extend(log.drop_corrupt(ctx, is_valid).await?.iter().map(Error::to_single_line));
         }
     }
@@ -236,7 +256,9 @@ async fn add_change_logs(ctx: &CallContext<'_>, catalog: &mut BackupCatalog, row
     }
     BackupCatalog::describe_windows(logs.iter()).into_iter().for_each(|line| ctx.inform(line));
     if rows.iter().any(|row| row.encrypted) && ctx.load_identities().is_ok_and(|identities| identities.is_empty()) {
-        ctx.inform("the backups are encrypted; commands that read them need the private key as `--identity FILE`".to_owned());
+        ctx.inform(
+            "the backups are encrypted; commands that read them need the private key as `--identity FILE`".to_owned(),
+        );
     }
     Ok(())
 }

@@ -144,14 +144,21 @@ impl Operation for BackupRun {
             args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
             return replay_run(replay, location.path(), rules, args.dry_run);
         }
-        let (locations, recipients) = (list_locations(ctx, location, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
+        let (locations, recipients) =
+            (list_locations(ctx, location, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
         let attempted = locations.first().filter(|_| !args.dry_run);
         let record =
             |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it.path(), error));
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
         let view = view.and_then(ClusterView::require_access).inspect_err(|error| record(Some(error)))?;
         record_revision(ctx.caller_dirs(), &view);
-        let job = SnapshotJob { view: &view, member: args.member.as_ref(), rules, recipients, allow_plaintext: args.allow_plaintext };
+        let job = SnapshotJob {
+            view: &view,
+            member: args.member.as_ref(),
+            rules,
+            recipients,
+            allow_plaintext: args.allow_plaintext,
+        };
         let (saved, outcomes) = match args.dry_run {
             true => (Vec::new(), job.plan(ctx, &locations).await?),
             false => job.save(ctx, &locations).await.inspect_err(|error| record(Some(error)))?,
@@ -179,7 +186,9 @@ impl Operation for BackupRun {
 /// Returns the location and those of its copies, each once.
 fn list_locations(ctx: &CallContext<'_>, first: BackupLocation, also: &[PathBuf]) -> Result<Vec<BackupLocation>> {
     let mut locations = vec![first];
-    for location in if also.is_empty() { &ctx.require_settings()?.backups_also } else { also }.iter().map(BackupLocation::parse) {
+    for location in
+        if also.is_empty() { &ctx.require_settings()?.backups_also } else { also }.iter().map(BackupLocation::parse)
+    {
         if !locations.contains(&location) {
             locations.push(location);
         }
@@ -227,13 +236,18 @@ impl SnapshotJob<'_> {
             if self.recipients.is_empty() && !self.allow_plaintext {
                 catalog.check_plaintext(self.view.cluster_id)?;
             }
-            outcomes.push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), self.rules)).await?);
+            outcomes
+                .push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), self.rules)).await?);
         }
         Ok(outcomes)
     }
 
     /// Saves the backup in each location. One that fails does not keep it from the others.
-    async fn save(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
+    async fn save(
+        &self,
+        ctx: &CallContext<'_>,
+        locations: &[BackupLocation],
+    ) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
         if locations.len() > 1 {
             // Otherwise each location would report that no member can send a snapshot.
             choose_member(self.view, self.member, None)?;
@@ -242,8 +256,12 @@ impl SnapshotJob<'_> {
         for (number, location) in locations.iter().enumerate() {
             match Box::pin(self.save_in(ctx, location, &mut saved)).await {
                 Ok(outcome) => outcomes.push(outcome),
-                Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => return Err(error),
-                Err(error) if failure.is_some() => ctx.warn(format!("the backup in {location} failed too: {}", error.to_single_line())),
+                Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => {
+                    return Err(error);
+                }
+                Err(error) if failure.is_some() => {
+                    ctx.warn(format!("the backup in {location} failed too: {}", error.to_single_line()))
+                }
                 Err(error) if number > 0 => failure = Some((location, error.with_renamed_argument("folder", "also"))),
                 Err(error) => failure = Some((location, error)),
             }
@@ -254,12 +272,18 @@ impl SnapshotJob<'_> {
             Some((location, source)) => {
                 let has_backup = saved.backups.iter().any(|backup| backup.path.parent() == Some(location.path()));
                 let paths: Vec<_> = saved.backups.iter().map(|backup| backup.path.to_string_lossy()).collect();
-                Err(BackupIncomplete { saved: paths.join(" and "), location: location.clone(), has_backup, source }.into())
+                Err(BackupIncomplete { saved: paths.join(" and "), location: location.clone(), has_backup, source }
+                    .into())
             }
         }
     }
 
-    async fn save_in(&self, ctx: &CallContext<'_>, location: &BackupLocation, saved: &mut SavedBackups) -> Result<RetentionOutcome> {
+    async fn save_in(
+        &self,
+        ctx: &CallContext<'_>,
+        location: &BackupLocation,
+        saved: &mut SavedBackups,
+    ) -> Result<RetentionOutcome> {
         let repository = BackupRepository::open(ctx, location)?;
         let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?;
         let catalog = self.inspect_location(ctx, &repository).await?;
@@ -286,10 +310,17 @@ impl SnapshotJob<'_> {
     }
 
     /// Brings the copy of a change log up to date. If there are retention rules, its old part expires.
-    async fn copy_log(&self, ctx: &CallContext<'_>, (from, to): (&BackupRepository, &BackupRepository), history: HistoryId) -> Result<()> {
-        let copied = BackupCopier { from, to, recipients: &self.recipients }.copy_log(ctx, history, self.allow_plaintext).await;
+    async fn copy_log(
+        &self,
+        ctx: &CallContext<'_>,
+        (from, to): (&BackupRepository, &BackupRepository),
+        history: HistoryId,
+    ) -> Result<()> {
+        let copied =
+            BackupCopier { from, to, recipients: &self.recipients }.copy_log(ctx, history, self.allow_plaintext).await;
         if self.rules.is_set() {
-            let (logs, keep) = (to.list_logs().await?.logs, read_rule(&ctx.require_settings()?.maintain, "keep_changes")?);
+            let (logs, keep) =
+                (to.list_logs().await?.logs, read_rule(&ctx.require_settings()?.maintain, "keep_changes")?);
             for log in logs.iter().filter(|log| log.manifest.history_id == history) {
                 ctx.run_cancellable(expire_copy(ctx, to, log, keep)).await?;
             }
@@ -323,7 +354,8 @@ fn replay_run(replay: &Replay, directory: &Path, rules: RetentionRules, dry_run:
     contents.backups.insert(contents.backups.partition_point(|backup| backup.metadata.time > now), newest.clone());
     let is_own = |backup: &&BackupFile| backup.metadata.cluster_id == newest.metadata.cluster_id;
     let own: Vec<_> = contents.backups.iter().filter(is_own).filter(|it| has_backup_name(&it.path)).cloned().collect();
-    let removed: Vec<_> = rules.select_expired(&own, to_timestamp(now)).into_iter().filter(|backup| **backup != newest).collect();
+    let removed: Vec<_> =
+        rules.select_expired(&own, to_timestamp(now)).into_iter().filter(|backup| **backup != newest).collect();
     contents.backups.retain(|backup| !removed.contains(&backup));
     if !dry_run {
         replay.replace_backups(directory, &contents, now);

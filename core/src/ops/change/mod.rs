@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 
 use super::prelude::*;
 use crate::args::Kind;
+use crate::backup::point_in_time::open_points_in_time;
 use crate::caller_dirs::CallerDirs;
 use crate::change::actions::check_space::SpaceNotFreed;
 use crate::change::engine::journal::{
@@ -16,7 +17,6 @@ use crate::change::report::to_i64;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
 use crate::context::ResumeState;
 use crate::operation::{CatalogueEntry, OperationList};
-use crate::backup::point_in_time::open_points_in_time;
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 use crate::report::{ForwardedReport, OperationOutput};
 use crate::units::ClosureId;

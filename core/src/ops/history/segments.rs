@@ -8,16 +8,16 @@ use std::collections::VecDeque;
 use tokio::sync::mpsc;
 
 use super::{EventFilter, HistoryRow, HistorySender, KeyChangeKind, PAGE_BYTES, RowBuffer};
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::log::segment::FetchedSegments;
+use crate::backup::log::{ChangeLog, RecoveryRoute};
 use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::SegmentFile;
-use crate::format::mvcc::{MvccRevision, RowKey, for_each_row};
+use crate::format::mvcc::{MvccRevision, RowKey, StoredKeyValue};
 use crate::format::read_ahead::ReadControl;
 use crate::format::store::open_store;
-use crate::format::view::read_key_history;
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::log::{ChangeLog, RecoveryRoute};
-use crate::backup::log::segment::FetchedSegments;
+use crate::format::view::{read_key_history, select_keys};
 use crate::ops::prelude::*;
 use crate::stream::PageSender;
 use crate::units::format_seconds;
@@ -38,7 +38,13 @@ struct RevisionSpan {
 impl RevisionSpan {
     fn new(route: &RecoveryRoute) -> Self {
         let (from, first_revision) = (route.base.time, route.base.revision);
-        RevisionSpan { cluster_id: route.cluster_id, from, to: route.time, first_revision, last_revision: route.revision }
+        RevisionSpan {
+            cluster_id: route.cluster_id,
+            from,
+            to: route.time,
+            first_revision,
+            last_revision: route.revision,
+        }
     }
 }
 
@@ -81,7 +87,8 @@ impl StoredHistory {
                 continue;
             }
             let mut needed = route.segments.clone();
-            needed.retain(|it| it.range.to >= since && it.range.from <= until && it.range.after_revision < last_revision);
+            needed
+                .retain(|it| it.range.to >= since && it.range.from <= until && it.range.after_revision < last_revision);
             if span.from <= since && is_current {
                 let after = needed.first().map_or(span.last_revision, |segment| segment.range.after_revision);
                 history.start = Some(Revision(after.max(span.first_revision).0.saturating_add(1)));
@@ -194,12 +201,12 @@ impl HistorySpan {
         let Some(base) = self.base.clone() else { return Ok(()) };
         let image = open_store(base, Arc::clone(control))?;
         if !matches!(keys, KeySelection::Key(_)) {
-            return Ok(for_each_row(&image, None, |_, change, pair| {
-                if !change.is_tombstone && keys.contains(pair.key) {
-                    add(HistoryRow::from_file(change, &pair));
-                }
-                true
-            })?);
+            let select = |pair: &StoredKeyValue<'_>| {
+                let change = RowKey { rev: MvccRevision { main: pair.modified, sub: 0 }, is_tombstone: false };
+                keys.contains(pair.key).then(|| HistoryRow { value: None, ..HistoryRow::from_file(change, pair) })
+            };
+            select_keys(&image, None, select)?.into_values().for_each(add);
+            return Ok(());
         }
         Ok(read_key_history(&image, keys.first_key(), |change, pair| {
             add(HistoryRow::from_file(change, &pair));
@@ -243,17 +250,26 @@ pub(super) fn list_location_routes(
     let mut routes: Vec<_> = catalog.logs.logs.iter().filter(is_wanted).map(ChangeLog::list_whole_routes).collect();
     routes.sort_by_key(|routes| routes.first().map(|first| first.base.time));
     let routes = routes.concat();
-    let is_mixed = routes.iter().zip(routes.iter().skip(1)).any(|(old, new)| old.history_id != new.history_id && new.base.time < old.time);
+    let is_mixed = routes
+        .iter()
+        .zip(routes.iter().skip(1))
+        .any(|(old, new)| old.history_id != new.history_id && new.base.time < old.time);
     if is_mixed {
         catalog.find_newest(ctx.caller_dirs())?;
     }
     let Some(last) = routes.last() else { return Ok(routes) };
     let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
     let newest = catalog.find_newest_of(last.history_id).filter(|newest| newest.revision > last.revision);
-    if filter.last_revision.map_or(last.time < wanted || newest.is_some() && filter.until.is_none(), |wanted| last.revision < wanted) {
-        let snapshot = newest.map(|it| format!(". The snapshot {} has revision {}", it.base_path.display(), it.revision));
+    if filter
+        .last_revision
+        .map_or(last.time < wanted || newest.is_some() && filter.until.is_none(), |wanted| last.revision < wanted)
+    {
+        let snapshot =
+            newest.map(|it| format!(". The snapshot {} has revision {}", it.base_path.display(), it.revision));
         let (time, revision, snapshot) = (format_seconds(last.time.0), last.revision, snapshot.unwrap_or_default());
-        ctx.warn(format!("the change log ends at {time}, with revision {revision}; later events are missing{snapshot}"));
+        ctx.warn(format!(
+            "the change log ends at {time}, with revision {revision}; later events are missing{snapshot}"
+        ));
     }
     catalog.logs.logs.iter().filter(is_wanted).flat_map(ChangeLog::list_missing).for_each(|problem| ctx.warn(problem));
     Ok(routes)

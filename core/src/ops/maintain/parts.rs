@@ -6,13 +6,13 @@ use std::cell::RefCell;
 use super::problems::{BackupVerification, FoundProblems, MaintenanceState};
 use super::{MaintainRules, MaintainStep};
 use crate::args::{Args, complete_args};
+use crate::backup::attempts::record_attempt;
 use crate::change::ChangeOperation;
 use crate::change::diagnosis::FindingCode;
 use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
 use crate::change::diagnosis::finding::ClusterFinding;
 use crate::codes;
 use crate::event::StepOutcome::{self, Done, Failed, Skipped};
-use crate::backup::attempts::record_attempt;
 use crate::ops::backup::list::BackupList;
 use crate::ops::backup::run::{BackupRun, BackupVerdict};
 use crate::ops::defrag::DefragOperation;
@@ -240,7 +240,7 @@ impl<'r> MaintenanceRun<'r> {
         }
         self.state.last_backup = saved.time;
         let backup = saved.time.zip(saved.revision).map(|(time, revision)| ValidBackup {
- started: None,
+            started: None,
             path: saved.path.clone(),
             time,
             revision,

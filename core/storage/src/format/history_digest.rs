@@ -107,7 +107,9 @@ impl HistoryDigest {
         let (mut open, mut joined) = (RowSpan::new(0), RowSpan::new(0));
         let mut oldest = BTreeSet::<(i64, u32)>::new();
         for_each_put(image, |revision, sum, pair| {
-            if pair.created > 0 && (oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|last| pair.created < last.0)) {
+            if pair.created > 0
+                && (oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|last| pair.created < last.0))
+            {
                 oldest.insert(hash_creation(pair));
                 if oldest.len() > OLDEST_KEYS {
                     oldest.pop_last();
@@ -138,12 +140,14 @@ impl HistoryDigest {
     /// # Errors
     /// The file is corrupt.
     pub fn compare_with(&self, image: &BoltFile) -> Result<HistoryMatch> {
-        let own: Vec<(i64, u64)> = self.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>().unwrap_or_default();
+        let own: Vec<(i64, u64)> =
+            self.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>().unwrap_or_default();
         let range = read_range(image)?;
         let Some(newest) = own.last().map(|(last, _)| *last).filter(|last| *last <= range.newest_revision()) else {
             return Ok(HistoryMatch::Differs);
         };
-        let oldest: BTreeSet<(i64, u32)> = self.oldest_keys.iter().flatten().filter_map(|text| parse_pair(text)).collect();
+        let oldest: BTreeSet<(i64, u32)> =
+            self.oldest_keys.iter().flatten().filter_map(|text| parse_pair(text)).collect();
         // The digest has every key that was created before this revision.
         let complete_before = match (&self.oldest_keys, oldest.last()) {
             (None, _) => 0,

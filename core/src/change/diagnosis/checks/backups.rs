@@ -40,7 +40,8 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         found.push(ClusterFinding::new(Warning, FindingCode::LAST_BACKUP_FAILED, message, remedy));
     }
     if let Some(first) = status.damage.first() {
-        let more = if status.damage.len() > 1 { format!(" (and {} more)", status.damage.len() - 1) } else { String::new() };
+        let more =
+            if status.damage.len() > 1 { format!(" (and {} more)", status.damage.len() - 1) } else { String::new() };
         let message = format!("some backups cannot be restored: {first}{more}");
         let remedy = format!(
             "run `backup list {} --check`; put the files back from a copy, or delete what is left of them",
@@ -50,11 +51,19 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     }
     for (other, reason) in &status.missing_copies {
         let message = format!("the second backup location {other} is not up to date: {reason}");
-        let remedy = format!("run `backup copy {} {}`, and check the log of `backup run`", quote_argument(location), quote_argument(other));
-        found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_COPY_MISSING, message, remedy).with_evidence("location", other.as_str()));
+        let remedy = format!(
+            "run `backup copy {} {}`, and check the log of `backup run`",
+            quote_argument(location),
+            quote_argument(other)
+        );
+        found.push(
+            ClusterFinding::new(Warning, FindingCode::BACKUP_COPY_MISSING, message, remedy)
+                .with_evidence("location", other.as_str()),
+        );
     }
     if !status.unencrypted.is_empty() {
-        let message = format!("the profile has `encrypt_to`, but this is not encrypted: {}", status.unencrypted.join(", and "));
+        let message =
+            format!("the profile has `encrypt_to`, but this is not encrypted: {}", status.unencrypted.join(", and "));
         let remedy = "run `backup run` and `backup follow` with this profile, and delete unencrypted backups that you no longer need";
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_UNENCRYPTED, message, remedy));
     }
@@ -98,8 +107,10 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if !times.is_current() {
         let cause = if times.was_stopped { "was stopped" } else { "is not saving new events" };
         let message = format!("the continuous backup {cause}; {times}");
-        let remedy =
-            format!("run {}, or check its log if it is already running", format_command("backup follow", location, status));
+        let remedy = format!(
+            "run {}, or check its log if it is already running",
+            format_command("backup follow", location, status)
+        );
         let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
         found.push(
             ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
@@ -120,7 +131,11 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Finds a backup with a higher revision than the cluster had afterwards, and returns it with that lower revision. A snapshot has the
 /// revision of its start and the time of its end, so those that overlap in time are not compared.
-fn find_higher_backup<'b>(facts: &ClusterFacts, valid: &'b [ValidBackup], current: Revision) -> Option<(&'b ValidBackup, Revision)> {
+fn find_higher_backup<'b>(
+    facts: &ClusterFacts,
+    valid: &'b [ValidBackup],
+    current: Revision,
+) -> Option<(&'b ValidBackup, Revision)> {
     let newest = valid.first()?;
     let of_cluster = valid.iter().filter(|backup| backup.time <= facts.now).map(|backup| (backup, current));
     let earlier = valid.iter().filter(|backup| backup.time <= newest.started.unwrap_or(newest.time));

@@ -29,17 +29,30 @@ pub(super) async fn list_or_hint(
     let Some(checks) = checks else { return Ok(Vec::new()) };
     let mut rows = Vec::new();
     for unread in find_others(repository, catalog, usize::MAX).await? {
-        let read = if checks { read_checked_row(ctx, unread.clone()).await } else { read_quick_row(ctx, unread.clone()).await };
+        let read = if checks {
+            read_checked_row(ctx, unread.clone()).await
+        } else {
+            read_quick_row(ctx, unread.clone()).await
+        };
         rows.push(match read {
             Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
-            Err(error) => BackupRow { error: Some(error.to_single_line()), verdict: checks.then_some(BackupCheckVerdict::Unknown), ..unread },
+            Err(error) => BackupRow {
+                error: Some(error.to_single_line()),
+                verdict: checks.then_some(BackupCheckVerdict::Unknown),
+                ..unread
+            },
             Ok(row) => row,
         });
     }
     Ok(rows)
 }
 
-async fn warn_of_empty(ctx: &CallContext<'_>, repository: &BackupRepository, catalog: &BackupCatalog, names_others: bool) {
+async fn warn_of_empty(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    catalog: &BackupCatalog,
+    names_others: bool,
+) {
     let (location, nested) = (&repository.location, repository.find_nested_locations().await);
     if !nested.is_empty() {
         let commands: Vec<_> = nested.iter().map(|nested| format!("`backup list {}`", nested.to_argument())).collect();
@@ -56,9 +69,14 @@ async fn warn_of_empty(ctx: &CallContext<'_>, repository: &BackupRepository, cat
 
 /// Finds at most `limit` snapshots of other tools, the newest first. Files with metadata are backups, whatever their name.
 async fn find_others(repository: &BackupRepository, catalog: &BackupCatalog, limit: usize) -> Result<Vec<BackupRow>> {
-    let is_other = |path: &PathBuf| !has_backup_name(path) && catalog.snapshots.backups.iter().all(|backup| backup.path != *path);
+    let is_other =
+        |path: &PathBuf| !has_backup_name(path) && catalog.snapshots.backups.iter().all(|backup| backup.path != *path);
     if let BackupLocation::Directory(directory) = &repository.location {
-        return Ok(find_snapshots(directory).filter(is_other).take(limit).map(|path| build_unread_row(&path)).collect());
+        return Ok(find_snapshots(directory)
+            .filter(is_other)
+            .take(limit)
+            .map(|path| build_unread_row(&path))
+            .collect());
     }
     let objects = repository.list_snapshot_objects().await?.into_iter().filter(|(path, _)| is_other(path));
     let rows = objects.take(limit).map(|(path, file)| BackupRow {

@@ -9,10 +9,10 @@ mod tests;
 
 use std::os::unix::fs::MetadataExt;
 
+use crate::backup::hints::warn_of_losses;
 use crate::change::actions::restore_cluster::check_urls_free;
 use crate::change::revision_samples::record_restore;
 use crate::context::PointInTime;
-use crate::backup::hints::warn_of_losses;
 use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 use crate::units::format_with_local_time;

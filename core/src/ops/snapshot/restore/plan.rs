@@ -6,6 +6,7 @@ use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
 use super::{generate_token, parse_bump, parse_initial_cluster};
 use crate::args::{self, Args as _, Param};
+use crate::backup::hints::{find_backup, warn_of_losses};
 use crate::change::ChangeReport;
 use crate::change::actions::restore_cluster::{
     ClusterCheck, ClusterRestore, RestoreMember, RestoreProgress, check_urls_free,
@@ -18,7 +19,6 @@ use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::member::find_local_only;
-use crate::backup::hints::{find_backup, warn_of_losses};
 use crate::ops::prelude::*;
 use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use crate::value::to_value;

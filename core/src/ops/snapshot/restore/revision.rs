@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
+use crate::backup::hints::RestoreSource;
 use crate::change::{ClusterView, revision_samples};
 use crate::context::CallContext;
+use crate::data_source::split_point_in_time;
 use crate::error::Error;
 use crate::event::OperationEvent;
 use crate::file::random_suffix;
@@ -19,8 +21,6 @@ use crate::file::to_hex;
 use crate::file_source;
 use crate::host::{DataOwner, read_wal_owner};
 use crate::id::Revision;
-use crate::backup::hints::RestoreSource;
-use crate::data_source::split_point_in_time;
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
 use crate::version::Version;
 
