@@ -182,7 +182,10 @@ fn object_is_shown_in_its_history_and_on_the_command_line() {
     let profile = cluster.profile();
     let object = cluster.caller.call_for_value_with_events(&profile, "kube get", json_to_record(args), &events);
     assert_eq!(value_to_json(&object.unwrap())["metadata"]["resourceVersion"], revision.to_string());
-    assert!(matches!(warnings.lock().unwrap().as_slice(), [one] if one.contains("newer")), "{warnings:?}");
+    assert!(
+        matches!(warnings.lock().unwrap().as_slice(), [one] if one.contains("unknown to this version")),
+        "{warnings:?}"
+    );
 
     let words = ["kube", "get", "configmap", "app", "--manifest"];
     let shown =

@@ -131,7 +131,7 @@ fn full_cluster_gets_its_backup_without_a_lock_and_no_defragmentation() {
     assert_eq!(list_pairs(&report["news"], "state", "code"), ["new alarm_raised"]);
     assert!(
         output.status.code() == Some(4)
-            && report["notes"].to_string().contains("changes from other hosts are not blocked"),
+            && report["notes"].to_string().contains("the maintenance lock was not acquired"),
         "{output:?}"
     );
     // Cron mails whatever is written.
@@ -181,5 +181,5 @@ fn user_without_rights_gets_the_lock_and_the_check_but_no_installation() {
     assert_eq!(list_steps(&report)[..2], ["backup failed", "doctor done"], "{report}");
     assert_eq!(report["notes"], serde_json::json!([]), "{report}");
     let refused = run_line(&home, &format!("{line} --install --units units"));
-    assert!(refused.status.code() == Some(1) && refused.stderr.contains("role root"), "{refused:?}");
+    assert!(refused.status.code() == Some(1) && refused.stderr.contains("the root role"), "{refused:?}");
 }

@@ -350,7 +350,7 @@ fn cluster_behind_one_port_is_healthy_and_takes_writes() {
         for line in ["put /a 1", "delete /a", "undelete /a", "role add reader", "compact --keep 1"] {
             assert_eq!(run(line, 0)["ok"], true);
         }
-        assert!(!run("space recover --dry-run", 4)["refusals"].to_string().contains("healthy first"));
+        assert!(!run("space recover --dry-run", 4)["refusals"].to_string().contains("back online first"));
         run("backup run saved", 0);
         let changes =
             ["defrag", "rolling-restart true", "member remove infra2", &format!("member replace {other} --host true")];
