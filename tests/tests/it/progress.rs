@@ -85,7 +85,8 @@ fn terminal_shows_one_progress_line(#[values("eval", "run", "nu")] front_end: &s
     assert!(waited.iter().rev().skip(1).all(|line| (room - 1..=room).contains(&line.chars().count())), "{waited:?}");
     // The progress line is erased at the end; the warning and the error stay.
     let screen = terminal.read_screen();
-    assert!(!screen.contains(&begins), "{screen}");
+    // The error quotes what was awaited, but not at the beginning of a line.
+    assert!(!screen.lines().any(|line| line.starts_with(&begins)), "{screen}");
     assert!(screen.contains(WARNING) && screen.contains("wait_timeout"), "{screen}");
 }
 

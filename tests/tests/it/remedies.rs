@@ -243,7 +243,7 @@ fn only_member_gets_space_an_address_and_its_data_back() {
         let closed = cluster.find_free_peer_url();
         assert_has(
             &json!(run_cli(&cluster, &format!("member update infra1 --peer-urls {closed}")).stderr),
-            "nothing is listening",
+            "is unreachable from this host",
         );
         let can = expect_exit(&cluster, &format!("can add {}", cluster.find_free_peer_url()), 4);
         assert_eq!(get_column(&can["refusals"], "code"), ["peer_url_unreachable"]);

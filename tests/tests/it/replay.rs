@@ -206,7 +206,7 @@ fn recording_is_read_as_people_save_it_or_refused_with_the_cause() {
     assert_eq!(replay(&windows.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()), clean);
     let cases = [
         (sample[..sample.len() / 2].to_owned(), "EOF"),
-        (sample.replacen("\"form\": 1", "\"form\": 2", 1), "form 2"),
+        (sample.replacen("\"form\": 1", "\"form\": 2", 1), "format version 2"),
         ("{}".to_owned(), "`form`"),
         (" ".repeat(33 << 20), "32 MiB"),
     ];

@@ -50,7 +50,7 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
         ("members", &["infra1", "infra3", "leader", "healthy"][..]),
         ("space", &["<svg", ESCAPED, r"/b/\u{202e}\u{1b}[2J/", r"/c/\xff&lt;b&gt;/", "/d/e/"]),
         ("growth", &["<polyline", "from 1.0 kB to "]),
-        ("certificates", &["infra2</bdi>, peer port", "this client", "authority"]),
+        ("certificates", &["infra2</bdi>, peer port", "this client", ">CA<"]),
         ("changes", &[": 4.", "put", "done"]),
         ("backups", &["Valid backups: 1 of 1", &id]),
     ] {
