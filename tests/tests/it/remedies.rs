@@ -243,7 +243,7 @@ fn only_member_gets_space_an_address_and_its_data_back() {
         let closed = cluster.find_free_peer_url();
         assert_has(
             &json!(run_cli(&cluster, &format!("member update infra1 --peer-urls {closed}")).stderr),
-            "nothing is listening",
+            "is unreachable from this host",
         );
         let can = expect_exit(&cluster, &format!("can add {}", cluster.find_free_peer_url()), 4);
         assert_eq!(get_column(&can["refusals"], "code"), ["peer_url_unreachable"]);
@@ -350,7 +350,7 @@ fn cluster_behind_one_port_is_healthy_and_takes_writes() {
         for line in ["put /a 1", "delete /a", "undelete /a", "role add reader", "compact --keep 1"] {
             assert_eq!(run(line, 0)["ok"], true);
         }
-        assert!(!run("space recover --dry-run", 4)["refusals"].to_string().contains("healthy first"));
+        assert!(!run("space recover --dry-run", 4)["refusals"].to_string().contains("back online first"));
         run("backup run saved", 0);
         let changes =
             ["defrag", "rolling-restart true", "member remove infra2", &format!("member replace {other} --host true")];
