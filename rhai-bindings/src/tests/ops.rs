@@ -35,6 +35,7 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         target: OperationTarget::Nothing,
         reads_backup: false,
         read_at: &[],
+        checks_backup: false,
         runs_until_stopped: false,
         multi_cluster: None,
         examples: &[],

@@ -39,6 +39,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         target: OperationTarget::Nothing,
         reads_backup: false,
         read_at: &[],
+        checks_backup: false,
         runs_until_stopped: false,
         multi_cluster: None,
         examples: &[],

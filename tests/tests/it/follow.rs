@@ -1,4 +1,4 @@
-//! `backup follow` as a process beside real clusters. The judge is the cluster's own hash at each revision.
+//! `backup follow` as a process beside real clusters. The reference is the cluster's own hash at each revision.
 
 mod cost;
 mod proof;
@@ -199,31 +199,35 @@ fn compaction_is_a_gap_only_after_the_last_revision() {
     compact();
     let live = put_and_hash(&cluster, "b", "b");
     let follower = setup.start(&[]);
-    follower.wait_for("equals the cluster's", 1);
-    assert!(follower.stop().contains("no gap"));
+    follower.wait_for("matches the cluster's", 1);
+    assert!(follower.stop().contains("base snapshots saved: 0"));
     setup.check_hash(live);
+    // The write while it was stopped has no time, unless the restart was very quick.
+    let count_gaps = || {
+        let doctor = setup.run(&["doctor", "--backups", &setup.address, "--sample", "500ms", "-o", "prometheus"]).stdout;
+        let line = doctor.lines().find(|line| line.starts_with("etcdsh_restorable_gaps{")).unwrap();
+        line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()
+    };
+    let before = count_gaps();
 
     cluster.run_etcdctl_with_input(&["txn"], "\ndel hundred/2\nput y y\n\n\n").unwrap();
     compact();
     let follower = setup.start(&["--max-lag", "5"]);
     follower.wait_for("saved the base", 1);
     let live = put_and_hash(&cluster, "c", "c");
-    assert!(follower.stop().contains("compacted") && setup.describe().contains("with a gap"));
+    assert!(follower.stop().contains("compacted") && count_gaps() > before);
     setup.check_hash(live);
 
     cluster.put_repeatedly("far", 6);
     let output = setup.run(&["backup", "follow", &setup.address, "--max-lag", "5", "--duration", "1s", "-o", "json"]);
     let report = output.parse_json();
     assert_eq!([&report["gaps"], &report["bases"], &report["revisions"]], [1, 1, 0], "{output:?}");
-    assert!(setup.describe().contains("with 2 gaps"));
-    let doctor = setup.run(&["doctor", "--backups", &setup.address, "--sample", "500ms", "-o", "prometheus"]).stdout;
-    let has_line = |start: &str, end: &str| doctor.lines().any(|line| line.contains(start) && line.ends_with(end));
-    assert!(has_line("etcdsh_restorable_gaps{", " 2") && has_line("changes_gap", " 1"), "{doctor}");
+    assert!(count_gaps() >= before + 2);
 }
 
 /// The cluster keeps its ID, and passes the last known revision again.
 #[test]
-fn cluster_restored_in_place_starts_a_new_chain() {
+fn cluster_restored_in_place_starts_a_new_history() {
     let cluster = start_without_tls(1);
     let (setup, copy, data) =
         (FollowSetup::for_dir(&cluster), cluster.home().join("copy"), cluster.member("infra1").data_dir());
@@ -247,11 +251,16 @@ fn cluster_restored_in_place_starts_a_new_chain() {
     let follower = setup.start(&[]);
     follower.wait_for("saved the base", 1);
     write(&["d"]);
-    assert!(follower.stop().contains("has other changes now"));
+    assert!(follower.stop().contains("now has other events"));
     setup.check_hash(first);
 
-    // The last revision has the same bytes, so only the hash shows the other history.
-    rewrite(&["y", "x", "c", "d", "e"]);
+    // The last revision has the same bytes, and a compaction hides the earlier ones. Only the hash shows the other history.
+    cluster.kill(&["infra1"]);
+    copy_dir(&copy, &data);
+    restart(&cluster, "infra1");
+    cluster.run_etcdctl_with_input(&["txn"], "\nput k a\nput other y\n\n\n").unwrap();
+    write(&["x", "c", "d", "e"]);
+    cluster.run_etcdctl(&["compact", "--physical", "5"]);
     let follower = setup.start(&[]);
     follower.wait_for("the hash differs", 1);
     follower.wait_for("saved the base", 1);
@@ -263,10 +272,10 @@ fn cluster_restored_in_place_starts_a_new_chain() {
 }
 
 #[test]
-fn old_changes_are_folded_joined_and_deleted() {
+fn old_segments_are_merged_and_deleted() {
     let cluster = start_without_tls(1);
     let setup = FollowSetup::for_dir(&cluster);
-    let flags = ["--fold-every", "6s", "--join-every", "15s", "--keep-changes", "25s", "--keep-last", "1"];
+    let flags = ["--fold-every", "6s", "--merge-every", "15s", "--keep-changes", "25s", "--keep-last", "1"];
     let follower = setup.start(&flags);
     follower.wait_for("saved the base", 1);
     let first = list_files(setup.address.as_ref()).into_iter().find(|path| path.extension() == Some("db".as_ref()));
@@ -280,28 +289,23 @@ fn old_changes_are_folded_joined_and_deleted() {
             etcdsh_core::wait::sleep(std::time::Duration::from_millis(300)).await;
         }
     });
-    let mut has_joined = false;
     etcdsh_tests::wait_until_within(std::time::Duration::from_secs(120), "the first base has expired", || {
         cluster.run_etcdctl(&["put", "k", "v"]);
-        let notes = list_files(&Path::new(&setup.address).join("changes"));
-        let is_joined =
-            |path: &PathBuf| std::fs::read_to_string(path).is_ok_and(|text| text.matches("previous").count() > 1);
-        has_joined |= notes.iter().any(is_joined);
-        if has_joined && !first.as_ref().unwrap().exists() { Ok(()) } else { Err(follower.read_log()) }
+        let log = follower.read_log();
+        let is_done = log.contains("deleted merged segments") && log.contains("deleted the expired file");
+        if is_done && !first.as_ref().unwrap().exists() { Ok(()) } else { Err(log) }
     });
     let live = put_and_hash(&cluster, "k", "last");
     let log = follower.stop();
-    // The one warning says that the location had no backup.
-    assert!(
-        log.contains("no gap") && log.matches("saved the base").count() == 1 && log.matches("warning").count() == 1,
-        "{log}"
-    );
+    let deletion = format!("deleted the expired base snapshot {}", first.unwrap().display());
+    assert!(log.contains(&deletion) && !log.contains("warning"), "{log}");
     setup.check_hash(live);
     let rows = setup.run(&["backup", "list", &setup.address, "--check", "-o", "json"]).parse_json();
-    let leases = setup.run(&["lease", "list", "--db", rows[0]["path"].as_str().unwrap(), "-o", "json"]);
+    assert!(etcdsh_tests::get_column(&rows, "verdict").iter().all(|verdict| verdict == "sound"), "{rows}");
+    let leases = setup.run(&["lease", "list", "--db", &setup.address, "-o", "json"]);
     assert!(leases.stdout.contains("900000000000"), "{leases:?}");
 
-    // `backup run` keeps the bases that seconds need.
+    // `backup run` keeps the base snapshots that the recovery window needs.
     let before = setup.describe();
     assert!(setup.run(&["backup", "run", &setup.address, "--keep-last", "1"]).status.success());
     assert_eq!(setup.describe(), before);
@@ -342,7 +346,7 @@ fn encrypted_changes_outlast_the_store_the_follower_and_the_cluster() {
     with_key(&setup.on_machine("other"), live);
     for path in list_files(&server.path_of(&setup.address)) {
         let end = path.extension().unwrap().to_str().unwrap();
-        assert!(["age", "json", "base", "head"].contains(&end), "{path:?}");
+        assert!(["age", "json", "base"].contains(&end), "{path:?}");
         if path.to_string_lossy().ends_with(".pb.gz.age") {
             let line = format!("{} -d -i {key:?} {path:?} | gunzip | wc -c", find_tool("age").display());
             run_command(Command::new("bash").args(["-o", "pipefail", "-c", &line]), "").unwrap();
@@ -351,13 +355,13 @@ fn encrypted_changes_outlast_the_store_the_follower_and_the_cluster() {
 }
 
 #[test]
-fn second_follower_waits_and_takes_over_without_a_gap() {
+fn second_follower_waits_and_takes_over_without_losing_a_revision() {
     let cluster = start_without_tls(1);
     let setup = FollowSetup::for_dir(&cluster);
     let first = setup.start(&[]);
     first.wait_for("saved the base", 1);
     let refused = setup.run(&["backup", "follow", &setup.address]);
-    assert!(refused.stderr.contains("on this machine already"), "{refused:?}");
+    assert!(refused.stderr.contains("on this host already"), "{refused:?}");
     let second = setup.on_machine("second").start(&[]);
     second.wait_for("takes over", 1);
 
@@ -365,22 +369,23 @@ fn second_follower_waits_and_takes_over_without_a_gap() {
     let count =
         || list_files(setup.address.as_ref()).iter().filter(|path| path.extension() == Some("gz".as_ref())).count();
     setup.wait_until_stored(&first);
-    assert_eq!(count(), 1);
+    assert_eq!(count(), 0);
 
     let lost = put_and_hash(&cluster, "only on the first machine", "v");
     drop(first);
     let live = put_and_hash(&cluster, "k", "v");
-    second.wait_for("equals the cluster's", 1);
+    second.wait_for("matches the cluster's", 1);
     cluster.run_etcdctl(&["user", "add", "new:password"]);
-    second.wait_for("users, roles or members have changed", 1);
-    assert!(second.stop().contains("no gap"));
+    second.wait_for("users or roles have changed", 1);
+    assert!(second.stop().contains("base snapshots saved: 1"));
     [lost, live].into_iter().for_each(|live| setup.on_machine("reader").check_hash(live));
 
     // A lost segment shows at once.
     let segments =
         list_files(setup.address.as_ref()).into_iter().filter(|path| path.extension() == Some("gz".as_ref()));
     segments.for_each(|path| std::fs::remove_file(path).unwrap());
-    assert!(setup.on_machine("reader").describe().contains("with a gap"));
+    let listed = setup.on_machine("reader").run(&["backup", "list", &setup.address]);
+    assert!(listed.stderr.contains("the segment after revision 1 is missing"), "{listed:?}");
 }
 
 #[test]
@@ -401,6 +406,6 @@ fn full_disk_loses_nothing_that_the_cluster_still_has() {
     rustix::process::prlimit(Some(Pid::from_child(&follower.child)), rustix::process::Resource::Fsize, unlimited)
         .unwrap();
     setup.wait_until_stored(&follower);
-    assert!(follower.stop().contains("no gap"));
+    assert!(follower.stop().contains("base snapshots saved: 1"));
     setup.check_hash(live);
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::backup::metadata::choose_tagged_name;
 use crate::tests::summarize_errors;
 
 const CLUSTER: ClusterId = ClusterId(0xabc);
@@ -48,12 +49,13 @@ fn backups_are_added_and_deleted_completely() {
 }
 
 #[test]
-fn failed_deletion_does_not_stop_the_others() {
+fn failed_deletion_leaves_no_backup_behind() {
     let directory = tempfile::tempdir().unwrap();
     let all = [3, 2, 1].map(|second| save_backup_at(directory.path(), second));
     std::fs::create_dir(partial_metadata_path(&all[0].path)).unwrap();
-    let removed = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap().remove_all(&all);
-    assert_eq!((removed.is_err(), read_directory(directory.path()).unwrap().backups), (true, vec![]));
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
+    assert_eq!(all.map(|backup| lock.delete_backup(&backup).is_ok()), [false, true, true]);
+    assert_eq!(read_directory(directory.path()).unwrap().backups, []);
 }
 
 #[test]

@@ -98,8 +98,8 @@ fn loss_and_cost_of_a_follower_by_the_clock() {
 
     let (mut killed, mut memory) = (0, 0);
     let writes = write_at_rate(&cluster, (1_000, 20), || {
-        // A segment is sealed every 5 seconds, so this is close to the worst moment.
-        shared_runner().block_on(etcdsh_core::wait::sleep(Duration::from_millis(14_900)));
+        // A segment is sealed every 6 seconds, so this is close to the worst moment.
+        shared_runner().block_on(etcdsh_core::wait::sleep(Duration::from_millis(17_900)));
         let status = std::fs::read_to_string(format!("/proc/{}/status", follower.child.id())).unwrap();
         memory = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();
         killed = UtcTimestamp::now().0;

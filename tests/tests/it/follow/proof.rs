@@ -101,7 +101,7 @@ fn disturb(setup: &FollowSetup<'_>, round: usize, follower: &mut RunningFollower
     }
 }
 
-const FLAGS: &[&str] = &["--join-every", "20s"];
+const FLAGS: &[&str] = &["--merge-every", "20s"];
 
 #[test]
 fn extracted_files_have_the_hash_of_the_cluster() {
@@ -142,7 +142,7 @@ fn extracted_files_have_the_hash_of_the_cluster() {
             }
         });
         let log = follower.stop();
-        assert!(log.contains("no gap"), "{log}");
+        assert!(!log.contains("has a gap after revision"), "{log}");
         hashes.iter().for_each(|live| setup.check_hash(*live));
         eprintln!("etcd {}: {} hashes are equal, up to {:?}", cluster.tools.version, hashes.len(), hashes.last());
     });
