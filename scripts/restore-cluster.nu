@@ -24,8 +24,8 @@ def name-last-state [backup: record]: nothing -> string {
 
 # Selects what to restore from a backup location. Returns the file, and the time if the restore has to apply it.
 def select-backup [backup: string, at: any, revision: any, cluster: any]: nothing -> record {
-    # The newest valid backup of each cluster. Without --at, a time in the far future includes all backups.
-    let all = etcd backup list $backup --at ($at | default 2200-01-01) --check
+    # The newest valid backup of each cluster. Without --at, the highest possible revision includes all backups.
+    let all = if $at == null { etcd backup list $backup --revision 9223372036854775807 --check } else { etcd backup list $backup --at $at --check }
     if ($all | is-empty) {
         let other_files = etcd backup list $backup --others
         if ($other_files | all {|row| $row.cluster_id == null and $row.error == null }) and ($other_files | is-not-empty) {

@@ -40,8 +40,8 @@ let revision = if params.revision == () { () } else { params.revision.parse_int(
 let backups = ();
 if !params.skip_hash_check && !names_state(file) {
     try {
-        // The newest valid backup of each cluster. Without --at, a time in the far future includes all backups.
-        backups = etcd.backup_list(file, #{ at: if params.at == () { "2200-01-01" } else { params.at }, check: true });
+        // The newest valid backup of each cluster. Without --at, the highest possible revision includes all backups.
+        backups = etcd.backup_list(file, if at == () { #{ revision: 9223372036854775807, check: true } } else { #{ at: at, check: true } });
     } catch (error) {
         if error.code != "not_a_folder" {
             throw error;

@@ -55,7 +55,9 @@ impl StandardStreams {
                         return refuse("must be a directory, but - means standard input or output");
                     }
                     ("member replace" | "space recover", "snapshot") => {
-                        return refuse("cannot be standard output: the change relies on this file");
+                        return refuse(
+                            "must be a file, not -: it is the safety snapshot that is saved before the change",
+                        );
                     }
                     ("report", "path") => return refuse("cannot be standard output"),
                     ("snapshot save", "path") => {

@@ -6,6 +6,20 @@ use crate::fetch::{fetch_file, hash_file};
 use crate::file_source;
 use crate::format::check::check_file;
 
+/// The errors of reading a corrupt snapshot.
+pub(super) const SNAPSHOT_CORRUPTION_CODES: &[&str] = &[
+    codes::SNAPSHOT_CORRUPT,
+    codes::CORRUPT,
+    codes::ARCHIVE_DAMAGED,
+    codes::ENCRYPTION_DAMAGED,
+    codes::FREELIST_DAMAGED,
+    codes::META_DAMAGED,
+    codes::PAGE_DAMAGED,
+    codes::PROTOBUF_DAMAGED,
+    codes::RECORD_DAMAGED,
+    codes::ROW_DAMAGED,
+];
+
 /// Reads a backup, and returns its problem, if any. Returns none if it was deleted meanwhile.
 ///
 /// # Errors

@@ -8,6 +8,7 @@
 use std::fs::File;
 
 use super::catalog::BackupCatalog;
+use super::check::SNAPSHOT_CORRUPTION_CODES;
 use super::identity::{HistoryId, LiveCluster, find_live_log};
 use super::log::RecoveryRoute;
 use super::log::segment::FetchedSegments;
@@ -201,20 +202,71 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
         return Ok(Some(name_point_in_time(path, limit)));
     }
     repeat_if_moved(async || {
-        let (catalog, base) = read_catalog_of(ctx, path).await?;
-        if catalog.list_histories().is_empty() && (limit == PastLimit::End || takes_later) {
-            return Ok(None);
+        let (mut catalog, base) = read_catalog_of(ctx, path).await?;
+        if catalog.list_histories().is_empty() {
+            refuse_parent_location(ctx, &catalog).await?;
+            if limit == PastLimit::End || takes_later {
+                return Ok(None);
+            }
         }
-        let route =
-            catalog.select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later })?;
-        let name = if limit == PastLimit::End || route.is_snapshot() {
-            route.to_name()
-        } else {
-            name_point_in_time(path, limit)
+        let query = StateQuery { limit, base: base.as_deref(), history: None, takes_later };
+        let open = async |catalog: &BackupCatalog, route: RecoveryRoute| {
+            let is_pinned = limit == PastLimit::End || route.is_snapshot();
+            let name = if is_pinned { route.to_name() } else { name_point_in_time(path, limit) };
+            open_route(ctx, catalog, (&route, limit), &name).await.map(|()| Some(name))
         };
-        open_route(ctx, &catalog, &route, &name).await.map(|()| Some(name))
+        read_state(ctx, &mut catalog, &query, open).await
     })
     .await
+}
+
+/// Selects a state and reads it. If its base snapshot is corrupt, an older one with the segments after it gives the same state.
+///
+/// # Errors
+/// The state cannot be restored.
+pub(crate) async fn read_state<T>(
+    ctx: &CallContext<'_>,
+    catalog: &mut BackupCatalog,
+    query: &StateQuery<'_>,
+    read: impl AsyncFn(&BackupCatalog, RecoveryRoute) -> Result<T>,
+) -> Result<T> {
+    let mut route = catalog.select_state(ctx, query)?;
+    loop {
+        let error = match read(catalog, route.clone()).await {
+            Err(error) if SNAPSHOT_CORRUPTION_CODES.contains(&error.code()) && query.base.is_none() => error,
+            done => return done,
+        };
+        let log = catalog.logs.logs.iter_mut().find(|log| log.manifest.history_id == route.history_id);
+        let Some(older) = log.and_then(|log| log.find_route_without(&route)) else { return Err(error) };
+        ctx.warn(format!("using the older base snapshot {}: {}", older.base_path.display(), error.to_single_line()));
+        route = older;
+    }
+}
+
+/// Explains an empty location that has locations with backups within it, such as a whole bucket.
+///
+/// # Errors
+/// There are such locations.
+pub(crate) async fn refuse_parent_location(ctx: &CallContext<'_>, catalog: &BackupCatalog) -> Result<()> {
+    // A directory that is not a data directory has its own error.
+    if !catalog.location.is_bucket() {
+        return Ok(());
+    }
+    let nested = BackupRepository::open(ctx, &catalog.location)?.find_nested_locations().await;
+    if nested.is_empty() {
+        return Ok(());
+    }
+    let nested = nested.iter().map(BackupLocation::to_argument).collect::<Vec<_>>().join(", or ");
+    Err(BackupsAreNested { location: catalog.location.clone(), nested }.into())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{location} has no backups, but a location within it does")]
+#[info(code = "object_not_found", sent = SendState::Never)]
+#[help("pass {nested}")]
+struct BackupsAreNested {
+    location: BackupLocation,
+    nested: String,
 }
 
 /// Repeats work whose files a running writer has sent or merged since they were listed.
@@ -333,16 +385,23 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
     };
     let (location, listed) = (catalog.location.clone(), std::cell::Cell::new(Some(catalog)));
     let open = async || {
-        let catalog = match listed.take() {
+        let mut catalog = match listed.take() {
             Some(catalog) => catalog,
             None => BackupRepository::open(ctx, &location)?.read_catalog_with_unsent(ctx).await?,
         };
-        let route =
-            catalog.select_state(ctx, &StateQuery { limit, base: None, history: Some(history), takes_later: false })?;
-        // With other histories beside it, only the name of the base snapshot means this one.
-        let is_pinned = route.is_snapshot() || catalog.list_histories().len() > 1;
-        let name = if is_pinned { route.to_name() } else { name_point_in_time(location.path(), limit) };
-        open_route(ctx, &catalog, &route, &name).await.map(|()| name)
+        let open = async |catalog: &BackupCatalog, route: RecoveryRoute| {
+            // With other histories beside it, only the name of the base snapshot means this one.
+            let is_pinned = route.is_snapshot() || catalog.list_histories().len() > 1;
+            let name = if is_pinned { route.to_name() } else { name_point_in_time(location.path(), limit) };
+            open_route(ctx, catalog, (&route, limit), &name).await.map(|()| name)
+        };
+        read_state(
+            ctx,
+            &mut catalog,
+            &StateQuery { limit, base: None, history: Some(history), takes_later: false },
+            open,
+        )
+        .await
     };
     match repeat_if_moved(open).await {
         Ok(name) => Ok(Some(name)),
@@ -371,21 +430,29 @@ pub(crate) async fn read_catalog_of(ctx: &CallContext<'_>, path: &Path) -> Resul
 }
 
 /// Builds the snapshot of a route, and lets it stand for a name in the rest of the call.
-async fn open_route(ctx: &CallContext<'_>, catalog: &BackupCatalog, route: &RecoveryRoute, name: &Path) -> Result<()> {
-    let mut revision = route.revision;
+async fn open_route(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    (route, asked): (&RecoveryRoute, PastLimit),
+    name: &Path,
+) -> Result<()> {
+    let (mut revision, mut time) = (route.revision, route.time);
     if !route.is_snapshot() {
         let file =
             DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
         let (snapshot, losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep).await?;
         revision = Revision(snapshot.revision);
+        time = snapshot.time.filter(|_| matches!(asked, PastLimit::Revision(_))).unwrap_or(time);
         // A cluster that was restored has another history, and its clients are the same.
         let newest = catalog.find_highest_revision().unwrap_or((revision, route.time)).max((revision, route.time));
-        let (pinned, cluster_id, time) = (route.to_name(), route.cluster_id, route.time);
+        let (pinned, cluster_id) = (route.to_name(), route.cluster_id);
         ctx.unpacked.add_point_in_time(PointInTime { file, pinned, cluster_id, time, revision, newest, losses });
     }
-    ctx.inform(match route.limit {
+    let (name, time) = (name.display(), format_with_local_time(time.0));
+    ctx.inform(match asked {
         PastLimit::Time(_) => format!("reading revision {revision} from {}", catalog.location),
-        _ => format!("reading {}: revision {revision}, as of {}", name.display(), format_with_local_time(route.time.0)),
+        PastLimit::Revision(_) => format!("reading {name}: revision {revision}, recorded at {time}"),
+        PastLimit::End => format!("reading {name}: revision {revision}, as of {time}"),
     });
     Ok(())
 }

@@ -3,7 +3,7 @@
 use super::catalog::{BackupCatalog, SeveralHistories};
 use super::identity::HistoryId;
 use super::log::{ChangeLog, RecoveryRoute};
-use super::metadata::BackupFile;
+use super::metadata::{BackupFile, file_name};
 use super::prelude::*;
 use crate::change::diagnosis::facts::RecoveryWindow;
 use crate::format::changes::PastLimit;
@@ -42,7 +42,12 @@ impl BackupCatalog {
         };
         let logs: Vec<&ChangeLog> = self.logs.logs.iter().filter(is_wanted).collect();
         let mut routes: Vec<RecoveryRoute> = match (limit, base) {
-            (_, Some(_)) if logs.is_empty() => {
+            (_, Some(name)) if logs.is_empty() => {
+                let backup = self.snapshots.backups.iter().find(|backup| file_name(&backup.path) == name);
+                let route = backup.filter(|backup| backup.metadata.verified).map(RecoveryRoute::for_snapshot);
+                if let Some(route) = route.filter(|route| limit == PastLimit::End || limit == route.limit) {
+                    return Ok(route);
+                }
                 let (argument, help) = match limit {
                     PastLimit::Time(_) => (
                         AT,

@@ -50,7 +50,7 @@ record! {
         leader: Option<String>,
         /// The newest revision of the store.
         revision: Option<Revision>,
-        /// The members that have failed, by name, or by ID if they have no name yet.
+        /// The members that have failed or have an alarm, by name, or by ID if they have no name yet.
         down: Vec<String>,
         /// The members that are running with their data and waiting for the others to form a quorum.
         waiting: Vec<String>,
@@ -100,9 +100,13 @@ impl QuorumReport {
             _ => Some(ReleaseSeverity::Error),
         };
         let voting_waiters = to_i64(waiting.iter().filter(|m| !m.member.is_learner).count());
+        let (alarmed, failed): (Vec<_>, Vec<_>) =
+            down.iter().partition(|m| m.is_serving() && !view.list_member_alarms(m).is_empty());
+        let (alarmed, failed): (Vec<String>, Vec<String>) = (list_names(&alarmed), list_names(&failed));
         let (down, waiting): (Vec<String>, Vec<String>) = (list_names(&down), list_names(&waiting));
         let not_reached = view.list_not_reached();
-        let groups = [("down", &down), ("waiting", &waiting), ("not reached", &not_reached)];
+        let groups =
+            [("down", &failed), ("with an alarm", &alarmed), ("waiting", &waiting), ("not reached", &not_reached)];
         let named = groups
             .iter()
             .filter(|(_, names)| !names.is_empty())
@@ -177,17 +181,17 @@ impl StepReport {
 record! {
     /// The report of a change, or its plan for a dry run.
     pub struct ChangeReport {
-        /// Summary of the result. For a member that was added but not started, it includes the start settings.
+        /// Summary of the result.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
-        /// Reasons why the plan would currently be refused. A real run waits for members that only have to catch up.
+        /// Reasons why the plan would currently be refused. A real run waits for a lagging member instead of refusing.
         refusals: Vec<StepRefusal>,
         /// The executed steps.
         steps: Vec<StepReport>,
         /// The planned steps.
         #[role(Fallback)]
         plan: Vec<PlannedStep>,
-        /// True if every step was done or, for a dry run, if all checks passed.
+        /// True if every step was done or, for a dry run, if the change would not be refused.
         #[role(Verdict)]
         ok: bool,
         /// False for a dry run.
@@ -208,10 +212,10 @@ record! {
         /// Path of the journal.
         #[role(Detail)]
         journal: Option<String>,
-        /// ID of the added or changed member.
+        /// For membership commands, the ID of the added or changed member.
         #[role(Detail)]
         member_id: Option<MemberId>,
-        /// Start settings of an added member, as environment variables.
+        /// For membership commands, the start settings of an added member, as environment variables.
         #[role(Detail)]
         start: Option<Value>,
     }
@@ -252,7 +256,7 @@ impl ChangeReport {
             _ if planned == 0 => format!("{operation}: there is nothing to do"),
             (false, true) => {
                 let quorum = self.describe_new_quorum();
-                format!("dry run of {operation}: all checks passed, and nothing was changed{quorum}")
+                format!("dry run of {operation}: nothing was changed, and the change would not be refused{quorum}")
             }
             (false, false) => {
                 let first = self.refusals.first().map(|refusal| format!(": {}", refusal.message)).unwrap_or_default();

@@ -188,13 +188,13 @@ fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) ->
     let host = hosts.iter().find(|host| host.view.name == member.name);
     let (code, message) = match host.map(|host| (host.view.process, &host.view.data, &host.about)) {
         Some((HostProcessState::Stopped, DataOwner::None, about)) => {
-            ("unreachable", format!("the member is stopped and has no data ({about})"))
+            ("unreachable", format!("its process is stopped, and it has no data ({about})"))
         }
         Some((HostProcessState::Stopped, _, about)) => {
-            ("unreachable", format!("the member is stopped ({about}); `rolling-restart` starts it"))
+            ("unreachable", format!("its process is stopped ({about}); `rolling-restart` starts it"))
         }
         Some((HostProcessState::Running, _, about)) => {
-            ("timeout", format!("the member's process is running ({about}) but does not respond"))
+            ("timeout", format!("its process is running ({about}) but does not respond"))
         }
         Some((HostProcessState::Unknown, data, about)) => {
             let why = if let DataOwner::Unknown(why) = data { format!(": {why}") } else { String::new() };

@@ -79,7 +79,7 @@ impl ClusterChange for AuthEnable {
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
-        let reason = format!("every client must then authenticate as one of the {} users", access.users.len());
+        let reason = format!("every client must then authenticate as an existing user; users: {}", access.users.len());
         let plan = ChangePlan::new(Self::SPEC.name, view);
         let mut plan = plan.with_step(AccessChange::EnableAuth, reason);
         plan.refusals.extend(refuse_lockout(access));

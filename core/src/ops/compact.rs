@@ -74,7 +74,9 @@ impl ClusterChange for CompactOperation {
                 let newest = view.common_revision().map_or(newest, |revision| revision.0);
                 (
                     newest - keep,
-                    format!("keep {keep} revisions before revision {newest}, the newest that all voters have"),
+                    format!(
+                        "revisions to keep: {keep}, counted back from revision {newest}, the newest that all voters have"
+                    ),
                 )
             }
             _ => {
@@ -109,7 +111,7 @@ impl ClusterChange for CompactOperation {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("this host has no record of the revision that cluster {cluster} had {age} ago")]
+#[error("this host has no record of the revision that cluster {cluster} had {} ago", age.to_words())]
 #[info(code = "age_unknown", argument = "age")]
 #[help("pass `--keep` or `--revision`, or try again later; etcdsh records the current revision with every change")]
 struct RevisionAgeUnknown {

@@ -10,7 +10,9 @@ use super::keys::check_limit;
 use super::prelude::*;
 use crate::args::{Kind, Typed};
 use crate::backup::hints::suggest_backup_before;
-use crate::backup::point_in_time::{find_profile_log, is_location, read_catalog_of, warn_not_read};
+use crate::backup::point_in_time::{
+    find_profile_log, is_location, read_catalog_of, refuse_parent_location, warn_not_read,
+};
 use crate::backup::selection::RestoreLimitError;
 use crate::caller_dirs::CallerDirs;
 use crate::change::keys::{ChangeSink, KeyScan};
@@ -279,6 +281,9 @@ async fn read_location(
     newest: RowBuffer,
 ) -> Result<RowStream<HistoryRow>> {
     let (catalog, base) = read_catalog_of(ctx, path).await?;
+    if catalog.list_histories().is_empty() {
+        refuse_parent_location(ctx, &catalog).await?;
+    }
     let routes = list_location_routes(ctx, &catalog, base.as_deref(), &filter)?;
     if !routes.is_empty() {
         let stored = StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await?;

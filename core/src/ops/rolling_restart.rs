@@ -150,7 +150,7 @@ pub(crate) fn plan_member_steps(
     } else if leads {
         "the member was the leader at planning time, so it comes last"
     } else {
-        "the member is a follower, and the other voters have quorum without it"
+        "the member is a follower, and followers come before the leader"
     };
     let reason = if more.is_empty() { why.to_owned() } else { format!("{why}; {more}") };
     steps.push(PlanStep { action, reason });

@@ -224,12 +224,12 @@ fn describe_space(read: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBr
     let stored =
         read.live.saturating_add(ROW_OVERHEAD.saturating_mul(usize::try_from(read.keys).unwrap_or(usize::MAX)));
     let (part, rest) = match read.failed {
-        _ if read.whole => ("All", "Older revisions use the rest".to_owned()),
+        _ if read.whole => ("The", "Older revisions use the rest".to_owned()),
         Some(error) => ("The first", format!("The other keys could not be read: {error}")),
         None => ("The first", "The other keys were not read".to_owned()),
     };
     let description = format!(
-        "the database of {label} is {}, of which {free} are free. {part} {} keys use at least {}, including {} of \
+        "the database of {label} is {}, of which {free} are free. {part} keys ({}) use at least {}, including {} of \
          data{}. {rest}",
         ByteSize(size),
         read.keys,

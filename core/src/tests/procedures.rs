@@ -256,8 +256,8 @@ fn followers_are_restarted_before_the_leader() {
         .map(|step| format!("{} {}: {}", step.action.word(), step.action.target_label(&all), step.reason))
         .collect();
     insta::assert_snapshot!(steps.join("\n"), @"
-    restart_member infra1 (1): the member is a follower, and the other voters have quorum without it
-    restart_member infra3 (3): the member is a follower, and the other voters have quorum without it
+    restart_member infra1 (1): the member is a follower, and followers come before the leader
+    restart_member infra3 (3): the member is a follower, and followers come before the leader
     move_leader infra1 (1): transfer leadership to the healthy follower with the smallest lag (0 entries) before the leader goes down
     restart_member infra2 (2): the member was the leader at planning time, so it comes last
     ");

@@ -103,6 +103,20 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
+/// The examples of the commands that are not operations.
+const OWN_EXAMPLES: &[(&str, &[&str])] = &[
+    ("run", &["# Run a script that may save snapshots", "etcdsh run --allow snapshot backup.rhai /backup/etcd"]),
+    ("eval", &["# Count the members", "etcdsh eval 'etcd.health().len()'"]),
+    ("check", &["# Check all scripts in a directory", "etcdsh check scripts/*.rhai"]),
+    ("test", &["# Run tests against a recording", "etcdsh test --replay cluster.json health_test.rhai"]),
+    ("docs", &["# Save the reference", "etcdsh docs > reference.md"]),
+    (
+        "completion",
+        &["# Install completion for fish", "etcdsh completion fish > ~/.config/fish/completions/etcdsh.fish"],
+    ),
+    ("man", &["# Install the manual pages for this user", "etcdsh man ~/.local/share/man/man1"]),
+];
+
 /// Returns the description of a first word, such as `member`.
 pub(super) fn describe_first_word(word: &str) -> Option<&'static str> {
     GROUPS.iter().flat_map(|(_, commands)| *commands).find(|(name, _)| *name == word).map(|(_, about)| *about)
@@ -144,6 +158,8 @@ fn lay_out(command: Command, is_long: bool) -> Command {
     let mut examples = String::new();
     if let Some(start) = before.find(&format_heading(EXAMPLES_HEADING)) {
         examples = before.split_off(start) + "\n\n";
+    } else if let Some((_, lines)) = OWN_EXAMPLES.iter().find(|(name, _)| is_long && *name == command.get_name()) {
+        examples = format!("{}\n  {}\n\n", format_heading(EXAMPLES_HEADING), lines.join("\n  "));
     }
     let mut after: Vec<String> = Vec::new();
     for heading in [CONNECTION_HEADING, OUTPUT_HEADING] {

@@ -204,7 +204,8 @@ fn compaction_is_a_gap_only_after_the_last_revision() {
     setup.check_hash(live);
     // The write while it was stopped has no time, unless the restart was very quick.
     let count_gaps = || {
-        let doctor = setup.run(&["doctor", "--backups", &setup.address, "--sample", "500ms", "-o", "prometheus"]).stdout;
+        let doctor =
+            setup.run(&["doctor", "--backups", &setup.address, "--sample", "500ms", "-o", "prometheus"]).stdout;
         let line = doctor.lines().find(|line| line.starts_with("etcdsh_restorable_gaps{")).unwrap();
         line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()
     };
@@ -301,7 +302,7 @@ fn old_segments_are_merged_and_deleted() {
     assert!(log.contains(&deletion) && !log.contains("warning"), "{log}");
     setup.check_hash(live);
     let rows = setup.run(&["backup", "list", &setup.address, "--check", "-o", "json"]).parse_json();
-    assert!(etcdsh_tests::get_column(&rows, "verdict").iter().all(|verdict| verdict == "sound"), "{rows}");
+    assert!(etcdsh_tests::get_column(&rows, "verdict").iter().all(|verdict| *verdict == "sound"), "{rows}");
     let leases = setup.run(&["lease", "list", "--db", &setup.address, "-o", "json"]);
     assert!(leases.stdout.contains("900000000000"), "{leases:?}");
 

@@ -1,5 +1,6 @@
 //! Compares the stored events with the cluster by HashKV. It finds what the rules of the watch may miss.
 
+use crate::backup::check::SNAPSHOT_CORRUPTION_CODES;
 use crate::backup::identity::build_probe;
 use crate::backup::log::RecoveryRoute;
 use crate::backup::prelude::*;
@@ -11,21 +12,7 @@ use crate::rpc::{Cluster, Node, RangeQuery};
 
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
-const CORRUPTION_CODES: &[&str] = &[
-    codes::CHAIN_BROKEN,
-    codes::SEGMENT_DAMAGED,
-    codes::SEGMENT_MISSING,
-    codes::SNAPSHOT_CORRUPT,
-    codes::CORRUPT,
-    codes::ARCHIVE_DAMAGED,
-    codes::ENCRYPTION_DAMAGED,
-    codes::FREELIST_DAMAGED,
-    codes::META_DAMAGED,
-    codes::PAGE_DAMAGED,
-    codes::PROTOBUF_DAMAGED,
-    codes::RECORD_DAMAGED,
-    codes::ROW_DAMAGED,
-];
+const SEGMENT_CORRUPTION_CODES: &[&str] = &[codes::CHAIN_BROKEN, codes::SEGMENT_DAMAGED, codes::SEGMENT_MISSING];
 
 pub(super) enum HashOutcome {
     Equal,
@@ -48,7 +35,9 @@ pub(super) async fn compare_hash(ctx: &CallContext<'_>, route: &RecoveryRoute) -
         {
             Ok(HashOutcome::Unreadable)
         }
-        Err(error) if CORRUPTION_CODES.contains(&error.code()) => Ok(HashOutcome::Corrupt(error)),
+        Err(error) if [SNAPSHOT_CORRUPTION_CODES, SEGMENT_CORRUPTION_CODES].concat().contains(&error.code()) => {
+            Ok(HashOutcome::Corrupt(error))
+        }
         outcome => outcome,
     }
 }

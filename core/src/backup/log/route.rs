@@ -60,7 +60,8 @@ impl RecoveryRoute {
     /// # Errors
     /// A file cannot be read.
     pub(crate) async fn fetch_segments(&self, ctx: &CallContext<'_>) -> Result<FetchedSegments> {
-        let mut fetched = FetchedSegments::fetch(ctx, &self.segments).await?;
+        let mut fetched = FetchedSegments::after_base(self.base.revision, self.base.time);
+        fetched.add_segments(ctx, &self.segments).await?;
         for segment in &self.later {
             if !fetched.last_part.as_ref().is_some_and(|part| part.has_open_leases) {
                 break;
@@ -154,6 +155,13 @@ impl ChangeLog {
     pub(crate) fn find_route(&self, limit: PastLimit, base: Option<&str>) -> Option<RecoveryRoute> {
         let mut reaches = self.list_all_reaches().rev().filter(|reach| base.is_none_or(|name| reach.base.file == name));
         reaches.find_map(|reach| reach.find_route(limit))
+    }
+
+    /// Drops the base snapshot of a route, and finds another route to the same state.
+    pub(crate) fn find_route_without(&mut self, route: &RecoveryRoute) -> Option<RecoveryRoute> {
+        Arc::make_mut(&mut self.snapshots).remove(&route.base.file);
+        let chain = self.manifest.chains.iter().find(|chain| chain.bases.contains(&route.base))?;
+        Some(RecoveryRoute { time: route.time, ..self.find_chain_route(chain, route.limit)? })
     }
 
     /// Finds a route in each chain. In logs of earlier versions, two chains can have different data for a revision.

@@ -300,6 +300,8 @@ pub(crate) struct FetchedSegments {
     pub(crate) pauses: Vec<TimeSpan>,
     fetched: Vec<DatabaseFile>,
     pub(super) last_part: Option<SegmentPart>,
+    /// The revision and the time of the base snapshot that they continue.
+    base: Option<(Revision, UtcTimestamp)>,
 }
 
 impl FetchedSegments {
@@ -312,6 +314,11 @@ impl FetchedSegments {
         fetched.add_segments(ctx, segments).await.map(|()| fetched)
     }
 
+    /// Leaves out the parts from before a base snapshot. They may be encrypted to earlier keys.
+    pub(super) fn after_base(revision: Revision, time: UtcTimestamp) -> Self {
+        FetchedSegments { base: Some((revision, time)), ..FetchedSegments::default() }
+    }
+
     pub(super) async fn add_segments(&mut self, ctx: &CallContext<'_>, segments: &[LogSegment]) -> Result<()> {
         let identities = ctx.load_identities()?;
         let fetches = stream::iter(segments).map(|segment| segment.fetch(ctx)).buffered(PARALLEL_FETCHES);
@@ -321,6 +328,9 @@ impl FetchedSegments {
             for part in parts {
                 let offset = end;
                 end = offset.saturating_add(part.size);
+                if self.base.is_some_and(|base| part.range.last_revision <= base.0 && part.range.to < base.1) {
+                    continue;
+                }
                 // Merged files can have parts in common.
                 if self.last_part.as_ref().is_some_and(|last| part.range.end() < last.range.end() || part == *last) {
                     continue;

@@ -267,7 +267,7 @@ async fn filter_continued(
             // A backup that was corrupt when it was saved is not worth keeping.
             () if !old.metadata.verified => Ok(Some(HistoryMatch::SameRows)),
             () if !may_have_same_history(&old, newest) => Ok(Some(HistoryMatch::Differs)),
-            () => compare_with_backup(ctx, snapshot.path(), &old).await,
+            () => compare_with_backup(ctx, snapshot.path(), &old, true).await,
         };
         has_other |= matches!(found, Ok(Some(HistoryMatch::Differs)));
         let reason = match found {

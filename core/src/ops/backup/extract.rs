@@ -3,7 +3,9 @@
 use std::io::Read;
 
 use crate::backup::BackupLocation;
-use crate::backup::point_in_time::{read_catalog_of, repeat_if_moved, write_route};
+use crate::backup::catalog::BackupCatalog;
+use crate::backup::log::RecoveryRoute;
+use crate::backup::point_in_time::{read_catalog_of, read_state, refuse_parent_location, repeat_if_moved, write_route};
 use crate::backup::selection::StateQuery;
 use crate::data_source::split_point_in_time;
 use crate::file::{FileWriteError, NewFile};
@@ -105,17 +107,22 @@ impl Operation for BackupExtract {
         };
         let _part_file = file.part_file_guard();
         let compaction = if args.compact { PastCompaction::All } else { PastCompaction::Keep };
-        let write = async || {
-            let ((catalog, base), directory) =
-                (read_catalog_of(ctx, &location).await?, ctx.caller_dirs().state.join("unpacked"));
-            let route = catalog
-                .select_state(ctx, &StateQuery { limit, base: base.as_deref(), history: None, takes_later: false })?;
+        let write_from = async |_: &BackupCatalog, route: RecoveryRoute| {
+            let directory = ctx.caller_dirs().state.join("unpacked");
             let whole = ctx
                 .output
                 .map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted()))
                 .transpose()?;
             let to = whole.as_ref().map_or(file.part_path(), DatabaseFile::data_path);
             Ok((write_route(ctx, &route, to, compaction).await?, route, whole))
+        };
+        let write = async || {
+            let (mut catalog, base) = read_catalog_of(ctx, &location).await?;
+            if catalog.list_histories().is_empty() {
+                refuse_parent_location(ctx, &catalog).await?;
+            }
+            let query = StateQuery { limit, base: base.as_deref(), history: None, takes_later: false };
+            read_state(ctx, &mut catalog, &query, &write_from).await
         };
         let ((snapshot, advice), route, whole) = repeat_if_moved(write).await?;
         let size = snapshot.size;

@@ -92,7 +92,6 @@ record! {
         verdict: Option<BackupCheckVerdict>,
         /// The ID of its history. Clusters with the same cluster ID have different ones, and so does a cluster after a
         /// loss of data.
-        #[role(Detail)]
         history_id: Option<String>,
     }
 }

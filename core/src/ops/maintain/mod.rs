@@ -140,7 +140,7 @@ impl Operation for MaintainOperation {
                   keep_weekly, keep_monthly, defrag, defrag_allow, quota, drill_every, etcd, ignore, sample and \
                   follow, and for `backup follow` also keep_changes and base_every. Without settings, no backup is \
                   deleted and no member is defragmented.\n\n\
-                  A problem is reported in the news column when it appears, gets worse or is resolved, and affects \
+                  A problem is listed in the column `news` when it appears, gets worse or is resolved, and affects \
                   the verdict as long as it is open. If two runs overlap, even on different hosts, one does the work \
                   and the other returns the verdict busy.",
         multi_cluster: Some(MultiCluster {

@@ -37,7 +37,7 @@ args! {
         revision_a: Option<i64>,
         /// The revision of the second side; the newest by default.
         revision_b: Option<i64>,
-        /// The number of key components that form a prefix in the summary; 0 for a single total.
+        /// The number of key components by which `snapshot diff` groups its counts; 0 for a single total.
         depth: i64 = 2,
         /// The separator between key components.
         separator: String = "/",
@@ -426,7 +426,7 @@ pub(crate) struct SnapshotDiffKeys;
 impl Operation for SnapshotDiffKeys {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot diff keys",
-        summary: "List the keys that differ between snapshots or from the cluster.",
+        summary: "List the keys that differ between two snapshots, or a snapshot and the cluster.",
         details: "Compares two snapshots, or a snapshot with the cluster. Keys are listed in order, with their \
                   revisions and values on both sides.\n\n\
                   A key that was rewritten with the same value is reported as `touched`.",

@@ -89,7 +89,8 @@ record! {
 record! {
     /// The result of `snapshot verify`.
     pub struct VerifyReport {
-        /// The verdict: `sound`, `usable`, `other` or `damaged`.
+        /// The verdict: `sound` (no problems), `usable` (only warnings), `other` (intact, but not from the cluster or
+        /// file that it was compared with) or `damaged` (data is missing or corrupt).
         #[role(Verdict)]
         verdict: SnapshotVerdict,
         /// True if no errors were found, and the comparison with the cluster did not fail.

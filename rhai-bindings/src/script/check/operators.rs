@@ -22,13 +22,15 @@ pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
 /// Limit for the words that a help lists.
 const MAX_LISTED_WORDS: usize = 12;
 
+/// The sample of a time.
+const TIME: &str = "2026-01-01T00:00:00Z";
+
 /// The problem and the help of an operator or conversion that fails.
 type SampleFailure = (String, Option<String>);
 
 /// Returns values that represent a type; none if the type is not certain.
 fn list_samples(value: &ScriptType) -> Vec<Dynamic> {
     const NUMBER: INT = 1_000_000_000;
-    const TIME: &str = "2026-01-01T00:00:00Z";
     match value {
         _ if value.name().is_none() => Vec::new(),
         ScriptType::Bool(_) => vec![true.into()],
@@ -157,8 +159,9 @@ impl<'a> FlowChecker<'a> {
                     format!("the operator {operator} does not accept the types ({}, {})", names.0, names.1)
                 }
                 // The message would quote the sample.
-                Some(ScriptType::Text(TextType::Time)) if problem.contains("2026-01-01") => {
-                    "cannot compare or combine a time with a number that is not a time".to_owned()
+                Some(ScriptType::Text(TextType::Time)) if problem.contains(TIME.split_at(10).0) => {
+                    "cannot compare or combine a time with this number; use another time, or a duration such as \"90s\""
+                        .to_owned()
                 }
                 Some(_) if problem.contains("\"a\"") => {
                     "cannot compare or combine a number with a string that is not a size, duration or time".to_owned()

@@ -156,7 +156,7 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
         let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > highest.revision).unwrap_or(highest);
         let (path, had) = (quote_argument(&highest.path), highest.revision);
         let message = format!(
-            "the cluster has lost data: {path} has revision {had}, but the cluster was later at revision {later}"
+            "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
         );
         let remedy = if facts.has_hosts {
             format!(

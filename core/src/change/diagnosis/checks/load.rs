@@ -74,7 +74,8 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
         );
     }
     let slow = count_new(known, "etcd_server_slow_apply_total")?;
-    let message = format!("requests that took over 100 ms within {:.0} s: {slow}", facts.window.as_secs_f64());
+    let message =
+        format!("number of requests slower than 100 ms in a sample of {:.1} s: {slow}", facts.window.as_secs_f64());
     Some(ClusterFinding::new(Info, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("slow", slow))
 }
 

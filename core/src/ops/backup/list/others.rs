@@ -55,8 +55,12 @@ async fn warn_of_empty(
 ) {
     let (location, nested) = (&repository.location, repository.find_nested_locations().await);
     if !nested.is_empty() {
-        let commands: Vec<_> = nested.iter().map(|nested| format!("`backup list {}`", nested.to_argument())).collect();
-        ctx.warn(format!("{location} has no backups, but locations within it do: run {}", commands.join(", or ")));
+        for nested in &nested {
+            ctx.warn(format!("{location} has no backups, but {nested} does"));
+            if let Ok(catalog) = async { BackupRepository::open(ctx, nested)?.read_catalog().await }.await {
+                describe_recovery(&catalog).into_iter().for_each(|line| ctx.inform(line));
+            }
+        }
     } else if names_others && let Ok([snapshot]) = find_others(repository, catalog, 1).await.as_deref() {
         ctx.warn(format!("{location} has no backups from `backup run`; {}", suggest_file(snapshot.path.as_ref())));
     } else if let count @ 1.. = repository.count_deleted_versions().await {
@@ -65,6 +69,26 @@ async fn warn_of_empty(
              markers to get them back"
         ));
     }
+}
+
+/// Describes what a location can restore, and the commands for it.
+fn describe_recovery(catalog: &BackupCatalog) -> Vec<String> {
+    let (location, mut lines) =
+        (catalog.location.to_argument(), BackupCatalog::describe_windows(catalog.logs.logs.iter()));
+    let is_encrypted = catalog.snapshots.backups.first().is_some_and(|newest| newest.metadata.is_encrypted());
+    lines.push(format!("`backup list {location}` lists its snapshots: {}", catalog.snapshots.backups.len()));
+    if !catalog.logs.logs.is_empty() {
+        lines.push(format!(
+            "`history --prefix / --deleted --db {location}` shows what was deleted, with times and revisions"
+        ));
+    }
+    lines.push(format!(
+        "`snapshot restore plan {location} --data-dirs restored` restores the newest state; `--at` or `--revision` selects an earlier one"
+    ));
+    lines.extend(
+        is_encrypted.then(|| "the backups are encrypted: add `--identity` with the file of the private key".to_owned()),
+    );
+    lines
 }
 
 /// Finds at most `limit` snapshots of other tools, the newest first. Files with metadata are backups, whatever their name.

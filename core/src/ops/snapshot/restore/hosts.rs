@@ -552,7 +552,9 @@ pub(super) enum RestoreRefusal {
     #[info(code = "file_changed")]
     #[help("put the original snapshot back, or restore all members from the current file with `restore cluster`")]
     SnapshotChanged { path: PathBuf },
-    #[error("the members have data from cluster {cluster_id}, which run {run} did not plan to replace")]
+    #[error(
+        "the members now belong to cluster {cluster_id}, not to the cluster that the restore {run} was meant to replace"
+    )]
     #[info(code = "cluster_mismatch")]
     #[help(
         "check the profile, and look for a later restore in `change list`. To replace the members' current data \
