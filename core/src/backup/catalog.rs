@@ -31,6 +31,11 @@ impl BackupFile {
         self.metadata.lineage.as_ref().map_or(HistoryId(self.metadata.cluster_id), |lineage| lineage.history_id)
     }
 
+    /// Returns true if it can be read without a key or a download.
+    pub(super) fn is_plain_file(&self) -> bool {
+        !self.metadata.is_encrypted() && !BackupLocation::of_file(&self.path).is_bucket()
+    }
+
     /// Returns true if both may be of the same cluster, also from before and after a loss of its data.
     pub(crate) fn is_related_to(&self, other: &BackupFile) -> bool {
         let has_origin = self

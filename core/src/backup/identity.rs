@@ -218,8 +218,7 @@ pub(crate) async fn find_live_log<'l>(
     likely.map(|log| (log, TipMatch::Unknown))
 }
 
-/// Compares a new snapshot with an earlier backup. Returns none if that has no digest, and cannot be read cheaply. With `must_read`, a
-/// plain local file is read even if it has a digest, which also shows whether it is corrupt.
+/// Compares a new snapshot with an earlier backup. Returns none if that has no digest, and cannot be read cheaply.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -227,12 +226,10 @@ pub(super) async fn compare_with_backup(
     ctx: &CallContext<'_>,
     snapshot: &Path,
     old: &BackupFile,
-    must_read: bool,
 ) -> Result<Option<HistoryMatch>> {
-    let is_local = !old.metadata.is_encrypted() && !BackupLocation::of_file(&old.path).is_bucket();
-    let digest = match old.metadata.history.clone().filter(|_| !(must_read && is_local)) {
+    let digest = match old.metadata.history.clone() {
         Some(digest) => digest,
-        None if is_local => ctx.run_cancellable(read_file(ctx, "folder", &old.path, HistoryDigest::read)).await?,
+        None if old.is_plain_file() => ctx.run_cancellable(read_file(ctx, "folder", &old.path, HistoryDigest::read)).await?,
         None => return Ok(None),
     };
     read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await.map(Some)
@@ -310,7 +307,7 @@ impl HistoryFinder<'_> {
             return false;
         }
         let comparison = match history.backups.iter().find(|backup| backup.metadata.revision <= revision) {
-            Some(old) => compare_with_backup(ctx, snapshot, old, false).await.ok().flatten(),
+            Some(old) => compare_with_backup(ctx, snapshot, old).await.ok().flatten(),
             None => None,
         };
         let (own, other) = (self.live.origin(), history.find_origin());
@@ -335,7 +332,7 @@ async fn is_restore_of(
     let older =
         history.backups.iter().filter(|old| old.metadata.revision <= revision && old.metadata.history.is_some());
     for old in older.take(MAX_RESTORE_SOURCES) {
-        match compare_with_backup(ctx, snapshot, old, false).await.ok().flatten() {
+        match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
             Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) => return true,
             Some(HistoryMatch::SameKeys) if revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP => return true,
             _ => {}

@@ -66,6 +66,12 @@ impl BackupCatalog {
         if let (PastLimit::Revision(revision), None) = (limit, base) {
             routes.extend(self.list_snapshot_routes(Revision(revision), query, &routes));
         }
+        if let (PastLimit::Time(time), None, true) = (limit, base, routes.is_empty()) {
+            // The time of a snapshot, as `backup list` shows it, means that snapshot.
+            let is_own = |it: &&BackupFile| it.metadata.verified && history.is_none_or(|id| id == it.history_id());
+            let exact = self.snapshots.backups.iter().filter(is_own).filter(|backup| backup.metadata.timestamp() == time);
+            routes.extend(exact.map(RecoveryRoute::for_snapshot));
+        }
         if routes.len() > 1 {
             return Err(SeveralHistories::new(
                 &self.location,

@@ -241,7 +241,8 @@ fn all_commands_read_an_encrypted_backup_from_a_bucket() {
     assert_eq!(call("kube get configmap app --namespace prod --db FILE")["data"]["level"], "info");
     let plan = call("snapshot restore plan FILE");
     assert_eq!(plan["snapshot_revision"], row["revision"]);
-    assert_eq!((setup.count_fetches(), setup.find_text("plain-text-marker")), (1, String::new()));
+    // Each of the three checks downloads it again, and the other commands share a copy.
+    assert_eq!((setup.count_fetches(), setup.find_text("plain-text-marker")), (4, String::new()));
     call("undelete /secret --snapshot FILE");
     assert!(cluster.run_etcdctl(&["get", "/secret"]).contains("plain-text-marker"));
     call("snapshot restore FILE --data-dir restored");

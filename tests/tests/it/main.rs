@@ -11,6 +11,7 @@ mod access;
 mod algorithms;
 mod arguments;
 mod auth;
+mod backup_rules;
 mod backup_safety;
 mod backups;
 mod bucket_access;

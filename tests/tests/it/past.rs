@@ -56,7 +56,10 @@ impl PastUser<'_> {
     pub(crate) fn follow(&self, address: &str, options: &str) -> RunningFollower {
         let mut command = self.command(&format!("backup follow {address} --profile sandbox{options}"));
         let follower = RunningFollower(command.stdout(Stdio::null()).spawn().unwrap());
-        self.wait_for_revision(address, self.read_revision());
+        wait_until("the change log has a recovery window", || {
+            let listed = self.run(&format!("backup list {address}")).stderr;
+            if listed.contains("recovery window from") { Ok(()) } else { Err(listed) }
+        });
         follower
     }
 
@@ -168,6 +171,7 @@ fn check_extracted_files(user: &PastUser<'_>, good: &RecoveryTarget) {
 /// Lists the files with an ending, in the order of their names.
 fn list_files(directory: &Path, end: &str) -> Vec<PathBuf> {
     let paths = directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let paths = paths.flat_map(|path| if path.is_dir() { list_files(&path, end) } else { vec![path] });
     let mut paths: Vec<_> = paths.filter(|path| path.to_string_lossy().ends_with(end)).collect();
     paths.sort();
     paths

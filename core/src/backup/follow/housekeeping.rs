@@ -11,7 +11,8 @@ use super::ownership::LogClaimer;
 use super::state::{FollowShared, RepeatedFailure};
 use super::watch::read_clock;
 use crate::backup::directory::{BackupDirError, BackupJob};
-use crate::backup::identity::{HistoryFinder, LiveCluster};
+use crate::backup::identity::{HistoryFinder, LiveCluster, LiveHistory};
+use crate::backup::log::cleanup::DEFAULT_KEEP_CHANGES;
 use crate::backup::log::manifest::{BaseSnapshot, BaseState, ChainPoint};
 use crate::backup::log::sealed::ChainId;
 use crate::backup::log::spool::SegmentSpool;
@@ -52,7 +53,7 @@ pub(super) struct Housekeeper<'k> {
     pub(super) is_unproven: bool,
     /// The chain that had a base snapshot in the last pass, that snapshot, and the time of the pass.
     last_pass: Option<(ChainId, BaseSnapshot, Instant)>,
-    /// True once it was checked whether the location has conditional writes.
+    /// True once the peculiarities of the location were reported.
     knows_location: bool,
     state: Option<(ClusterId, ClusterState)>,
     state_read: Option<Instant>,
@@ -62,6 +63,7 @@ pub(super) struct Housekeeper<'k> {
     next_catalog: Instant,
     /// The last warning of a problem that the next base snapshot ends.
     warning: String,
+    cleanup_failure: RepeatedFailure,
 }
 
 impl<'k> Housekeeper<'k> {
@@ -87,6 +89,7 @@ impl<'k> Housekeeper<'k> {
             next_check: now,
             next_catalog: now,
             warning: String::new(),
+            cleanup_failure: RepeatedFailure::default(),
         }
     }
 
@@ -105,9 +108,15 @@ impl<'k> Housekeeper<'k> {
         let (mut failure, mut pause, mut retry) = (RepeatedFailure::default(), Duration::ZERO, Instant::now());
         self.last_pass = None;
         loop {
-            let chain = self.shared.lock_state().chain;
-            let lacks_base = chain.is_some() && chain != self.last_pass.as_ref().map(|(id, ..)| *id);
-            if self.has_ended(lacks_base || self.is_unproven && chain.is_none()) {
+            let (chain, is_starting) = {
+                let state = self.shared.lock_state();
+                (state.chain, state.lacks_base || state.last_failure.is_none())
+            };
+            let lacks_base = match chain {
+                Some(_) => chain != self.last_pass.as_ref().map(|(id, ..)| *id),
+                None => self.is_unproven || is_starting,
+            };
+            if self.has_ended(lacks_base) {
                 return Ok(());
             }
             if let Some(id) = chain.filter(|_| Instant::now() >= retry)
@@ -184,7 +193,9 @@ impl<'k> Housekeeper<'k> {
     /// Returns the reason why a base snapshot needs a successor.
     fn find_outdated(&self, base: &BaseSnapshot) -> Option<&'static str> {
         let (settings, state) = (self.shared.settings(), self.state.as_ref().map(|(_, state)| state));
-        if base.state.recipients != settings.hash_recipients() {
+        if state.is_some() && base.state.cluster.is_empty() {
+            Some("the last one has no record of the members, the users and the recipients")
+        } else if base.state.recipients != settings.hash_recipients() {
             Some("the recipients have changed")
         } else if read_clock().0 - base.time.0 >= settings.base_every.0 {
             Some("the last one is older than `--base-every`")
@@ -206,11 +217,8 @@ impl<'k> Housekeeper<'k> {
             return self.save_base(spool, id, "the change log begins with it").await;
         };
         self.shared.lock_state().lacks_base = false;
-        if !std::mem::replace(&mut self.knows_location, true) && !writer.is_exclusive().await? {
-            self.shared.warn(format!(
-                "{} does not support conditional writes; run only one `backup follow` for this cluster there",
-                writer.repository.location
-            ));
+        if !std::mem::replace(&mut self.knows_location, true) {
+            self.describe_location(&writer, &log).await?;
         }
         let (settings, origin) = (self.shared.settings(), self.state.as_ref().map(|(_, state)| state.origin.clone()));
         writer
@@ -228,7 +236,30 @@ impl<'k> Housekeeper<'k> {
                 + settings.keep_changes.map_or(CATALOG_INTERVAL, |it| CATALOG_INTERVAL.min(it.to_duration() / 2));
             result = clean_location(self.ctx, (&writer, spool), &mut self.claimer, &settings).await;
         }
-        based.and(cleaned).and(result)
+        // Missing permission to delete must not delay the next base snapshot.
+        match cleaned.and(result) {
+            Err(error) if error.code() == codes::WRITER_REPLACED => return Err(error),
+            Err(error) => self.cleanup_failure.report(self.shared, "merging or deleting failed and will be retried", &error),
+            Ok(()) => _ = self.cleanup_failure.clear(),
+        }
+        based
+    }
+
+    /// Reports where the location differs from what the user may expect.
+    async fn describe_location(&self, writer: &LogWriter, log: &ChangeLog) -> Result<()> {
+        let (location, given) = (&writer.repository.location, self.shared.settings().keep_changes);
+        let keep = log.manifest.choose_keep_changes(given);
+        if given.is_none() && keep != DEFAULT_KEEP_CHANGES {
+            self.shared.inform(format!(
+                "the recovery window stays at {}, as in an earlier run; to shorten it, set `keep_changes` in the profile, or pass \
+                 `--keep-changes` with a period other than the default",
+                keep.to_words()
+            ));
+        }
+        if !writer.is_exclusive().await? {
+            self.shared.warn(format!("{location} does not support conditional writes; run only one `backup follow` for this cluster there"));
+        }
+        Ok(())
     }
 
     /// Checks the newest base snapshot of a chain and its segments, and saves a new one if that is due.
@@ -377,10 +408,7 @@ impl<'k> Housekeeper<'k> {
         }
         let base = BaseSnapshot::new(&backup, BaseState { cluster, access, recipients: settings.hash_recipients() });
         let writer = self.choose_writer(spool, &backup).await?;
-        writer.commit(|manifest| manifest.origin = crate::backup::identity::ClusterOrigin::of_view(&view)).await?;
-        writer.add_base(spool, id, base.clone()).await?;
-        writer.send_spool(spool, &settings.recipients, SendMode::Always).await?;
-        writer.mark_base(id, &base).await?;
+        writer.register_base(spool, (id, &base), live.origin(), &settings.recipients).await?;
         Ok(Some((backup, base)))
     }
 

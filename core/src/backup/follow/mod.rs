@@ -5,6 +5,7 @@
 //! compares hashes, merges and deletes. [`ownership`] decides which log that is, and makes a second process wait as a standby.
 
 mod cluster_state;
+mod continuity;
 mod expiry;
 mod hash_check;
 mod housekeeping;

@@ -21,8 +21,8 @@ pub(super) struct RevisionHole {
     pub(super) received: Revision,
 }
 
-pub(super) struct ChangeRecorder<'r> {
-    spool: &'r SegmentSpool,
+pub(super) struct ChangeRecorder {
+    spool: Arc<SegmentSpool>,
     pub(super) sealed: ChainPosition,
     writer: ChangeWriter<BufWriter<File>>,
     /// The last revision that was written, and whether more of its events follow.
@@ -44,12 +44,12 @@ pub(super) struct ChangeRecorder<'r> {
     pub(super) leases: KnownLeases,
 }
 
-impl<'r> ChangeRecorder<'r> {
-    pub(super) fn start(spool: &'r SegmentSpool, sealed: ChainPosition) -> Result<Self> {
+impl ChangeRecorder {
+    pub(super) fn start(spool: &Arc<SegmentSpool>, sealed: ChainPosition) -> Result<Self> {
         let (revision, time, mut leases) = (sealed.revision, sealed.time, KnownLeases::default());
         leases.lookups.extend(&sealed.open_leases);
         Ok(ChangeRecorder {
-            spool,
+            spool: Arc::clone(spool),
             writer: spool.create_segment(&sealed)?,
             revision,
             is_within: false,

@@ -12,8 +12,8 @@ use crate::format::encryption::Recipients;
 use crate::profile::{Profile, SettingLayers, resolve_profile};
 use crate::value::{Record, Value};
 
-const DEFAULT_BASE_EVERY: ElapsedTime = ElapsedTime(24 * HOUR);
-const DEFAULT_MERGE_EVERY: ElapsedTime = ElapsedTime(HOUR);
+pub(crate) const DEFAULT_BASE_EVERY: ElapsedTime = ElapsedTime(24 * HOUR);
+pub(crate) const DEFAULT_MERGE_EVERY: ElapsedTime = ElapsedTime(HOUR);
 
 /// The flags of a run.
 #[derive(Debug, Clone, Default)]

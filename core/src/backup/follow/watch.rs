@@ -7,12 +7,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::task::block_in_place;
 
+use super::continuity::{begin_chain, compare_events, describe_compaction, find_restore};
 use super::recorder::ChangeRecorder;
 use super::state::{FollowShared, PendingCheck, RepeatedFailure};
 use crate::backup::identity::{LiveCluster, LiveHistory, build_probe, convert_event};
 use crate::backup::log::manifest::ChainPoint;
 use crate::backup::log::proof::RevisionProbe;
-use crate::backup::log::recent::{MAX_RECENT_REVISIONS, TipMatch};
+use crate::backup::log::recent::TipMatch;
 use crate::backup::log::spool::{ChainPosition, SegmentSpool};
 use crate::backup::prelude::*;
 use crate::change::actions::save_snapshot::choose_member;
@@ -88,7 +89,7 @@ fn end_chain(shared: &FollowShared, spool: &SegmentSpool, reason: &str) -> Resul
     spool.remove_position()?;
     let mut state = shared.lock_state();
     state.forget_chain();
-    state.gaps += 1;
+    (state.gaps, state.lacks_base) = (state.gaps + 1, true);
     let time = spool.find_proof(last.id.chain).map_or(last.time, |proof| proof.probe.time.max(last.time));
     let (time, revision) = (format_rfc3339(time.0), last.revision);
     shared.warn(format!(
@@ -98,7 +99,7 @@ fn end_chain(shared: &FollowShared, spool: &SegmentSpool, reason: &str) -> Resul
 }
 
 async fn watch_once(
-    (shared, spool): (&FollowShared, &SegmentSpool),
+    (shared, spool): (&FollowShared, &Arc<SegmentSpool>),
     stop: &CancelToken,
     is_hurried: bool,
     failure: &mut RepeatedFailure,
@@ -155,42 +156,20 @@ async fn connect(
         return Ok(Err(WatchEnd::Reconnect("the member now belongs to another cluster".to_owned())));
     }
     // The watch is started first, so it breaks if the member is replaced after the comparison.
-    let replayed = source.live.replay_events(from, MAX_RECENT_REVISIONS).await?;
     let Some(position) = known else {
-        let position =
-            ChainPosition::start_chain(source.live.cluster_id(), (from, source.probe.time), replayed.into_recent());
-        block_in_place(|| spool.start_at(&position, position.time))?;
+        let position = begin_chain(spool, &source.live, source.probe).await?;
         return Ok(Ok((source, stream, position)));
     };
-    if let Some(compacted) = replayed.compacted.filter(|compacted| *compacted > from) {
-        return Ok(Err(report_compaction(compacted)));
-    }
-    let found = replayed.match_events(&position.recent.clone().unwrap_or_default());
-    let reason = match found {
-        TipMatch::Differs => format!("the cluster now has other events up to revision {from}, so it was restored"),
-        TipMatch::Unknown if !shared.settings().can_decrypt => {
-            format!(
-                "the events up to revision {from} cannot be compared, and this host has no private key to compare the hash"
-            )
-        }
-        TipMatch::Verified | TipMatch::Unknown => {
-            let time =
-                spool.find_proof(position.id.chain).map_or(position.time, |proof| proof.probe.time.max(position.time));
-            let (mut state, is_required) = (shared.lock_state(), found == TipMatch::Unknown);
-            let new = PendingCheck {
-                since: ChainPoint { time, ..position.to_point() },
-                needed: source.probe.revision,
-                is_required,
-            };
-            state.unchecked = Some(state.unchecked.map_or(new, |old| old.extend_to(new)));
-            return Ok(Ok((source, stream, position)));
-        }
+    let can_decrypt = shared.settings().can_decrypt;
+    let is_required = match compare_events(&source.live, &position, can_decrypt).await? {
+        Ok(found) => found == TipMatch::Unknown,
+        Err(reason) => return Ok(Err(WatchEnd::Gap(reason))),
     };
-    Ok(Err(WatchEnd::Gap(reason)))
-}
-
-fn report_compaction(compacted: Revision) -> WatchEnd {
-    WatchEnd::Gap(format!("the cluster was compacted to revision {compacted}, or restored"))
+    let time = spool.find_proof(position.id.chain).map_or(position.time, |proof| proof.probe.time.max(position.time));
+    let since = ChainPoint { time, ..position.to_point() };
+    let (mut state, new) = (shared.lock_state(), PendingCheck { since, needed: source.probe.revision, is_required });
+    state.unchecked = Some(state.unchecked.map_or(new, |old| old.extend_to(new)));
+    Ok(Ok((source, stream, position)))
 }
 
 fn check_unsent(shared: &FollowShared, spool: &SegmentSpool) -> Result<()> {
@@ -237,10 +216,8 @@ impl WatchSource {
     /// Returns the reason why the cluster does not continue a chain.
     fn find_gap(&self, shared: &FollowShared, position: &ChainPosition) -> Option<String> {
         let (cluster_id, revision) = (self.live.cluster_id(), self.probe.revision);
-        if position.id.cluster_id != cluster_id {
-            Some(format!("the endpoints now belong to cluster {cluster_id}, as after a restore"))
-        } else if revision < position.revision {
-            Some(format!("the cluster is only at revision {revision}, so it was restored or has lost data"))
+        if let Some(reason) = find_restore(position, cluster_id, revision) {
+            Some(reason)
         } else if position.time.0 - read_clock().0 > MAX_CLOCK_JUMP {
             Some(CLOCK_JUMPED.to_owned())
         } else {
@@ -281,7 +258,7 @@ struct RunningWatch<'w> {
     shared: &'w FollowShared,
     spool: &'w SegmentSpool,
     source: &'w WatchSource,
-    recorder: ChangeRecorder<'w>,
+    recorder: ChangeRecorder,
     /// The last reading of the clock.
     clock: (UtcTimestamp, Instant),
     /// The revision of the last probe.
@@ -342,7 +319,9 @@ impl RunningWatch<'_> {
     fn add_batch(&mut self, batch: EventBatch) -> Result<Option<WatchEnd>> {
         let before = self.recorder.revision;
         let (events, is_whole) = match batch {
-            EventBatch::Compacted(compacted) if compacted > before => return Ok(Some(report_compaction(compacted))),
+            EventBatch::Compacted(compacted) if compacted > before => {
+                return Ok(Some(WatchEnd::Gap(describe_compaction(compacted))));
+            }
             EventBatch::Compacted(_) => return Ok(Some(WatchEnd::Reconnect("the member cancelled it".to_owned()))),
             EventBatch::Events { events, whole } => (events, whole),
         };

@@ -19,7 +19,7 @@ use crate::backup::prelude::*;
 use crate::format::encryption::Recipients;
 
 /// The default of `--keep-changes`, unless the manifest has a longer one.
-const DEFAULT_KEEP_CHANGES: i64 = 7 * 24 * HOUR;
+pub(crate) const DEFAULT_KEEP_CHANGES: ElapsedTime = ElapsedTime(7 * 24 * HOUR);
 /// The size above which a segment is not merged.
 const MAX_PART_SIZE: u64 = 16 << 20;
 /// The number of manifest entries that stay, and the number that is deleted with one request.
@@ -34,7 +34,7 @@ impl LogManifest {
     /// Returns the period to keep. Without a setting, it is no shorter than that of the last writer.
     pub(crate) fn choose_keep_changes(&self, given: Option<ElapsedTime>) -> ElapsedTime {
         let recorded = self.keep_seconds.map_or(0, |seconds| i64::from(seconds) * SECOND);
-        given.unwrap_or(ElapsedTime(recorded.max(DEFAULT_KEEP_CHANGES)))
+        given.unwrap_or(ElapsedTime(recorded).max(DEFAULT_KEEP_CHANGES))
     }
 }
 

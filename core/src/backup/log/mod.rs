@@ -5,7 +5,7 @@
 //! A [`route`] leads from a base snapshot through [`segment`]s to a time or revision. Events wait in a local [`spool`] until they are
 //! sent. [`legacy`] describes the logs of versions without a manifest in the same terms.
 
-pub(super) mod cleanup;
+pub(crate) mod cleanup;
 pub(crate) mod copy;
 mod legacy;
 pub(super) mod manifest;

@@ -15,7 +15,7 @@ use super::sealed::{ChainId, SealedName, SegmentMetadata};
 use super::segment::{SEGMENT_DIR, SegmentName};
 use super::spool::{SENT_DIR, SegmentSpool};
 use super::{ChangeLog, ChangeLogError, LOG_DIR, to_json_line};
-use crate::backup::identity::HistoryId;
+use crate::backup::identity::{ClusterOrigin, HistoryId};
 use crate::backup::prelude::*;
 use crate::format::encryption::Recipients;
 use crate::random::random_number;
@@ -102,7 +102,11 @@ impl LogWriter {
         if is_own_number && self.is_exclusive().await? {
             return Ok(());
         }
-        let Some(newest) = manifest::read_newest(&self.repository, self.history_id).await?.entry else { return Ok(()) };
+        let Some(newest) = manifest::read_newest(&self.repository, self.history_id).await?.entry else {
+            // A later entry that cannot be read may be from a newer version.
+            let is_followed = entries.first().is_some_and(|(number, _)| *number > state.entry.number);
+            return if is_followed { Err(self.report_replaced()) } else { Ok(()) };
+        };
         if newest.manifest.writer.as_ref().is_none_or(|writer| writer.session != self.claim.session) {
             return Err(self.report_replaced());
         }
@@ -178,22 +182,31 @@ impl LogWriter {
         ChangeLog::read(&self.repository, self.verify_entry().await?).await
     }
 
-    /// Adds a base snapshot to a chain of a spool. A chain enters the manifest with its first one.
+    /// Adds a base snapshot to a chain of a spool, and sends what has waited for it. A chain enters the manifest with its first one.
     ///
     /// # Errors
     /// The writer was replaced, or the location or the spool failed.
-    pub(crate) async fn add_base(&self, spool: &SegmentSpool, id: ChainId, base: BaseSnapshot) -> Result<()> {
+    pub(crate) async fn register_base(
+        &self,
+        spool: &SegmentSpool,
+        (id, base): (ChainId, &BaseSnapshot),
+        origin: &ClusterOrigin,
+        recipients: &Recipients,
+    ) -> Result<()> {
         let start = spool.find_chain_start(id)?;
         self.commit(|manifest| {
+            manifest.origin = origin.clone();
             let is_new = manifest.find_chain(id.chain).is_none();
             manifest.chains.extend(start.filter(|_| is_new));
             if let Some(chain) =
-                manifest.find_chain_mut(id.chain).filter(|it| it.is_open_to(&spool.id) && !it.bases.contains(&base))
+                manifest.find_chain_mut(id.chain).filter(|it| it.is_open_to(&spool.id) && !it.bases.contains(base))
             {
                 chain.bases.push(base.clone());
             }
         })
-        .await
+        .await?;
+        self.send_spool(spool, recipients, SendMode::Always).await?;
+        self.mark_base(id, base).await
     }
 
     /// Creates the marker of a base snapshot.
@@ -236,6 +249,8 @@ impl LogWriter {
         };
         let mut state = self.lock_current().await?;
         let (mut next, mut done, mut has_more) = (state.entry.manifest.clone(), Vec::new(), false);
+        // No process without keys may continue these segments, even if no encrypted base snapshot follows.
+        next.is_encrypted |= !recipients.is_empty();
         let start = self.repository.now();
         for name in &sealed {
             let is_slow = self.repository.now().0 - start.0 > 3 * SECOND;

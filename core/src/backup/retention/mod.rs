@@ -12,7 +12,8 @@ use super::catalog::BackupCatalog;
 use super::identity::compare_with_backup;
 use super::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
 use super::prelude::*;
-use super::target::{BackupTarget, CheckedSnapshot};
+use super::target::{BackupTarget, BackupTargetError, CheckedSnapshot};
+use crate::fetch::hash_file;
 use crate::format::history_digest::HistoryMatch;
 pub(crate) use rules::RetentionRules;
 
@@ -267,7 +268,7 @@ async fn filter_continued(
             // A backup that was corrupt when it was saved is not worth keeping.
             () if !old.metadata.verified => Ok(Some(HistoryMatch::SameRows)),
             () if !may_have_same_history(&old, newest) => Ok(Some(HistoryMatch::Differs)),
-            () => compare_with_backup(ctx, snapshot.path(), &old, true).await,
+            () => compare_unchanged(ctx, snapshot, &old).await,
         };
         has_other |= matches!(found, Ok(Some(HistoryMatch::Differs)));
         let reason = match found {
@@ -290,4 +291,13 @@ async fn filter_continued(
         ctx.warn(format!("{} is kept until you delete it: {reason}", old.path.display()));
     }
     (continued, has_other)
+}
+
+/// Compares the new snapshot with an older backup. A file that can be read cheaply must still have its hash.
+async fn compare_unchanged(ctx: &CallContext<'_>, new: &CheckedSnapshot, old: &BackupFile) -> Result<Option<HistoryMatch>> {
+    let has_changed = async { Ok(old.is_plain_file() && !hash_file(&old.path).await.is_ok_and(|sum| sum == old.metadata.sha256)) };
+    if ctx.run_cancellable(has_changed).await? {
+        return Err(BackupTargetError::Changed.into());
+    }
+    compare_with_backup(ctx, new.path(), old).await
 }

@@ -1,6 +1,7 @@
 //! `backup follow`: saves a base snapshot, and then every event of a cluster.
 
-use crate::backup::follow::settings::{FollowOptions, check_period};
+use crate::backup::follow::settings::{DEFAULT_BASE_EVERY, DEFAULT_MERGE_EVERY, FollowOptions, check_period};
+use crate::backup::log::cleanup::DEFAULT_KEEP_CHANGES;
 use crate::backup::follow::{follow_cluster, plan_follow};
 use crate::backup::retention::RetentionRules;
 use crate::backup::{BackupLocation, BackupRepository};
@@ -18,9 +19,9 @@ args! {
         allow_plaintext: bool,
         /// Stop after this time; by default it runs until Ctrl-C or SIGTERM.
         duration: Option<ElapsedTime>,
-        /// Length of the recovery window; by default `keep_changes` of the profile, or else 7d or the longer period of
-        /// an earlier run.
-        keep_changes: Option<ElapsedTime>,
+        /// Length of the recovery window. `keep_changes` of the profile replaces the default, and so does a longer
+        /// period of an earlier run.
+        keep_changes: ElapsedTime = "7d",
         /// Of the base snapshots from before the recovery window, keep this number of latest ones. Without any rule,
         /// none is deleted.
         keep_last: Option<i64>,
@@ -41,9 +42,9 @@ args! {
         /// Show which files would be deleted now, without recording or deleting anything.
         dry_run: bool,
         /// Another name for `--base-every`.
-        fold_every: Option<ElapsedTime>,
+        fold_every: ElapsedTime = "1d",
         /// Another name for `--merge-every`.
-        join_every: Option<ElapsedTime>,
+        join_every: ElapsedTime = "1h",
     }
 }
 
@@ -154,14 +155,16 @@ fn parse_options(args: &Args) -> Result<FollowOptions, BadArgument> {
         }
         (given, old) => Ok(given.or(old)),
     };
+    // Nushell fills in defaults, so a value that equals one counts as not given.
+    let unless_default = |given: ElapsedTime, default| (given != default).then_some(given);
     let counts = [args.keep_last, args.keep_hourly, args.keep_daily, args.keep_weekly, args.keep_monthly];
     Ok(FollowOptions {
         encrypt_to: args.encrypt_to.clone(),
         allow_plaintext: args.allow_plaintext,
-        keep_changes: check_period("keep_changes", args.keep_changes)?,
+        keep_changes: check_period("keep_changes", unless_default(args.keep_changes, DEFAULT_KEEP_CHANGES))?,
         keep_bases: Some(RetentionRules::parse(counts)?).filter(|_| counts.iter().any(Option::is_some)),
-        base_every: choose(("base_every", args.base_every), ("fold_every", args.fold_every))?,
-        merge_every: choose(("merge_every", args.merge_every), ("join_every", args.join_every))?,
+        base_every: choose(("base_every", args.base_every), ("fold_every", unless_default(args.fold_every, DEFAULT_BASE_EVERY)))?,
+        merge_every: choose(("merge_every", args.merge_every), ("join_every", unless_default(args.join_every, DEFAULT_MERGE_EVERY)))?,
         max_lag: args.max_lag,
         duration: check_period("duration", args.duration)?,
     })

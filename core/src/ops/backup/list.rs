@@ -159,7 +159,7 @@ impl Operation for BackupList {
         rows.extend(others);
         add_change_logs(ctx, &mut catalog, &mut rows, check && !is_limited).await?;
         if check && !is_limited && rows.is_empty() {
-            return Err(NothingToCheck { location: catalog.location }.into());
+            ctx.warn(format!("{} has no backup, so nothing was checked", catalog.location));
         }
         Ok(rows)
     }
@@ -327,12 +327,4 @@ pub(super) fn build_invalid_row(InvalidBackup { path, cluster_id, problem, .. }:
         error: Some(escape_text(problem)),
         ..BackupRow::default()
     }
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{location} has no backup to check")]
-#[info(code = "no_backup", argument = "folder")]
-#[help("pass the backup location that `backup run` or `backup follow` writes to")]
-struct NothingToCheck {
-    location: BackupLocation,
 }

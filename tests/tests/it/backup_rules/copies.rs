@@ -1,0 +1,59 @@
+//! `backup copy` and `--also` include the change log.
+
+use etcdsh_tests::s3::S3Server;
+
+use super::fixtures::*;
+
+#[test]
+fn change_log_is_copied_incrementally_and_encrypted_on_the_way() {
+    let (member, server) = (SingleMember::start(), S3Server::start());
+    let (host, key) = (
+        BackupHost::for_dir(&member).with_variables(server.variables()),
+        AgeKeyPair::generate(&member.home, "key.txt"),
+    );
+    let (also, encrypt) = ("s3://bucket/also", format!("--encrypt-to {}", key.recipient));
+    let copy = format!("backup copy {} {BUCKET_LOCATION} {encrypt}", host.location);
+    let open = |location: &str| {
+        BackupHost::without_profile(location).with_variables(server.variables()).with_identity(&key.file)
+    };
+    let process = host.start_follow("");
+    let mut stored = Vec::new();
+    for value in ["first", "second"] {
+        let state = member.put("/k", value);
+        stored.push((host.wait_until_stored(&state), state));
+        let before = list_files(server.path_of(BUCKET_LOCATION));
+        let planned = host.run_json(&format!("{copy} --dry-run"));
+        assert_eq!(list_files(server.path_of(BUCKET_LOCATION)), before);
+        let report = host.run_json(&copy);
+        assert!(
+            report["segments"].as_i64() > Some(0) && report["segments"] == planned["segments"],
+            "{report} {planned}"
+        );
+        assert_eq!(host.run_json(&copy)["segments"], 0);
+        assert_eq!(open(BUCKET_LOCATION).read_keys(""), member.read_state().keys);
+        host.save_backup(&format!("--also {also}"));
+    }
+    process.stop();
+    for path in list_files(server.path_of(BUCKET_LOCATION)) {
+        assert!(["age", "json", "base"].iter().any(|end| path.extension().unwrap() == *end), "{path:?}");
+    }
+
+    // Encrypted data are copied back without a key.
+    std::fs::remove_dir_all(&host.location).unwrap();
+    let back = member.shared_dir("back");
+    host.run_json(&format!("backup copy {BUCKET_LOCATION} {back}"));
+    for reader in [BUCKET_LOCATION, also, &back].map(open) {
+        reader.run_json(&format!("backup list {} --check", reader.location));
+        for (time, state) in &stored {
+            assert_eq!(reader.read_keys(&format!("--at {time}")), state.keys, "{}", reader.location);
+        }
+    }
+
+    // The copy can take the place of the lost location.
+    let missed = member.put("/k", "missed");
+    let host = BackupHost::for_bucket(&member, &server).with_identity(&key.file);
+    let process = host.start_follow(&encrypt);
+    let last = member.put("/k", "last");
+    process.stop();
+    [&stored[0].1, &missed, &last].into_iter().for_each(|state| host.check_revision(state));
+}

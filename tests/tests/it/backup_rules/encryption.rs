@@ -1,0 +1,76 @@
+//! Plain data do not follow encrypted data, and new recipients take effect at once.
+
+use etcdsh_tests::s3::S3Server;
+
+use super::fixtures::*;
+
+#[test]
+fn plaintext_after_encrypted_data_needs_an_override() {
+    let (member, server) = (SingleMember::start(), S3Server::start());
+    let (key, local) = (AgeKeyPair::generate(&member.home, "key.txt"), BackupHost::for_dir(&member));
+    let [host, new_host] = [(); 2].map(|()| BackupHost::for_bucket(&member, &server));
+    let encrypt = format!("--encrypt-to {}", key.recipient);
+    local.save_backup("");
+    host.start_follow(&encrypt).stop();
+    member.put("/k", "secret");
+    let (copy, before) =
+        (format!("backup copy {} {BUCKET_LOCATION}", local.location), list_files(server.path_of(BUCKET_LOCATION)));
+    for line in [
+        "backup run --keep-last 1",
+        "backup run --dry-run",
+        "backup follow --duration 1s",
+        "backup follow --dry-run",
+        &copy,
+    ] {
+        for host in [&host, &new_host] {
+            host.expect_error(line, "encryption_required");
+        }
+    }
+    let also = format!("backup run {} --also {BUCKET_LOCATION}", local.location);
+    new_host.expect_error(&also, "encryption_required");
+    assert_eq!(list_files(server.path_of(BUCKET_LOCATION)), before);
+
+    let count_plain = || host.list_snapshots().iter().filter(|path| path.ends_with(".db")).count();
+    for line in [&copy, "backup run", "backup follow --duration 1s"] {
+        host.save_backup(&encrypt);
+        let before = count_plain();
+        host.expect_error(line, "encryption_required");
+        if line.starts_with("backup follow") {
+            host.start_follow("--allow-plaintext").stop();
+        } else {
+            host.run_json(&format!("{line} --allow-plaintext"));
+        }
+        assert!(count_plain() > before, "{line}");
+    }
+    assert_eq!(new_host.read_keys(""), member.read_state().keys);
+}
+
+#[test]
+fn running_process_takes_new_recipients_from_the_profile_and_never_drops_them() {
+    let member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    let keys = ["first.txt", "second.txt"].map(|name| AgeKeyPair::generate(&member.home, name));
+    let readers = keys.each_ref().map(|key| BackupHost::without_profile(&host.location).with_identity(&key.file));
+    let process = host.start_follow("");
+    for (number, (key, reader)) in keys.iter().zip(&readers).enumerate() {
+        host.write_profile(&format!("encrypt_to = [{:?}]", key.recipient));
+        process.wait_for(BASE_SAVED, number + 2);
+        let state = member.put("/k", &format!("secret{number}"));
+        reader.wait_until_stored(&state);
+    }
+    assert_eq!(host.find_finding("backup_unencrypted"), None);
+
+    host.write_profile("");
+    process.wait_for("the changed settings are not applied", 1);
+    let last = member.put("/k", "still-secret");
+    process.stop();
+    assert!(list_segments(&host.location).iter().rev().take(3).all(|path| path.extension().unwrap() == "age"));
+
+    // The new key is enough, also in a copy, whose merged file has the segments of both keys.
+    let copy = member.shared_dir("copy");
+    host.run_json(&format!("backup copy {} {copy}", host.location));
+    for location in [&host.location, &copy] {
+        assert_eq!(parse_keys(&readers[1].run(&format!("keys --db {location} -o json"))), last.keys);
+    }
+    readers[0].expect_error(&format!("keys --db {} --revision {}", host.location, last.revision), "identity_wrong");
+}

@@ -1,0 +1,164 @@
+//! A cluster is identified by its history, and not by its ID.
+
+use std::path::Path;
+
+use etcdsh_tests::{get_column, wait_until_within};
+
+use super::fixtures::*;
+
+/// Returns the names that a refusal offers in place of the location, as a shell would get them.
+fn list_choices(host: &BackupHost, line: &str) -> Vec<String> {
+    let refusal = host.expect_error(line, "history_ambiguous").stderr;
+    let choices = refusal.lines().find_map(|line| line.split_once("in place of the location: ")).unwrap().1;
+    choices.split("; or ").map(|choice| choice.split_once(" (").unwrap().0.to_owned()).collect()
+}
+
+/// Checks that the location is refused, and that the offered names lead to these states.
+#[track_caller]
+fn check_choices(location: &str, states: [&ObservedState; 2]) {
+    let reader = BackupHost::without_profile(location);
+    let choices = list_choices(&reader, &format!("keys --db {location}"));
+    for command in ["snapshot status", "snapshot restore plan"] {
+        assert_eq!(list_choices(&reader, &format!("{command} {location}")), choices);
+    }
+    assert_eq!(list_choices(&reader, &format!("backup extract {location} new.db")), choices);
+    let read = |(number, name): (usize, &String)| {
+        reader.paste(&format!("etcdsh snapshot restore plan {name}"));
+        let keys = parse_keys(&reader.paste(&format!("etcdsh keys --db {name} -o json")));
+        reader.paste(&format!("etcdsh backup extract {name} {number}.db"));
+        assert_eq!(parse_keys(&reader.run(&format!("keys --db {number}.db -o json"))), keys);
+        keys
+    };
+    let found: Vec<_> = choices.iter().enumerate().map(read).collect();
+    assert!(found.len() == 2 && states.iter().all(|state| found.contains(&state.keys)), "{choices:?}: {found:?}");
+}
+
+#[test]
+fn twins_with_one_id_never_get_or_delete_each_others_data() {
+    let (mut first, mut twin) = (SingleMember::start(), None);
+    first.restart_after(|data| twin = Some(SingleMember::start_with(|config| copy_dir(data, &config.data_dir))));
+    let (twin, host) = (twin.unwrap(), BackupHost::for_dir(&first));
+    let twin_host = BackupHost::new(&twin, &host.location);
+    twin_host.write_profile("[profiles.prod.maintain]\nfollow = true");
+    first.put("/owner", "first");
+    let (backup, process) = (host.save_backup("--keep-last 1"), host.start_follow(""));
+    let of_first = first.put("/only-first", "secret");
+    let time = host.wait_until_stored(&of_first);
+    for number in 0..4 {
+        twin.put("/owner", &format!("twin{number}"));
+    }
+    twin.compact();
+
+    for limit in [format!("--at {time}"), format!("--revision {}", of_first.revision)] {
+        let output = twin_host.run(&format!("keys {limit} -o json"));
+        assert!(!output.stdout.contains("first"), "{output:?}");
+        let output = twin_host.run(&format!("undelete /only-first {limit}"));
+        assert!(!twin.read_state().keys.contains_key("/only-first"), "{output:?}");
+    }
+    assert!(twin_host.find_finding("follower_stopped").is_some() && twin_host.find_finding("backup_old").is_some());
+
+    // The twin is no standby, and its rules apply only to its own backups.
+    let before = host.list_snapshots();
+    twin_host.save_backup("--keep-last 1");
+    let twin_process = twin_host.start_follow("--keep-changes 1s --keep-last 1");
+    let of_twin = twin.put("/only-twin", "v");
+    twin_process.stop();
+    twin_host.save_backup("--keep-last 1");
+    process.stop();
+    assert!(before.contains(&backup) && before.iter().all(|path| Path::new(path).exists()), "{before:?}");
+    let rows = host.run_json("backup list");
+    assert!(get_column(&rows, "cluster_id").iter().all(|id| **id == rows[0]["cluster_id"]), "{rows}");
+    assert!(host.find_finding("revision_lost").is_none());
+    check_choices(&host.location, [&of_first, &of_twin]);
+
+    first.put("/owner", "later");
+    first.compact();
+    assert_eq!(parse_keys(&host.run(&format!("keys --at {time} -o json"))), of_first.keys);
+}
+
+#[test]
+fn cluster_that_restarted_empty_has_a_second_history() {
+    let mut member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    for key in ["/a", "/b", "/c"] {
+        member.put(key, "old");
+    }
+    let process = host.start_follow("");
+    let old = member.put("/only-in-the-log", "old");
+    let time = host.wait_until_stored(&old);
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    process.wait_for(BASE_SAVED, 2);
+    let new = member.put("/a", "new");
+    host.wait_until_stored(&new);
+    process.stop();
+    host.run("backup run --keep-last 1");
+
+    check_choices(&host.location, [&old, &new]);
+    assert_eq!(host.read_keys(&format!("--at {time}")), old.keys);
+    let finding = host.find_finding("revision_lost").unwrap();
+    let plan = host.paste(&format!("{} -o json", find_quoted_command(finding["remedy"].as_str().unwrap())));
+    assert_eq!(plan.parse_json()["snapshot_revision"], old.revision);
+}
+
+/// The last recorded revision has the same bytes in both histories, and the writer cannot decrypt what it has stored.
+#[test]
+fn old_data_directory_is_noticed_without_the_private_key() {
+    let mut member = SingleMember::start();
+    let (host, key) = (BackupHost::for_dir(&member), AgeKeyPair::generate(&member.home, "key.txt"));
+    let (reader, copy) =
+        (BackupHost::without_profile(&host.location).with_identity(&key.file), member.shared_dir("copy"));
+    host.write_profile(&format!("encrypt_to = [{:?}]", key.recipient));
+    member.put("/heartbeat", "1");
+    member.restart_after(|data| copy_dir(data, &copy));
+    let process = host.start_follow("");
+    member.put("/k", "lost");
+    let lost = member.put("/heartbeat", "1");
+    let time = reader.wait_until_stored(&lost);
+    process.stop();
+
+    member.restart_after(|data| copy_dir(&copy, data));
+    member.put("/k", "wanted");
+    member.put("/heartbeat", "1");
+    let wanted = member.put("/heartbeat", "1");
+    let _process = host.start_follow("");
+    reader.wait_until_stored(&wanted);
+    reader.check_revision(&wanted);
+    assert_eq!(reader.read_keys(&format!("--at {time}")), lost.keys);
+}
+
+#[test]
+fn log_of_a_replaced_cluster_expires_except_for_its_last_state() {
+    let mut old = SingleMember::start();
+    let host = BackupHost::for_dir(&old);
+    old.put("/k", "0");
+    let process = host.start_follow("--base-every 3s");
+    let early = host.wait_until_stored(&old.put("/k", "1"));
+    process.wait_for(BASE_SAVED, process.count(BASE_SAVED) + 2);
+    process.stop();
+    let process = host.spawn_follow("");
+    let last = old.put("/k", "last");
+    host.wait_until_stored(&last);
+    process.stop();
+    old.stop();
+    let name = host.run_json(&format!("snapshot status {}", host.location))["path"].as_str().unwrap().to_owned();
+    let first_base = host.list_snapshots().pop().unwrap();
+
+    // Another host restores the cluster, so only the location can show where the new one came from.
+    let new = SingleMember::start_with(|config| {
+        let members = format!("--initial-cluster {}={}", config.name, config.peer_url);
+        let operator = BackupHost::without_profile(&host.location);
+        operator.run_json(&format!("snapshot restore plan {} {members} --data-dirs restored", host.location));
+        copy_dir(operator.home.path().join("restored/m1.etcd"), &config.data_dir);
+    });
+    let new_host = BackupHost::new(&new, &host.location);
+    let process = new_host.start_follow("--keep-changes 2s --keep-last 1");
+    wait_until_within(LONG_WAIT, "the first base snapshot has expired", || {
+        if Path::new(&first_base).exists() { Err(first_base.clone()) } else { Ok(()) }
+    });
+    let newest = new.put("/k", "new");
+    assert!(process.stop().contains(&first_base));
+    let reader = BackupHost::without_profile(&host.location);
+    assert_eq!(reader.read_keys(""), newest.keys);
+    assert_eq!(parse_keys(&reader.run(&format!("keys --db {name} -o json"))), last.keys);
+    reader.expect_error(&format!("keys --db {} --at {early}", host.location), "not_restorable");
+}
