@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 use crate::render::display::wrap_text;
 
 /// The command that describes the shared options.
-pub(super) const OPTIONS_COMMAND: &str = "options";
+pub(crate) const OPTIONS_COMMAND: &str = "options";
 pub(super) const CONNECTION_HEADING: &str = "Connection options";
 pub(super) const OUTPUT_HEADING: &str = "Output options";
 pub(super) const EXAMPLES_HEADING: &str = "Examples";

@@ -13,5 +13,7 @@ pub mod params;
 pub mod parse;
 pub mod template;
 
+pub(crate) use help::OPTIONS_COMMAND;
+
 /// The name of the binary, which is the first word of every command line.
 pub const PROGRAM: &str = "etcdsh";

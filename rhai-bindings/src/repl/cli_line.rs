@@ -8,7 +8,7 @@ use etcdsh_core::error::find_similar_name;
 use etcdsh_core::units::printable_text;
 use rhai::{Array, Blob, Dynamic, Map, Scope};
 
-use crate::commands::PROGRAM;
+use crate::commands::{OPTIONS_COMMAND, PROGRAM};
 
 /// Commands of the binary that work at the prompt, besides the operations.
 pub(super) const SCRIPT_COMMANDS: &[&str] = &["run", "check", "test"];
@@ -23,7 +23,8 @@ pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l s
         command.split_at(command.find(|c: char| c.is_whitespace() || "|>".contains(c)).unwrap_or(command.len()));
     let rest = rest.trim_start();
     let is_known = CATALOGUE.iter().any(|entry| entry.spec.name.split(' ').next() == Some(word))
-        || (SCRIPT_COMMANDS.contains(&word) && !rest.is_empty());
+        || (SCRIPT_COMMANDS.contains(&word) && !rest.is_empty())
+        || (word == OPTIONS_COMMAND && rest.is_empty());
     let is_method = rest.strip_prefix('.').is_some_and(|method| split_name(method).1.starts_with('('));
     // In Rhai, a variable is followed by an operator.
     let has_argument = rest.starts_with("--") || !matches!(split_name(rest).0, "" | "in");

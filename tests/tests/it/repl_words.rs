@@ -72,6 +72,16 @@ fn help_fits_on_one_screen() {
 }
 
 #[test]
+fn options_page_that_help_refers_to_is_shown() {
+    let shell = ClusterShell::start(1);
+    let mut command = ClusterShell::shell_command(&shell.cluster);
+    let terminal = TestTerminal::start(command.env("PAGER", "cat"), 24, 80);
+    terminal.wait_for_text("sandbox>");
+    terminal.type_in(&format!("etcdsh options{ENTER}"));
+    terminal.wait_for_text("Interrupted by Ctrl-C");
+}
+
+#[test]
 fn long_results_open_in_the_pager() {
     let shell = ClusterShell::start(1);
     shell.cluster.put_hundred("value");
