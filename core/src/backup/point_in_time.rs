@@ -171,7 +171,7 @@ pub(crate) async fn open_points_in_time(
                 if time.is_some() { AT } else { REVISION },
                 format!("cannot be combined with the point in time in {}", path.display()),
             );
-            return Err(BadArgument::invalid(name, problem, "give the point in time once").into());
+            return Err(BadArgument::invalid(name, problem, "specify the point in time only once").into());
         }
         let (path, limit) = match resumed.clone().filter(|_| at == chosen) {
             Some(pinned) => split_point_in_time(&pinned).unwrap_or((pinned, PastLimit::End)),

@@ -235,7 +235,7 @@ fn refuse_root_loss(before: &AccessView, after: &AccessView) -> Option<StepRefus
     Some(refusal(
         RefusalCode::LastRoot,
         message,
-        "keep the root user and its role; they are not used while authentication is disabled",
+        "keep the root user and the root role; they have no effect while authentication is disabled",
     ))
 }
 

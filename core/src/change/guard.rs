@@ -540,7 +540,7 @@ pub(super) fn check_quorum_not_corrupt(view: &ClusterView, id: MemberId, refusal
     let corrupt = view.voters().find(|m| m.member.id != id && view.has_alarm(m.member.id, AlarmKind::Corrupt));
     if let Some(corrupt) = corrupt {
         let label = view.member_label(corrupt.member.id);
-        let message = format!("{label} has a CORRUPT alarm, and the quorum would depend on that member");
+        let message = format!("{label} has a CORRUPT alarm, and the cluster would need that member for its quorum");
         refusals.push(refusal(RefusalCode::CorruptAlarm, message, format!("replace {label} first")));
     }
 }

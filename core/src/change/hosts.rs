@@ -231,7 +231,7 @@ pub(super) fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, 
                 return;
             }
             format!(
-                "the host of {name} runs {}, not {}",
+                "the host of {name} runs the member {}, not {}",
                 view.member_label(*member),
                 if other { id.to_string() } else { name.to_owned() }
             )

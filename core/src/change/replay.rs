@@ -79,7 +79,9 @@ impl Recording {
         let recording: Recording = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
         let listed = recording.facts.view.members.iter().map(|m| m.member.id);
         if recording.facts.members.is_empty() || !listed.eq(recording.facts.members.iter().map(|known| known.id)) {
-            return Err(refuse(&"the member list does not match the recorded member details").into());
+            return Err(
+                refuse(&"the recording is inconsistent: its member list does not match its member details").into()
+            );
         }
         Ok(recording)
     }

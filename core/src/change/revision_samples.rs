@@ -325,8 +325,7 @@ pub(crate) fn resolve_time(
     let age = at.0.saturating_sub(found.time.0);
     if !found.is_exact && age >= NOTABLE_AGE_NS {
         let message = format!(
-            "using revision {}, recorded at {}: this is the closest revision that this host has recorded, {} before \
-             the requested time",
+            "using revision {}, recorded at {}: it is the closest one that this host knows, and is {} older than the requested time",
             found.revision,
             format_minutes(found.time.0),
             ElapsedTime(age).to_words()
@@ -337,7 +336,7 @@ pub(crate) fn resolve_time(
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the revision of cluster {cluster} at {} was not recorded on this host{}", format_minutes(at.0), self.describe_oldest())]
+#[error("this host has no record of the revision that cluster {cluster} had at {}{}", format_minutes(at.0), self.describe_oldest())]
 #[info(code = "time_unknown", argument = *argument)]
 #[help(
     "etcdsh records the revision whenever it runs a change; use a later time, or pass a revision: `history KEY` \

@@ -135,7 +135,9 @@ impl Operation for ProfileEnv {
             [("server_name", settings.tls.server_name.is_some()), ("tls_pin", settings.tls.pin.is_some())]
         {
             if is_set {
-                let message = format!("etcdctl has no setting for {name}, so it may reject the server's certificate");
+                let message = format!(
+                    "etcdctl has no equivalent of the setting {name}, so it may reject the server's certificate"
+                );
                 ctx.send_event(&OperationEvent::Warning { message });
             }
         }

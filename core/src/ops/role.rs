@@ -345,7 +345,7 @@ impl KeyRangeArgs {
             (Some(key), _) if key.0.is_empty() => Err(BadArgument::invalid("key", "is empty", help)),
             (Some(key), Some(end)) if end <= key => Err(BadArgument::invalid(
                 "range_end",
-                "must sort after the first key of the range",
+                "must be greater than the first key of the range",
                 "pass the first key after the range",
             )),
             (Some(key), end) => Ok((key.clone(), end.clone().unwrap_or_default())),

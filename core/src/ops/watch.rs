@@ -449,7 +449,7 @@ enum WatchError {
     OtherCluster { expected: ClusterId, found: ClusterId },
     /// The cluster lost revisions that the watch has returned, for example because it was restored.
     #[error(
-        "the newest revision is now {newest}, but the watch had already reached {seen}: the cluster was restored from older data"
+        "the cluster is at revision {newest}, but the watch had already reached {seen}: the cluster was restored from older data"
     )]
     #[info(code = "revision_lost")]
     #[help("read the current keys with `keys`, and start a new watch")]

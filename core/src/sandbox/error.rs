@@ -56,7 +56,7 @@ pub enum SandboxError {
     #[info(code = "sandbox_state", argument = "member", member)]
     #[help("archive the data directory with `sandbox wipe`, then join again")]
     DataDirExists { member: String, path: PathBuf },
-    #[error("without {member}, {healthy} of {voters} voters would be healthy, but a quorum needs {quorum}")]
+    #[error("while {member} is down, {healthy} of {voters} voters would be healthy, but a quorum needs {quorum}")]
     #[info(code = "no_quorum", argument = "member", member)]
     #[help("start the other members, or use a sandbox with more members")]
     NoQuorum { member: String, healthy: usize, voters: usize, quorum: usize },

@@ -355,7 +355,7 @@ fn guards_refuse_to_take_members_down() {
         remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     set_data_aside infra2
       data_in_use: the data directory of infra2 belongs to infra2 (2), which is still a member of the cluster
-        remedy: remove the member that owns the data first; a member that has started cannot rejoin without its data
+        remedy: first remove the member that the data belongs to; a member that has started cannot rejoin without its data
     set_data_aside infra2
       data_in_use: cannot determine which member owns the data directory of infra2: no WAL file can be read
         remedy: check the member's data directory

@@ -294,7 +294,7 @@ impl InteractiveShell<'_> {
         if self.prompted == UNKNOWN_CLUSTER || self.prompted == now {
             return Ok(());
         }
-        let help = "the line was not run; enter it again to run it on the new cluster";
+        let help = "the input was not executed; enter it again to run it on the new cluster";
         self.fail(&format!(
             "the settings have changed: `etcd` is now {now} instead of {}\n  = help: {help}",
             self.prompted

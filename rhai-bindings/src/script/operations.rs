@@ -103,7 +103,7 @@ fn run_operation(
 fn refuse_selection(entry: &CatalogueEntry) -> BadArgument {
     let help =
         format!("select the clusters first: connect(#{{ profiles: \"prod-*\" }}).{}()", entry.spec.to_identifier());
-    BadArgument::invalid("profiles", "can be passed only to connect(), and so can label", help)
+    BadArgument::invalid("profiles", "can be passed only to connect(); the same applies to label", help)
 }
 
 /// Reads the arguments of a call: positional arguments, and one map of named arguments. The map may come before or

@@ -283,8 +283,7 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
         }
         EvalAltResult::ErrorDataRace(..) => {
             report.headline = "a closure uses a value that is locked by the method that calls the closure".to_owned();
-            let help =
-                "call the method as a function, and use the parameter of the closure instead of the captured value";
+            let help = "call it as a plain function, and use the closure's parameter instead of the captured variable";
             report.notes.push(("help", help.to_owned()));
         }
         other => {

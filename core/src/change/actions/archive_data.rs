@@ -64,7 +64,7 @@ impl Action for ArchiveData {
                 );
                 let own = view.get(*member).is_some_and(|m| m.member.name == name || !m.member.has_started());
                 let remedy = if own {
-                    "remove the member that owns the data first; a member that has started cannot rejoin without its \
+                    "first remove the member that the data belongs to; a member that has started cannot rejoin without its \
                      data"
                 } else {
                     "correct the host and data directory in the profile; the other member still needs this data"

@@ -148,8 +148,7 @@ impl RestoreKeys {
                 let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
                 let compacted = compacted.unwrap_or(Revision(1));
                 let message = format!(
-                    "the history from revision {since} to {compacted} is compacted: keys that another client created and deleted \
-                     in that period are also restored"
+                    "revisions {since} to {compacted} are compacted, so writes by other clients in that range cannot be seen: a key is restored even if another client recreated and deleted it"
                 );
                 run.ctx.send_event(&OperationEvent::Warning { message });
                 deleted.scan_keys(cluster, keys, compacted, now).await?;

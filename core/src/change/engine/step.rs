@@ -369,7 +369,7 @@ pub(crate) fn describe_health(view: &ClusterView) -> String {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the response to {step} was lost, and the cluster does not show its effect")]
+#[error("the response to {step} was lost, and the step does not seem to have been applied")]
 #[info(code = "outcome_unknown", sent = SendState::Maybe)]
 #[help(
     if *writes_keys,

@@ -817,8 +817,7 @@ fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFin
         VerifySeverity::Error,
         OTHER_CLUSTER,
         message,
-        "do not restore this file over the other cluster, unless the file is from the lost cluster that you want to \
-         recover",
+        "this file seems to be from a different cluster; restore it only if it is from the cluster that you want to recover",
     )
 }
 
@@ -858,7 +857,7 @@ fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions,
                 VerifySeverity::Warning,
                 "ahead",
                 message,
-                "this file has writes that the other file or cluster lacks; find the cause before you rely on the other one",
+                "this file has writes that are missing from the file or cluster that it was compared with; find out why before you rely on that one",
             )
         }
         _ => new_finding(

@@ -218,7 +218,7 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
     match (spec.bump_revision, spec.mark_compacted) {
         (Some(0), _) => return invalid("bump_revision", "is 0, which has no effect"),
         (Some(_), false) => {
-            return invalid("mark_compacted", "is missing: after a revision bump, watchers must resynchronize");
+            return invalid("mark_compacted", "is required with a revision bump, so that watchers resynchronize");
         }
         (None, true) => return invalid("mark_compacted", "requires `--bump-revision`"),
         (Some(_), true) | (None, false) => {}

@@ -46,7 +46,7 @@ fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluster
     let late = count_new(known, "etcd_server_heartbeat_send_failures_total")?;
     let severity = if late >= LATE_HEARTBEATS_WARNING { Warning } else { Info };
     let message = format!(
-        "heartbeats sent late within {:.0} s: {late}; frequent delays can trigger a leader election",
+        "number of late heartbeats in a sample of {:.1} s: {late}; frequent delays can trigger a leader election",
         facts.window.as_secs_f64()
     );
     let remedy =
@@ -89,9 +89,11 @@ fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
         |view: Option<&MemberView>| view.and_then(MemberView::known_status).map(|status| status.raft_applied_index);
     let is_stalled = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
     let message = match (failed, pending.map(to_integer)) {
-        (Some(failed), _) => format!("writes that failed within {:.0} s: {failed}", facts.window.as_secs_f64()),
+        (Some(failed), _) => {
+            format!("number of failed writes in a sample of {:.1} s: {failed}", facts.window.as_secs_f64())
+        }
         (None, Some(pending @ 1..)) if is_stalled => {
-            format!("no writes are being applied; pending writes: {pending}")
+            format!("the member is not applying any writes; number of pending writes: {pending}")
         }
         _ => return None,
     };
@@ -128,7 +130,7 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
     };
     let (method, status) = (sample.label("grpc_method"), sample.label("grpc_code"));
     let message = format!(
-        "{} of {} {method} requests failed with {status} within {:.0} s",
+        "{} of {} {method} requests failed with {status} in a sample of {:.1} s",
         to_integer(failed),
         to_integer(all),
         facts.window.as_secs_f64()
@@ -187,7 +189,7 @@ fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
         Some(mean) if mean > 102_400.0 => format!("the average write size is {} kB", to_integer(mean / 1000.0)),
         _ if refused > 0 => {
             format!(
-                "writes rejected as invalid since the member started, usually because a value is too large: {refused}"
+                "the member has rejected writes as invalid, usually because a value was too large; number since its start: {refused}"
             )
         }
         _ => return None,

@@ -151,7 +151,7 @@ fn check_health(
 fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     if let Some(path) = &known.parked_manifest {
         let message = format!(
-            "the static pod manifest is parked at {}, so the kubelet does not keep the member running",
+            "the static pod manifest was moved out of the manifest directory to {}, so the kubelet does not run the member",
             escape_text(path)
         );
         let remedy = format!(

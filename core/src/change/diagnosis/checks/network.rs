@@ -54,7 +54,8 @@ pub(crate) fn diagnose_no_response(why: &str, has_queried_all: bool) -> ClusterF
         let remedy = "start the members; `profile show` lists the endpoints that were tried";
         return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
     }
-    let message = format!("the endpoint does not respond, and the state of the other members is unknown: {why}");
+    let message =
+        format!("no configured endpoint responds; other members were not queried, so their state is unknown: {why}");
     let remedy =
         "check that etcd is running at the endpoint, and pass the client URLs of all members with `--endpoints`";
     ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)

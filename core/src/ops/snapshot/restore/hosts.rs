@@ -484,7 +484,9 @@ pub(super) enum RestoreRefusal {
          `--allow member_answers`"
     )]
     OldMemberRuns { url: String },
-    #[error("the members have data from cluster {cluster_id}, and none of them is a member in the snapshot")]
+    #[error(
+        "the members belong to cluster {cluster_id}, and the snapshot lists none of them, so it may be from a different cluster"
+    )]
     #[info(code = "other_cluster", argument = "file")]
     #[help(
         "check the snapshot and the profile. If this cluster was restored from the snapshot's cluster, or should be replaced by \
@@ -500,7 +502,7 @@ pub(super) enum RestoreRefusal {
     )]
     NewerData { member: String, revision: Revision, pending: usize, snapshot: Revision },
     #[error(
-        "the restored cluster {cluster_id} has already been started, and these members do not have its data: {lost}"
+        "the restored cluster {cluster_id} has already been started, so it may have newer writes, and these members have no data of it: {lost}"
     )]
     #[info(code = "cluster_has_run")]
     #[help(

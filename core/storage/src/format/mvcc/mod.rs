@@ -88,8 +88,7 @@ pub enum RowError {
     #[info(code = "revisions_missing")]
     #[help(
         if *has_sha256,
-        "the member that sent the snapshot also lacks these revisions, which is normal after a migration from etcd 2 \
-         until the first compaction; otherwise, compare the members with `hash`"
+        "the revisions were already missing on the member that sent the snapshot. That is normal between a migration from etcd 2 and the first compaction; otherwise, compare the members with `hash`"
     )]
     #[help(
         "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
@@ -97,7 +96,7 @@ pub enum RowError {
     )]
     MissingRevisions { missing: i64, above: i64, last: i64, has_sha256: bool },
     #[error(
-        "at least {missing} keys are missing: free pages show that they existed at the compacted revision {compacted}"
+        "at least {missing} keys are missing: they existed at the compacted revision {compacted}, but are now found only in freed database pages"
     )]
     #[info(code = "keys_missing")]
     #[help(
