@@ -26,7 +26,7 @@ fn check_exit_codes(host: &BackupHost, line: &str, plain: i32, nagios: i32) {
 fn checks_find_corruption_in_the_bucket_although_the_cache_is_intact() {
     let (member, server) = (SingleMember::start(), S3Server::start());
     let host = BackupHost::for_bucket(&member, &server);
-    host.expect_error("backup list --check", "no_backup");
+    assert!(host.run("backup list --check").stderr.contains("has no backup"));
     let process = host.start_follow("");
     member.put("/k", "v");
     process.stop();

@@ -311,6 +311,7 @@ impl BackgroundProcess {
 
     pub(super) fn wait_for(&self, text: &str, times: usize) {
         wait_until_within(LONG_WAIT, &format!("the process reports `{text}`"), || {
+            assert_eq!(self.count("\n = code: "), 0, "the process has failed");
             if self.count(text) >= times { Ok(()) } else { Err(format!("fewer than {times} times")) }
         });
     }

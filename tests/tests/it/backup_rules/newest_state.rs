@@ -76,7 +76,10 @@ fn every_command_takes_the_newest_state_a_time_or_a_revision() {
 
     let latest = member.put("/k", "only-in-a-backup");
     host.save_backup("");
-    check_commands(&member, &host, "", &latest);
+    assert_eq!(host.read_keys(""), latest.keys);
+    assert_eq!(host.run_json(&format!("backup extract {BUCKET_LOCATION} latest.db"))["revision"], latest.revision);
+    let plan = host.run_json(&format!("snapshot restore plan {BUCKET_LOCATION}"));
+    assert_eq!(plan["snapshot_revision"], latest.revision);
 }
 
 #[test]

@@ -41,18 +41,17 @@ fn count_recording_requests() -> (u128, u128) {
     let (member, server) = (SingleMember::start(), S3Server::start());
     let proxy = S3Proxy::start(&server);
     let host = BackupHost::for_bucket(&member, &server).with_variables(proxy.variables());
-    let _process = host.start_follow("");
+    let (start, _process) = (Instant::now(), host.start_follow(""));
     let uploads = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&uploads);
-    let start = Instant::now();
     proxy.set_rule(move |request| {
         recorded.lock().unwrap().extend(is_upload_to(request, "segments").then(Instant::now));
         None
     });
-    // The first segment began before the measurement.
     let is_segment = |request: &S3Request| is_upload_to(request, "segments");
     let steady = wait_for_rounds(&proxy, 3, is_segment, || drop(member.run_etcdctl("put /k v")));
-    let steady = scale_to_month(steady.len(), uploads.lock().unwrap()[3] - start);
+    // These are the requests for three of the four segments that were filled since the start.
+    let steady = scale_to_month(steady.len(), (uploads.lock().unwrap()[3] - start) * 3 / 4);
 
     let idle = wait_until_within(LONG_WAIT, "two heartbeats were sent", || {
         let requests = proxy.requests();

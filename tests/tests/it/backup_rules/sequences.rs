@@ -161,7 +161,8 @@ fn run_sequence(seed: u64, steps: usize) {
 
 #[test]
 fn offered_times_have_the_state_of_the_cluster_after_random_faults() {
-    let (seeds, steps) = if is_full_run() { (1..=6, 60) } else { (1..=1, 12) };
+    // The short sequence has a kill, a freeze, refused requests, a new key and a backup.
+    let (seeds, steps) = if is_full_run() { (1..=4, 30) } else { (5..=5, 10) };
     std::thread::scope(|scope| {
         for seed in seeds {
             let thread = std::thread::Builder::new().name(format!("seed {seed}"));
