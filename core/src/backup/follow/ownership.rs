@@ -91,7 +91,10 @@ impl LogClaimer {
         if !self.is_free(&log.to_entry(), &spool.id).await? {
             return Ok(None);
         }
-        self.claim(log.to_entry(), spool, settings).await.map(Some)
+        let mut entry = log.to_entry();
+        let is_closed = close_before_base(&mut entry.manifest, spool, Some(position));
+        let writer = self.claim(entry, spool, settings).await?;
+        if is_closed { writer.release().await.map(|()| None) } else { Ok(Some(writer)) }
     }
 
     /// Lists the logs of the location, after a check that this process may write there.
@@ -144,6 +147,7 @@ impl LogClaimer {
             }
             return Ok(ClaimOutcome::NoLog);
         };
+        close_before_base(&mut entry.manifest, spool, position.as_ref());
         let mut adopted = None;
         match entry.manifest.chains.last_mut().filter(|chain| !chain.is_closed) {
             Some(chain) if position.as_ref().is_some_and(|position| is_continued(chain, spool, position)) => {}
@@ -189,6 +193,15 @@ impl LogClaimer {
             Ok(None)
         }
     }
+}
+
+/// Closes the last chain if a spool would continue it from before the revision of a base snapshot. Only the events up to there can be
+/// compared, so the cluster may have been restored to a state between the two. Returns true if the chain is closed.
+fn close_before_base(manifest: &mut LogManifest, spool: &SegmentSpool, position: Option<&ChainPosition>) -> bool {
+    let Some(chain) = manifest.chains.last_mut() else { return false };
+    let reached = position.filter(|it| is_continued(chain, spool, it)).map_or(chain.revision, |it| it.revision);
+    chain.is_closed |= chain.bases.iter().any(|base| base.revision > reached);
+    chain.is_closed
 }
 
 /// Returns true if a spool has recorded a chain, and all that the manifest has of it.

@@ -179,13 +179,42 @@ impl LocationChecker {
         }
     }
 
+    /// Checks that the location without a time is refused, or means the only history that was recorded after a time.
+    pub(super) async fn check_newest_state(&self, since: UtcTimestamp) {
+        let catalog = self.host.repository.read_catalog().await.unwrap();
+        let Ok(newest) = catalog.find_newest(&self.host.build_context()) else { return };
+        for (history, spans) in &self.offered {
+            let is_current = spans.iter().any(|(_, to)| *to > since);
+            assert!(!is_current || newest.as_ref().unwrap().history_id == *history, "history {history} is left out");
+        }
+    }
+
+    /// Reads the last time that a spool adds on its own host. It is not final: another writer may still take over.
+    pub(super) async fn check_unsent(&mut self, spool: &Path) {
+        let mut catalog = self.host.repository.read_catalog().await.unwrap();
+        for log in &mut catalog.logs.logs {
+            log.add_unsent(&self.host.build_context(), spool).await.unwrap();
+        }
+        for log in &catalog.logs.logs {
+            if let Some((_, last)) = log.summarize(self.host.journal.now()).spans.last() {
+                self.read_time(&catalog, log.manifest.history_id, *last).await;
+            }
+        }
+    }
+
     async fn check_time(&mut self, catalog: &BackupCatalog, history: HistoryId, time: UtcTimestamp) {
+        let revision = self.read_time(catalog, history, time).await;
+        let first = *self.answers.entry((history, time)).or_insert(revision);
+        assert_eq!(first, revision, "history {history} has changed its answer for {}", format_time(time));
+    }
+
+    /// Compares the state at a time with that of the cluster, and returns its revision.
+    async fn read_time(&mut self, catalog: &BackupCatalog, history: HistoryId, time: UtcTimestamp) -> i64 {
         let query = StateQuery { limit: PastLimit::Time(time), base: None, history: Some(history), takes_later: false };
         let (revision, keys) = self.restore_state(catalog, &query).await;
         let is_right = self.sites[self.owners[&history]].lock().had_at_time(time, revision, &keys);
         assert!(is_right, "history {history} has wrong data at {}: revision {revision}", format_time(time));
-        let first = *self.answers.entry((history, time)).or_insert(revision);
-        assert_eq!(first, revision, "history {history} has changed its answer for {}", format_time(time));
+        revision
     }
 
     async fn check_revision(&mut self, catalog: &BackupCatalog, route: &RecoveryRoute, revision: i64) {

@@ -169,22 +169,22 @@ impl SharedSite {
         self.0.lock().unwrap()
     }
 
-    pub(super) fn connect(&self) -> ModelCluster {
+    pub(super) fn connect(&self) -> SiteClient {
         let site = self.lock();
         let origin = ClusterOrigin { urls: vec![format!("site{}", site.index)], host: None };
-        ModelCluster { site: self.clone(), id: site.cluster_id, origin }
+        SiteClient { site: self.clone(), id: site.cluster_id, origin }
     }
 }
 
 /// A client of a site. Like a real one, it keeps the cluster ID that it saw first.
-pub(super) struct ModelCluster {
+pub(super) struct SiteClient {
     site: SharedSite,
     id: ClusterId,
     origin: ClusterOrigin,
 }
 
 #[async_trait]
-impl LiveHistory for ModelCluster {
+impl LiveHistory for SiteClient {
     fn cluster_id(&self) -> ClusterId {
         self.id
     }

@@ -72,7 +72,7 @@ pub(super) struct RequestFault {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProcessState {
+pub(super) enum TaskState {
     Running,
     /// It waits for its next turn.
     Resting,
@@ -80,7 +80,7 @@ pub(super) enum ProcessState {
 }
 
 pub(super) struct RequestGate {
-    pub(super) state: Sender<ProcessState>,
+    pub(super) state: Sender<TaskState>,
     fault: Mutex<Option<RequestFault>>,
 }
 
@@ -106,7 +106,7 @@ impl RequestGate {
     async fn pass_request(self: Arc<Self>, request: &str) -> Result<()> {
         match self.take_fault(request) {
             Some(FaultKind::Refuse(_)) => return Err(RequestRefused.into()),
-            Some(kind) => drop(self.state.send_replace(ProcessState::Struck(kind))),
+            Some(kind) => drop(self.state.send_replace(TaskState::Struck(kind))),
             None => {}
         }
         self.wait_for_turn().await;
@@ -114,12 +114,12 @@ impl RequestGate {
     }
 
     async fn wait_for_turn(&self) {
-        self.state.subscribe().wait_for(|state| *state == ProcessState::Running).await.unwrap();
+        self.state.subscribe().wait_for(|state| *state == TaskState::Running).await.unwrap();
     }
 
     /// Ends the turn of a process, and waits for its next one.
     pub(super) async fn rest(&self) {
-        self.state.send_replace(ProcessState::Resting);
+        self.state.send_replace(TaskState::Resting);
         self.wait_for_turn().await;
     }
 }
@@ -143,7 +143,7 @@ impl ModelHost {
         std::fs::create_dir_all(&home).unwrap();
         let dirs = CallerDirs::from_env(home, |_| None)
             .with_variables(move |name| (name == "ETCDSH_IDENTITY").then(|| identity.display().to_string()));
-        let gate = Arc::new(RequestGate { state: Sender::new(ProcessState::Running), fault: Mutex::default() });
+        let gate = Arc::new(RequestGate { state: Sender::new(TaskState::Running), fault: Mutex::default() });
         let (for_hook, for_clock) = (Arc::clone(&gate), Arc::clone(journal));
         let hook: RequestHook = Arc::new(move |request, _| Arc::clone(&for_hook).pass_request(request).boxed());
         let repository = BackupRepository {

@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::stream::panic_error;
-use steps::{Step, generate_steps};
+use steps::{DiskLoss, Step, generate_steps};
 use world::ModelWorld;
 
 const DEFAULT_SEEDS: std::ops::Range<u64> = 0..200;
@@ -40,18 +40,18 @@ fn read_seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
+#[expect(clippy::print_stderr, reason = "a long run reports each failure at once")]
 fn every_offered_time_has_the_data_of_its_cluster() {
     let seeds = read_seeds();
     let (next, failures) = (AtomicU64::new(seeds.start), Mutex::new(Vec::new()));
     let run_seeds = || {
         for seed in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|it| *it < seeds.end) {
             let failure = run_steps(seed, &generate_steps(seed));
-            failures.lock().unwrap().extend(failure);
+            failures.lock().unwrap().extend(failure.inspect(|report| eprintln!("{report}\n")).map(|_| seed));
         }
     };
     std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(run_seeds))));
-    let failures = failures.into_inner().unwrap();
-    assert!(failures.is_empty(), "{}\n\nfailed sequences: {}", failures.join("\n\n"), failures.len());
+    assert_eq!(failures.into_inner().unwrap(), [0; 0], "these seeds have failed");
 }
 
 #[test]
@@ -66,6 +66,24 @@ fn plain_segments_do_not_follow_encrypted_ones_before_the_next_base_snapshot() {
             Step::Start { follower: 1, has_key: false },
             Step::Run { seconds: 9, writes: 80 },
         ];
-        run_steps(0, &steps).into_iter().for_each(|failure| panic!("{failure}"));
+        let failure = run_steps(0, &steps).unwrap_or_default();
+        assert!(failure.is_empty(), "{failure}");
+    }
+}
+
+#[test]
+fn a_restore_to_just_before_a_base_snapshot_ends_its_chain() {
+    for (follower, loss) in [(1, DiskLoss::Nothing), (0, DiskLoss::EndOfOpenSegment)] {
+        let steps = [
+            Step::Start { follower: 0, has_key: true },
+            Step::Run { seconds: 20, writes: 0 },
+            Step::Run { seconds: 3, writes: 100 },
+            Step::Kill { follower: 0, loss },
+            Step::Restore { site: 0, back: 5, has_new_id: false },
+            Step::Start { follower, has_key: true },
+            Step::Run { seconds: 24, writes: 40 },
+        ];
+        let failure = run_steps(0, &steps).unwrap_or_default();
+        assert!(failure.is_empty(), "{failure}");
     }
 }

@@ -8,10 +8,11 @@ use futures_util::future::LocalBoxFuture;
 use super::checks::{KEEP_BASES, KEEP_CHANGES, LocationChecker};
 use super::cluster::SharedSite;
 use super::follower::{FollowerTask, ModelFollower};
-use super::host::{FaultKind, ModelHost, ModelJournal, ProcessState, RequestFault};
+use super::host::{FaultKind, ModelHost, ModelJournal, RequestFault, TaskState};
 use super::steps::{Dice, DiskLoss, FOLLOWER_SITES, Step};
 use crate::backup::copy::BackupCopier;
 use crate::backup::follow::settings::FollowSettings;
+use crate::backup::log::copy::expire_copy;
 use crate::backup::log::spool::SegmentSpool;
 use crate::backup::prelude::*;
 use crate::backup::retention::{RetentionRules, apply_rules};
@@ -89,11 +90,12 @@ impl ModelWorld {
             assert!(round < 10, "the recording does not recover");
         }
         self.location.check_all_ends().await;
+        self.location.check_newest_state(since).await;
     }
 
     fn is_recording(&self, follower: usize) -> bool {
         self.followers[follower].as_ref().is_some_and(|(process, _)| {
-            process.watch.borrow().is_some() && *process.host.gate.state.borrow() == ProcessState::Resting
+            process.watch.borrow().is_some() && *process.host.gate.state.borrow() == TaskState::Resting
         })
     }
 
@@ -159,6 +161,11 @@ impl ModelWorld {
             }
         }
         self.location.check_contents().await;
+        if let Step::Kill { follower, .. } | Step::Fail { follower, .. } | Step::Start { follower, .. } = step {
+            for spool in self.find_files(&format!("follower{follower}/spool")) {
+                self.location.check_unsent(&spool).await;
+            }
+        }
     }
 
     /// Lists the files that match a pattern, in the order of their names.
@@ -179,7 +186,7 @@ impl ModelWorld {
             }
         }
         for (process, _) in self.followers.iter().flatten() {
-            if *process.host.gate.state.borrow() != ProcessState::Struck(FaultKind::Freeze) {
+            if *process.host.gate.state.borrow() != TaskState::Struck(FaultKind::Freeze) {
                 process.record_events();
             }
         }
@@ -190,19 +197,19 @@ impl ModelWorld {
     async fn give_turn(&mut self, follower: usize) {
         let Some((process, task)) = &mut self.followers[follower] else { return };
         let mut state = process.host.gate.state.subscribe();
-        if matches!(*state.borrow(), ProcessState::Struck(_)) {
+        if matches!(*state.borrow(), TaskState::Struck(_)) {
             return;
         }
-        process.host.gate.state.send_replace(ProcessState::Running);
+        process.host.gate.state.send_replace(TaskState::Running);
         let end = tokio::select! {
             biased;
             () = task => None,
-            state = state.wait_for(|state| *state != ProcessState::Running) => Some(*state.unwrap()),
+            state = state.wait_for(|state| *state != TaskState::Running) => Some(*state.unwrap()),
         };
-        if end != Some(ProcessState::Resting) {
+        if end != Some(TaskState::Resting) {
             self.journal.add_line(format!("  {}: {end:?}", process.name));
         }
-        if matches!(end, None | Some(ProcessState::Struck(FaultKind::Kill))) {
+        if matches!(end, None | Some(TaskState::Struck(FaultKind::Kill))) {
             self.followers[follower] = None;
         }
     }
@@ -227,7 +234,7 @@ impl ModelWorld {
         if let Some((process, _)) = &self.followers[follower] {
             process.lag.set(0);
             process.host.gate.set_fault(None);
-            process.host.gate.state.send_replace(ProcessState::Resting);
+            process.host.gate.state.send_replace(TaskState::Resting);
         } else {
             let (name, site) = (format!("follower{follower}"), FOLLOWER_SITES[follower]);
             let host = self.build_host(&name);
@@ -288,7 +295,10 @@ impl ModelWorld {
             let catalog = from.read_catalog().await?;
             copier.copy_snapshots(&ctx, &catalog.list_missing_in(&to.read_catalog().await?)).await?;
             for log in &catalog.logs.logs {
-                copier.copy_log(&ctx, log.manifest.history_id, false).await?;
+                copier.copy_log(&ctx, log.manifest.history_id).await?;
+            }
+            for log in &to.list_logs().await?.logs {
+                expire_copy(&ctx, to, (log, None), self.settings.keep_changes).await?;
             }
             Ok::<_, Error>(())
         };

@@ -4,15 +4,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
 
-use super::super::manifest::{ChainPoint, LogChain, format_entry_name};
+use super::super::manifest::{ChainPoint, LogChain};
 use super::super::proof::TimeSpan;
 use super::super::segment::{SegmentName, SegmentPart, SegmentRange};
 use super::super::writer::LogWriter;
 use super::*;
 use crate::context::CancelToken;
 
-/// The seconds of a segment under steady writes. Each has one revision here, and one manifest entry.
-const SEGMENT_TIME: i64 = 6;
+/// The seconds of a segment. Each has one revision, and one manifest entry.
+const SEGMENT_TIME: i64 = 12;
 const SEGMENTS_PER_HOUR: i64 = 3600 / SEGMENT_TIME;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -25,7 +25,7 @@ fn build_range(after: i64, last: i64) -> SegmentRange {
     SegmentRange { from, to, after_revision: Revision(after), last_revision: Revision(last) }
 }
 
-/// Writes a log whose segments are all merged, and none deleted.
+/// Writes a log whose segments are all merged, and none deleted. Old entries are deleted by their numbers, so they need no files.
 fn write_log(location: &TestLocation, hours: i64) -> ManifestEntry {
     let last = hours * SEGMENTS_PER_HOUR;
     for hour in 0..hours {
@@ -37,11 +37,13 @@ fn write_log(location: &TestLocation, hours: i64) -> ManifestEntry {
         let part = SegmentPart { range, size: 0, sha256: String::new(), has_open_leases: false, pause: None };
         let name = SegmentName { number, session: "old".to_owned(), chain: 1, part, is_encrypted: false };
         location.write(&format!("abc/segments/{name}"), "");
-        location.write(&format!("abc/manifest/{}", format_entry_name(number)), "");
     }
     let (number, end) = (last.unsigned_abs(), at(last * SEGMENT_TIME));
     let chain = LogChain {
-        bases: vec![location.write_base(0, 0), location.write_base(last * SEGMENT_TIME - 600, last - 100)],
+        bases: vec![
+            location.write_base(0, 0),
+            location.write_base(last * SEGMENT_TIME - 600, last - 600 / SEGMENT_TIME),
+        ],
         proven: vec![TimeSpan { from: at(0), to: end }],
         ..LogChain::new(ChainPoint { chain: 1, time: end, revision: Revision(last) })
     };
