@@ -253,6 +253,7 @@ impl OperationRunner {
                 resume_state: None,
                 unpacked: UnpackedFiles::default(),
                 identity: OnceLock::new(),
+                given: OnceLock::new(),
                 fetched_after: OnceLock::new(),
             };
             let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();

@@ -144,6 +144,8 @@ pub struct CallContext<'a> {
     pub(crate) unpacked: UnpackedFiles,
     /// The file of private keys among the arguments.
     pub(crate) identity: OnceLock<PathBuf>,
+    /// The arguments that the caller has passed, as opposed to defaults.
+    pub(crate) given: OnceLock<Vec<&'static str>>,
     /// Copies of objects from before this time are not used.
     pub(crate) fetched_after: OnceLock<SystemTime>,
 }
@@ -167,6 +169,7 @@ impl<'a> CallContext<'a> {
             resume_state: None,
             unpacked: UnpackedFiles::default(),
             identity: OnceLock::new(),
+            given: OnceLock::new(),
             fetched_after: OnceLock::new(),
         }
     }
@@ -321,6 +324,7 @@ impl CallContext<'_> {
             resume_state: None,
             unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),
             identity: self.identity.clone(),
+            given: OnceLock::new(),
             fetched_after: self.fetched_after.clone(),
         }
     }
@@ -368,6 +372,11 @@ impl CallContext<'_> {
     /// Sends a line that is neither a warning nor part of the result.
     pub(crate) fn inform(&self, message: String) {
         self.send_event(&OperationEvent::Summary { message });
+    }
+
+    /// Returns true if the caller has passed an argument that has a default.
+    pub(crate) fn was_given(&self, name: &str) -> bool {
+        self.given.get().is_some_and(|given| given.contains(&name))
     }
 
     /// Makes the rest of the call download objects again, because it checks them.

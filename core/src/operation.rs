@@ -172,6 +172,8 @@ impl CatalogueEntry {
 
     /// Completes the arguments and runs the operation.
     pub(crate) async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
+        let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
+        ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());
         let mut record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
         let [_, backup_params, _] = self.param_list.params;
         let options = backup_params.iter().filter_map(|param| Some((param.name, record.remove(param.name)?)));

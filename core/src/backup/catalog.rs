@@ -88,6 +88,13 @@ impl BackupHistory<'_> {
         backups.chain(chains).max_by_key(|(revision, time)| (*revision, -time.0)).map(|(_, time)| time)
     }
 
+    /// Returns true if it has had no write since another history began, and no sign of life either, or none for a day.
+    fn has_ended_before(&self, new: &BackupHistory<'_>) -> bool {
+        let (start, last) = (Some(new.find_first_time()), self.find_last_time());
+        let day_later = last.map(|last| UtcTimestamp(last.0.saturating_add(24 * HOUR)));
+        self.find_last_write() < start && (last < start || day_later < new.find_last_time())
+    }
+
     /// Lists the candidates for the newest state: one, unless backups of earlier versions show that the revision went back.
     fn list_newest_routes(&self) -> Vec<RecoveryRoute> {
         let mut routes: Vec<_> = self.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
@@ -104,6 +111,34 @@ impl BackupHistory<'_> {
         let after_reset = latest.filter(|latest| is_reset(latest) && !is_proven(latest));
         highest.into_iter().chain(after_reset).collect()
     }
+}
+
+/// A history that has ended, and one that was restored after it.
+struct HistoryRestore {
+    old: HistoryId,
+    new: HistoryId,
+    /// True if both have the same client URLs.
+    is_in_place: bool,
+}
+
+/// Lists the histories that a cluster was restored from, as this host has recorded it. That record has only cluster IDs, so it decides
+/// among several histories with one ID only by their URLs.
+pub(super) fn list_recorded_sources(
+    dirs: &CallerDirs,
+    histories: &[BackupHistory<'_>],
+    cluster_id: ClusterId,
+    origin: &ClusterOrigin,
+) -> Vec<HistoryId> {
+    let is_certain = |old: &&BackupHistory<'_>| {
+        old.find_origin().is_known_same(origin)
+            || histories.iter().all(|other| other.id == old.id || other.cluster_id != old.cluster_id)
+    };
+    histories
+        .iter()
+        .filter(|old| was_restored_from(dirs, cluster_id, old.cluster_id))
+        .filter(is_certain)
+        .map(|old| old.id)
+        .collect()
 }
 
 impl BackupCatalog {
@@ -126,33 +161,39 @@ impl BackupCatalog {
         histories.into_values().collect()
     }
 
-    /// Lists the histories that a restore has replaced: another one was restored from them, and they have had no write since. Each is
-    /// paired with that other one.
-    fn list_restores(&self, dirs: &CallerDirs) -> Vec<(HistoryId, HistoryId)> {
-        let histories = self.list_histories();
-        let replaces = |new: &BackupHistory<'_>, old: &BackupHistory<'_>| {
-            let is_restored =
-                new.list_restore_sources().contains(&old.id) || was_restored_from(dirs, new.cluster_id, old.cluster_id);
-            is_restored && old.find_last_write() < Some(new.find_first_time())
-        };
-        let pairs = histories.iter().flat_map(|old| histories.iter().map(move |new| (old, new)));
-        pairs.filter(|(old, new)| replaces(new, old)).map(|(old, new)| (old.id, new.id)).collect()
+    /// Lists the histories that have ended, each with the one that a restore has put in its place.
+    fn list_restores(&self, dirs: &CallerDirs) -> Vec<HistoryRestore> {
+        let (histories, mut restores) = (self.list_histories(), Vec::new());
+        for new in &histories {
+            let mut sources = new.list_restore_sources();
+            sources.extend(list_recorded_sources(dirs, &histories, new.cluster_id, &new.find_origin()));
+            for old in
+                histories.iter().filter(|old| old.id != new.id && !sources.is_empty() && old.has_ended_before(new))
+            {
+                // Whatever ran at the same URLs before a restored cluster is gone, such as an empty cluster or an earlier attempt.
+                let is_in_place = old.find_origin().is_known_same(&new.find_origin());
+                restores.extend((is_in_place || sources.contains(&old.id)).then_some(HistoryRestore {
+                    old: old.id,
+                    new: new.id,
+                    is_in_place,
+                }));
+            }
+        }
+        restores
     }
 
-    pub(crate) fn list_replaced(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
-        self.list_restores(dirs).into_iter().map(|(old, _)| old).collect()
-    }
-
-    /// Lists the histories that one has replaced, directly or through others.
-    pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeSet<HistoryId> {
-        let (restores, mut found, mut left) = (self.list_restores(dirs), BTreeSet::new(), vec![id]);
-        while let Some(next) = left.pop() {
-            left.extend(
-                restores
-                    .iter()
-                    .filter(|(old, new)| *new == next && *old != id && found.insert(*old))
-                    .map(|(old, _)| *old),
-            );
+    /// Lists the histories that one has replaced, directly or through others. The flag is true if it has taken over their URLs. Otherwise
+    /// it may be a clone, and they may still run.
+    pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeMap<HistoryId, bool> {
+        let (restores, mut found, mut left) = (self.list_restores(dirs), BTreeMap::new(), vec![(id, true)]);
+        while let Some((next, is_in_place)) = left.pop() {
+            for restore in restores.iter().filter(|restore| restore.new == next && restore.old != id) {
+                let is_in_place = is_in_place && restore.is_in_place;
+                if found.get(&restore.old) < Some(&is_in_place) {
+                    found.insert(restore.old, is_in_place);
+                    left.push((restore.old, is_in_place));
+                }
+            }
         }
         found
     }
@@ -171,16 +212,36 @@ impl BackupCatalog {
     ///
     /// # Errors
     /// The location has several histories that no restore connects.
-    pub(crate) fn find_newest(&self, dirs: &CallerDirs) -> Result<Option<RecoveryRoute>> {
-        let replaced = self.list_replaced(dirs);
-        let current = self.list_histories().into_iter().filter(|history| !replaced.contains(&history.id));
-        let mut routes: Vec<_> = current.flat_map(|history| history.list_newest_routes()).collect();
+    pub(crate) fn find_newest(&self, ctx: &CallContext<'_>) -> Result<Option<RecoveryRoute>> {
+        let (histories, restores) = (self.list_histories(), self.list_restores(ctx.caller_dirs()));
+        // A cluster that the settings still name was cloned rather than replaced.
+        let settings = ctx.require_settings().ok().filter(|profile| !profile.assumed);
+        let is_named =
+            |history: &BackupHistory<'_>| settings.is_some_and(|it| history.find_origin().has_endpoint(&it.endpoints));
+        let is_replaced = |history: &&BackupHistory<'_>| {
+            restores.iter().any(|restore| restore.old == history.id && (restore.is_in_place || !is_named(history)))
+        };
+        let mut routes: Vec<_> =
+            histories.iter().filter(|it| !is_replaced(it)).flat_map(BackupHistory::list_newest_routes).collect();
         if routes.len() > 1 {
-            return Err(
-                SeveralHistories::new(&self.location, "has several unrelated histories".to_owned(), &routes).into()
-            );
+            let problem = "has several histories, and none has replaced the others".to_owned();
+            return Err(SeveralHistories::new(&self.location, problem, &routes).into());
         }
-        Ok(routes.pop())
+        let Some(route) = routes.pop() else { return Ok(None) };
+        let moved = self
+            .list_replaced_by(ctx.caller_dirs(), route.history_id)
+            .into_iter()
+            .filter(|(_, is_in_place)| !is_in_place);
+        for source in moved.filter_map(|(history, _)| self.find_newest_of(history)) {
+            ctx.warn(format!(
+                "this is the state of cluster {}, which was restored from cluster {} at other URLs. If it is only a clone, pass {} for \
+                 the last state of the original",
+                route.cluster_id,
+                source.cluster_id,
+                quote_argument(&source.to_name().to_string_lossy())
+            ));
+        }
+        Ok(Some(route))
     }
 
     /// Finds the newest state of the history that a backup belongs to.
@@ -192,6 +253,7 @@ impl BackupCatalog {
     pub(crate) fn list_omissions(&self, route: &RecoveryRoute) -> Vec<String> {
         let mut omissions = self.logs.problems.clone();
         let log = self.find_log(route.history_id);
+        omissions.extend(log.and_then(ChangeLog::describe_unnamed));
         if let Some(tip) = log.and_then(|log| log.manifest.chains.last()).filter(|tip| tip.revision > route.revision) {
             omissions.push(format!(
                 "the change log had reached revision {}, but revisions after {} cannot be restored because a segment or base \

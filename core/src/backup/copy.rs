@@ -74,22 +74,12 @@ impl BackupCopier<'_> {
     ///
     /// # Errors
     /// A location failed, or a segment is corrupt. All other segments are copied then.
-    pub(crate) async fn copy_log(
-        &self,
-        ctx: &CallContext<'_>,
-        history: HistoryId,
-        allow_plaintext: bool,
-    ) -> Result<usize> {
+    pub(crate) async fn copy_log(&self, ctx: &CallContext<'_>, history: HistoryId) -> Result<usize> {
         repeat_if_moved(async || {
             let (from, mut to) = (self.from.read_catalog().await?, self.to.read_catalog_if_any().await?);
             let Some(log) = from.find_log(history) else { return Ok(0) };
             let mut bases = from.list_missing_in(&to);
             bases.retain(|backup| log.has_base_named(&file_name(&backup.path)));
-            let has_plain = bases.iter().any(|base| !base.metadata.is_encrypted())
-                || LogCopy::plan(log, &from, &to).has_plaintext();
-            if has_plain && self.recipients.is_empty() && !allow_plaintext && !log.manifest.is_encrypted {
-                to.check_plaintext(log.manifest.cluster_id)?;
-            }
             let copied = self.copy_snapshots(ctx, &bases).await;
             if !bases.is_empty() {
                 to = self.to.read_catalog_if_any().await?;

@@ -7,13 +7,12 @@
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::catalog::{BackupCatalog, BackupHistory};
+use super::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
 use super::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, ReplayedEvents, TipMatch};
 use super::log::{ChangeLog, time_text};
 use super::metadata::BackupFile;
 use super::prelude::*;
 use crate::change::ClusterView;
-use crate::change::revision_samples::was_restored_from;
 use crate::endpoint::Endpoint;
 use crate::file::to_hex;
 use crate::file_source::read_file;
@@ -67,6 +66,14 @@ impl ClusterOrigin {
     /// Returns true if the two have a client URL in common, or one is unknown.
     pub(crate) fn shares_urls(&self, other: &ClusterOrigin) -> bool {
         self.urls.is_empty() || other.urls.is_empty() || self.urls.iter().any(|url| other.urls.contains(url))
+    }
+
+    pub(crate) fn is_known_same(&self, other: &ClusterOrigin) -> bool {
+        !self.urls.is_empty() && !other.urls.is_empty() && self.is_same(other)
+    }
+
+    pub(crate) fn has_endpoint(&self, endpoints: &[Endpoint]) -> bool {
+        endpoints.iter().any(|endpoint| self.urls.contains(&compute_short_hash(endpoint.to_string())))
     }
 
     pub(crate) fn is_same(&self, other: &ClusterOrigin) -> bool {
@@ -229,7 +236,9 @@ pub(super) async fn compare_with_backup(
 ) -> Result<Option<HistoryMatch>> {
     let digest = match old.metadata.history.clone() {
         Some(digest) => digest,
-        None if old.is_plain_file() => ctx.run_cancellable(read_file(ctx, "folder", &old.path, HistoryDigest::read)).await?,
+        None if old.is_plain_file() => {
+            ctx.run_cancellable(read_file(ctx, "folder", &old.path, HistoryDigest::read)).await?
+        }
         None => return Ok(None),
     };
     read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await.map(Some)
@@ -273,11 +282,9 @@ impl HistoryFinder<'_> {
                 };
             }
         }
-        let mut restored_from = Vec::new();
+        let mut restored_from = list_recorded_sources(ctx.caller_dirs(), &others, cluster_id, &origin);
         for history in &others {
-            if was_restored_from(ctx.caller_dirs(), cluster_id, history.cluster_id)
-                || is_restore_of(ctx, history, (snapshot, revision)).await
-            {
+            if !restored_from.contains(&history.id) && is_restore_of(ctx, history, (snapshot, revision)).await {
                 restored_from.push(history.id);
             }
         }

@@ -21,6 +21,7 @@ use crate::change::engine::journal::list_runs;
 use crate::change::{ObserveDepth, observe_cluster};
 use crate::context::PointInTime;
 use crate::data_source::{DbFile, name_point_in_time, split_point_in_time};
+use crate::fetch::{fetch_file, hash_file};
 use crate::file::{FileWriteError, check_free_space};
 use crate::file_source;
 use crate::format::archive::DatabaseFile;
@@ -231,9 +232,26 @@ pub(crate) async fn read_state<T>(
     read: impl AsyncFn(&BackupCatalog, RecoveryRoute) -> Result<T>,
 ) -> Result<T> {
     let mut route = catalog.select_state(ctx, query)?;
+    // An operation reads a snapshot later, so one that the change log can replace is checked here.
+    let from_log = catalog.find_log(route.history_id).and_then(|log| log.find_route(route.limit, None));
+    if let Some(other) =
+        from_log.filter(|other| route.is_snapshot() && query.base.is_none() && other.base_path != route.base_path)
+        && let Some(backup) = catalog.snapshots.backups.iter().find(|backup| backup.path == route.base_path)
+        && !hash_file(fetch_file(ctx, &backup.path).await?.data_path())
+            .await
+            .is_ok_and(|sum| sum == backup.metadata.sha256)
+    {
+        ctx.warn(format!("{} is corrupt, so the same revision is read from the change log", backup.path.display()));
+        route = other;
+    }
     loop {
         let error = match read(catalog, route.clone()).await {
             Err(error) if SNAPSHOT_CORRUPTION_CODES.contains(&error.code()) && query.base.is_none() => error,
+            Err(error) if error.code() == codes::SEGMENT_DAMAGED => {
+                return Err(error.with_help(
+                    "`backup list --check` shows the last revision that can be restored; pass it as `--revision`",
+                ));
+            }
             done => return done,
         };
         let log = catalog.logs.logs.iter_mut().find(|log| log.manifest.history_id == route.history_id);
@@ -443,8 +461,10 @@ async fn open_route(
         let (snapshot, losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep).await?;
         revision = Revision(snapshot.revision);
         time = snapshot.time.filter(|_| matches!(asked, PastLimit::Revision(_))).unwrap_or(time);
-        // A cluster that was restored has another history, and its clients are the same.
-        let newest = catalog.find_highest_revision().unwrap_or((revision, route.time)).max((revision, route.time));
+        let newest = catalog
+            .find_highest_revision(route.history_id)
+            .unwrap_or((revision, route.time))
+            .max((revision, route.time));
         let (pinned, cluster_id) = (route.to_name(), route.cluster_id);
         ctx.unpacked.add_point_in_time(PointInTime { file, pinned, cluster_id, time, revision, newest, losses });
     }

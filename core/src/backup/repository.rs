@@ -7,6 +7,7 @@ use super::metadata::SnapshotListing;
 use super::prelude::*;
 use super::{bucket, metadata};
 use crate::caller_dirs::is_bucket_url;
+use crate::profile::Profile;
 
 /// Where backups are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +52,24 @@ impl BackupLocation {
 
     pub(crate) fn is_bucket(&self) -> bool {
         matches!(self, BackupLocation::Bucket(_))
+    }
+
+    /// Returns one path for all spellings of a directory, also if it does not exist yet.
+    pub(crate) fn resolve(&self) -> PathBuf {
+        let path = self.path();
+        let resolve = |known: &Path| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?));
+        path.ancestors()
+            .filter(|_| !self.is_bucket())
+            .find_map(resolve)
+            .as_deref()
+            .unwrap_or(path)
+            .components()
+            .collect()
+    }
+
+    /// Returns true if this is the location that a profile names as `backups`.
+    pub(crate) fn is_of_profile(&self, profile: &Profile) -> bool {
+        profile.backups.as_ref().is_some_and(|path| Self::parse(path).resolve() == self.resolve())
     }
 
     /// Formats the location as an argument of a command.

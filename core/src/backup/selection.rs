@@ -59,7 +59,7 @@ impl BackupCatalog {
                     BadArgument::invalid(argument, "requires a running cluster or a continuous backup", help).into()
                 );
             }
-            (PastLimit::End, None) => self.find_newest(ctx.caller_dirs())?.into_iter().collect(),
+            (PastLimit::End, None) => self.find_newest(ctx)?.into_iter().collect(),
             (PastLimit::Revision(_), None) => logs.iter().flat_map(|log| list_distinct_routes(log, limit)).collect(),
             _ => logs.iter().filter_map(|log| log.find_route(limit, base)).collect(),
         };
@@ -69,7 +69,8 @@ impl BackupCatalog {
         if let (PastLimit::Time(time), None, true) = (limit, base, routes.is_empty()) {
             // The time of a snapshot, as `backup list` shows it, means that snapshot.
             let is_own = |it: &&BackupFile| it.metadata.verified && history.is_none_or(|id| id == it.history_id());
-            let exact = self.snapshots.backups.iter().filter(is_own).filter(|backup| backup.metadata.timestamp() == time);
+            let exact =
+                self.snapshots.backups.iter().filter(is_own).filter(|backup| backup.metadata.timestamp() == time);
             routes.extend(exact.map(RecoveryRoute::for_snapshot));
         }
         if routes.len() > 1 {
@@ -111,13 +112,21 @@ impl BackupCatalog {
         histories.filter_map(|history| find(history.backups)).collect()
     }
 
-    /// Returns the highest revision of all change logs, also if it cannot be restored, and the last time that they know of.
-    pub(super) fn find_highest_revision(&self) -> Option<(Revision, UtcTimestamp)> {
-        let chains =
-            self.logs.logs.iter().flat_map(|log| &log.manifest.chains).map(|it| (it.revision, it.find_last_time()));
+    /// Returns the highest revision that the clients of a history may have seen, also if it cannot be restored, and the last time that
+    /// is known. A cluster that was restored has another history, and the same clients.
+    pub(super) fn find_highest_revision(&self, id: HistoryId) -> Option<(Revision, UtcTimestamp)> {
+        let histories = self.list_histories();
+        let origin = histories.iter().find(|history| history.id == id)?.find_origin();
+        let related = histories
+            .iter()
+            .filter(|it| it.find_origin().shares_urls(&origin) || it.list_restore_sources().contains(&id));
+        let chains = related.clone().flat_map(|history| history.log).flat_map(|log| &log.manifest.chains);
         let backups =
-            self.snapshots.backups.iter().map(|backup| (backup.metadata.revision, backup.metadata.timestamp()));
-        chains.chain(backups).reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))
+            related.flat_map(|history| &history.backups).map(|it| (it.metadata.revision, it.metadata.timestamp()));
+        chains
+            .map(|chain| (chain.revision, chain.find_last_time()))
+            .chain(backups)
+            .reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))
     }
 
     /// Describes the recovery window in a line for each history.

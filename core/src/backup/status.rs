@@ -45,7 +45,7 @@ pub(crate) async fn read_backup_facts(
     location: &BackupLocation,
     view: &ClusterView,
 ) -> BackupFacts {
-    let profile = ctx.require_settings().ok().filter(|profile| profile.backups.as_deref() == Some(location.path()));
+    let profile = ctx.require_settings().ok().filter(|profile| location.is_of_profile(profile));
     let others: Vec<_> =
         profile.iter().flat_map(|it| &it.backups_also).map(BackupLocation::parse).filter(|it| it != location).collect();
     let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
@@ -86,7 +86,7 @@ pub(crate) async fn read_backup_facts(
         missing_copies: others
             .iter()
             .zip(copies)
-            .filter_map(|(other, copies)| find_missing_copy(&own, other, copies, now))
+            .filter_map(|(other, copies)| find_missing_copy((&own, log), other, copies, now))
             .collect(),
         unencrypted: unencrypted
             .into_iter()
@@ -142,7 +142,7 @@ fn list_own_backups<'c>(
 
 /// Returns a location with the reason why it lacks a current copy of the backups of `backup run`.
 fn find_missing_copy(
-    own: &[&BackupFile],
+    (own, log): (&[&BackupFile], Option<&ChangeLog>),
     location: &BackupLocation,
     copies: Result<BackupCatalog>,
     now: UtcTimestamp,
@@ -150,14 +150,28 @@ fn find_missing_copy(
     let mut runs =
         own.iter().filter(|it| it.metadata.verified && !it.metadata.is_base && it.metadata.timestamp() <= now);
     let newest = runs.next()?;
-    let copies = match copies {
-        Ok(catalog) => catalog.snapshots,
+    let catalog = match copies {
+        Ok(catalog) => catalog,
         Err(error) => return Some((location.to_string(), error.to_single_line())),
+    };
+    let copies = &catalog.snapshots;
+    // A run copies the change log as far as it goes at that time.
+    let has_log = |backup: &BackupFile| {
+        let (time, Some(log)) = (backup.metadata.timestamp(), log) else { return true };
+        let wanted = log
+            .summarize(now)
+            .spans
+            .iter()
+            .filter(|(from, _)| *from < time)
+            .map(|(_, to)| time.min(*to).0 - 60 * SECOND)
+            .max();
+        let copied = catalog.find_log(log.manifest.history_id).and_then(|copy| copy.manifest.find_last_time());
+        copied.map(|time| time.0) >= wanted
     };
     let has_copy = |backup: &BackupFile| {
         let is_as_new =
             |copy: &BackupFile| copy.history_id() == backup.history_id() && copy.metadata.time >= backup.metadata.time;
-        copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy))
+        copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy)) && has_log(backup)
     };
     // A run saves the backup first, so the copy of the newest one may still be on its way.
     let is_recent = now.0 - newest.metadata.timestamp().0 < COPY_TIME;
@@ -168,5 +182,6 @@ fn find_missing_copy(
         .any(|it| now.0 - to_timestamp(it.time).0 < COPY_TIME);
     let is_fine =
         has_copy(newest) || is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
-    (!is_fine).then(|| (location.to_string(), format!("it has no copy of {}", newest.path.display())))
+    let missing = if has_log(newest) { newest.path.display().to_string() } else { "the recent change log".to_owned() };
+    (!is_fine).then(|| (location.to_string(), format!("it has no copy of {missing}")))
 }

@@ -294,7 +294,7 @@ async fn read_location(
             RestoreLimitError::NotFollowed { location: catalog.location, argument, problem: String::new() }.into()
         );
     }
-    let Some(route) = catalog.find_newest(ctx.caller_dirs())? else {
+    let Some(route) = catalog.find_newest(ctx)? else {
         return read_history(ctx, filter, newest, None).await;
     };
     ctx.inform(format!("reading {}: revision {}", route.base_path.display(), route.revision));

@@ -21,7 +21,11 @@ use crate::doctor::{examine_quickly, find, replace_certificate};
 use crate::procedure_faults::{list_member_ids, start_cluster, wait_until_healthy};
 
 /// The findings whose remedy no test carries out, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 6] = [
+const NOT_CARRIED_OUT: [(&str, &str); 7] = [
+    (
+        "the tests in backup_rules/ carry it out",
+        "last_backup_failed backup_corrupt backup_copy_missing backup_unencrypted",
+    ),
     ("it needs machines, so the tests in hosts/ carry it out", "old_data unit_changed manifest_parked"),
     (
         "it names what to look at or to edit, and has no command that changes something",

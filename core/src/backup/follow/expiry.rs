@@ -44,6 +44,23 @@ fn select_expired_bases(
     settings.keep_bases.select_expired(&bases, now).into_iter().filter(is_free).cloned().collect()
 }
 
+/// Lists the logs that the writer of a history looks after, each with the period to keep, and whether its base snapshots may be deleted.
+/// A cluster at other URLs may only have been cloned, so it keeps its snapshots, and at least its own period.
+fn list_managed_logs<'c>(
+    ctx: &CallContext<'_>,
+    catalog: &'c BackupCatalog,
+    own: HistoryId,
+    settings: &FollowSettings,
+) -> Vec<(&'c ChangeLog, ElapsedTime, bool)> {
+    let histories = catalog.list_replaced_by(ctx.caller_dirs(), own).into_iter().chain([(own, true)]);
+    let describe = |(history, is_own): (HistoryId, bool)| {
+        let log = catalog.find_log(history)?;
+        let keep = log.manifest.choose_keep_changes(settings.keep_changes);
+        Some((log, if is_own { keep } else { keep.max(log.manifest.choose_keep_changes(None)) }, is_own))
+    };
+    histories.filter_map(describe).collect()
+}
+
 /// Expires the logs of replaced clusters, and deletes the base snapshots that the rules do not keep.
 pub(super) async fn clean_location(
     ctx: &CallContext<'_>,
@@ -58,9 +75,9 @@ pub(super) async fn clean_location(
     if !is_clock_right(ctx, repository).await? {
         return Ok(());
     }
-    let (replaced, now, mut is_changed) = (catalog.list_replaced_by(ctx.caller_dirs(), own), repository.now(), false);
-    for log in replaced.iter().filter_map(|history| catalog.find_log(*history)) {
-        let expiry = log.plan_final_expiry(log.manifest.choose_keep_changes(settings.keep_changes), now);
+    let (managed, now, mut is_changed) = (list_managed_logs(ctx, &catalog, own, settings), repository.now(), false);
+    for &(log, keep, _) in managed.iter().filter(|(log, ..)| log.manifest.history_id != own) {
+        let expiry = log.plan_final_expiry(keep, now);
         if !expiry.is_empty() && claimer.is_free(&log.to_entry(), &spool.id).await? {
             let other = LogWriter::claim(repository, log.to_entry(), &spool.id).await?;
             let expired = other.expire(ctx, &expiry).await.and(other.delete_merged(ctx, log, &expiry).await);
@@ -68,13 +85,8 @@ pub(super) async fn clean_location(
             is_changed = true;
         }
     }
-    for log in replaced.iter().chain([&own]).filter_map(|history| catalog.find_log(*history)) {
-        let stale = catalog.logs.list_stale_markers(
-            log,
-            &catalog.list_bases(log.manifest.history_id),
-            settings.keep_changes,
-            now,
-        );
+    for (log, keep, _) in managed {
+        let stale = catalog.logs.list_stale_markers(log, &catalog.list_bases(log.manifest.history_id), Some(keep), now);
         is_changed |= !stale.is_empty();
         repository.delete_markers(&stale).await?;
     }
@@ -82,8 +94,7 @@ pub(super) async fn clean_location(
         catalog = repository.read_catalog().await?;
     }
     let (protected, mut expired) = (catalog.list_protected(now), Vec::new());
-    for log in replaced.iter().chain([&own]).filter_map(|history| catalog.find_log(*history)) {
-        let keep = log.manifest.choose_keep_changes(settings.keep_changes);
+    for (log, keep, _) in list_managed_logs(ctx, &catalog, own, settings).into_iter().filter(|(.., is_own)| *is_own) {
         expired.extend(select_expired_bases(&catalog, (log.manifest.history_id, keep), (settings, &protected), now));
     }
     if expired.is_empty() {
@@ -105,9 +116,8 @@ pub(super) fn list_expired(
     settings: &FollowSettings,
 ) -> Vec<PathBuf> {
     let (now, mut paths) = (UtcTimestamp::now(), Vec::new());
-    let histories = catalog.list_replaced_by(ctx.caller_dirs(), own).into_iter().chain([own]);
-    for log in histories.filter_map(|history| catalog.find_log(history)) {
-        let (history, keep) = (log.manifest.history_id, log.manifest.choose_keep_changes(settings.keep_changes));
+    for (log, keep, is_own) in list_managed_logs(ctx, catalog, own, settings) {
+        let history = log.manifest.history_id;
         let expiry = if history == own { log.plan_expiry(keep, now) } else { log.plan_final_expiry(keep, now) };
         let mut protected = catalog.list_protected(now);
         protected.retain(|name| expiry.bases.iter().all(|released| released.base.file != *name));
@@ -115,6 +125,7 @@ pub(super) fn list_expired(
         paths.extend(
             select_expired_bases(catalog, (history, keep), (settings, &protected), now)
                 .into_iter()
+                .filter(|_| is_own)
                 .map(|base| base.path),
         );
     }

@@ -124,7 +124,9 @@ impl<'k> Housekeeper<'k> {
             {
                 match self.run_pass(spool, id).await {
                     Ok(()) => (pause, _) = (Duration::ZERO, failure.clear()),
-                    Err(error) if error.code() == codes::WRITER_REPLACED => return Err(error),
+                    Err(error) if matches!(error.code(), codes::WRITER_REPLACED | codes::ENCRYPTION_REQUIRED) => {
+                        return Err(error);
+                    }
                     Err(error) if self.is_unproven && !error.is_retryable() && error.code() != codes::NO_QUORUM => {
                         return Err(error);
                     }
@@ -217,6 +219,9 @@ impl<'k> Housekeeper<'k> {
             return self.save_base(spool, id, "the change log begins with it").await;
         };
         self.shared.lock_state().lacks_base = false;
+        if self.shared.settings().must_check_plaintext() && log.ends_with_encrypted_snapshot() {
+            writer.repository.read_catalog().await?.check_plaintext(id.cluster_id)?;
+        }
         if !std::mem::replace(&mut self.knows_location, true) {
             self.describe_location(&writer, &log).await?;
         }
@@ -239,7 +244,9 @@ impl<'k> Housekeeper<'k> {
         // Missing permission to delete must not delay the next base snapshot.
         match cleaned.and(result) {
             Err(error) if error.code() == codes::WRITER_REPLACED => return Err(error),
-            Err(error) => self.cleanup_failure.report(self.shared, "merging or deleting failed and will be retried", &error),
+            Err(error) => {
+                self.cleanup_failure.report(self.shared, "merging or deleting failed and will be retried", &error)
+            }
             Ok(()) => _ = self.cleanup_failure.clear(),
         }
         based
@@ -251,13 +258,14 @@ impl<'k> Housekeeper<'k> {
         let keep = log.manifest.choose_keep_changes(given);
         if given.is_none() && keep != DEFAULT_KEEP_CHANGES {
             self.shared.inform(format!(
-                "the recovery window stays at {}, as in an earlier run; to shorten it, set `keep_changes` in the profile, or pass \
-                 `--keep-changes` with a period other than the default",
+                "the recovery window stays at {}, as in an earlier run; to shorten it, pass `--keep-changes`",
                 keep.to_words()
             ));
         }
         if !writer.is_exclusive().await? {
-            self.shared.warn(format!("{location} does not support conditional writes; run only one `backup follow` for this cluster there"));
+            self.shared.warn(format!(
+                "{location} does not support conditional writes; run only one `backup follow` for this cluster there"
+            ));
         }
         Ok(())
     }

@@ -10,6 +10,8 @@ mod expiry;
 mod hash_check;
 mod housekeeping;
 mod leases;
+#[cfg(test)]
+mod model;
 mod ownership;
 mod recorder;
 pub(crate) mod settings;
@@ -433,11 +435,14 @@ impl FollowRun<'_> {
             Some(_) => own.is_some_and(|log| !log.list_last_routes().is_empty()),
             None => !self.keeper.is_unproven,
         };
-        let state = self.shared.lock_state();
+        let mut state = self.shared.lock_state();
         if !is_restorable {
             let cause =
                 state.last_failure.as_ref().map(|cause| format!("; the last failure was: {cause}")).unwrap_or_default();
             return Err(FollowError::NothingSaved { location: self.repository.location.clone(), cause }.into());
+        }
+        if let Some(source) = state.lasting_failure.take() {
+            return Err(FollowError::NotRecording { source }.into());
         }
         let window = own.map(|log| log.summarize(self.repository.now()));
         Ok(FollowOutcome { window, revisions: state.revisions, bases: state.bases, gaps: state.gaps })
@@ -450,6 +455,10 @@ enum FollowError {
     #[info(code = "backup_in_progress", argument = "folder", retryable)]
     #[help("one process per host is enough; on another host, `backup follow` waits as a standby")]
     InProgress { location: BackupLocation },
+    #[error("the continuous backup ended while it could not record")]
+    #[info(code = source.code())]
+    #[help("{help}earlier events can still be restored", help = source.help_before("; "))]
+    NotRecording { source: Error },
     #[error("the last events were not sent, and are kept in {}", path.display())]
     #[info(code = "changes_unsent", retryable)]
     #[help("run `backup follow` on this host again; it sends them even if the cluster is down")]

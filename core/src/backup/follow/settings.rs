@@ -12,8 +12,8 @@ use crate::format::encryption::Recipients;
 use crate::profile::{Profile, SettingLayers, resolve_profile};
 use crate::value::{Record, Value};
 
-pub(crate) const DEFAULT_BASE_EVERY: ElapsedTime = ElapsedTime(24 * HOUR);
-pub(crate) const DEFAULT_MERGE_EVERY: ElapsedTime = ElapsedTime(HOUR);
+const DEFAULT_BASE_EVERY: ElapsedTime = ElapsedTime(24 * HOUR);
+const DEFAULT_MERGE_EVERY: ElapsedTime = ElapsedTime(HOUR);
 
 /// The flags of a run.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ impl FollowSettings {
         location: &BackupLocation,
     ) -> Result<Self> {
         let none = Record::default();
-        let rules = if profile.backups.as_deref() == Some(location.path()) { &profile.maintain } else { &none };
+        let rules = if location.is_of_profile(profile) { &profile.maintain } else { &none };
         let recipients = parse_recipients(
             ctx,
             if options.encrypt_to.is_empty() { &profile.encrypt_to } else { &options.encrypt_to },

@@ -52,6 +52,8 @@ pub(super) struct FollowState {
     pub(super) gaps: i64,
     /// The last failure that was tried again.
     pub(super) last_failure: Option<String>,
+    /// The error with which the watch last ended, if waiting does not resolve it.
+    pub(super) lasting_failure: Option<Error>,
 }
 
 impl FollowState {

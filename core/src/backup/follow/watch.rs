@@ -60,7 +60,8 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, spool: Arc<Segment
     loop {
         let ended = watch_once((&shared, &spool), &stop, is_hurried, &mut failure).await;
         // A member that hangs must not delay the next connection, but a slow network needs the whole timeout.
-        is_hurried = shared.lock_state().watched.take().is_some() || !is_hurried;
+        let was_watching = shared.lock_state().watched.take().is_some();
+        is_hurried = was_watching || !is_hurried;
         let ended = ended.and_then(|end| match end {
             WatchEnd::Stopped => Ok(()),
             WatchEnd::Reconnect(reason) => {
@@ -78,6 +79,11 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, spool: Arc<Segment
             Err(error) if matches!(error.code(), codes::DISK_FULL | codes::FILE_FAILED) => 3_000,
             Err(_) => 300,
         });
+        // A stop between two attempts says nothing about the failure.
+        if was_watching || ended.is_err() {
+            let is_lasting = |error: &Error| !error.is_retryable() && error.code() != codes::NO_QUORUM;
+            shared.lock_state().lasting_failure = ended.err().filter(is_lasting);
+        }
         if stop.run_until_cancelled(sleep(pause)).await.is_none() {
             return;
         }

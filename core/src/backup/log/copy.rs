@@ -18,13 +18,17 @@ use crate::format::encryption::Recipients;
 /// The writer ID of a copy.
 const COPY_WRITER: &str = "copy";
 
+/// New chains have IDs below this number.
+const CHAIN_ID_STEP: u32 = 1_000_000_001;
+
 /// What one location lacks of the change log of another.
 pub(crate) struct LogCopy<'c> {
     source: &'c ChangeLog,
     known: Option<&'c ChangeLog>,
     /// The chains as the copy will have them.
     chains: Vec<LogChain>,
-    pub(crate) segments: Vec<&'c LogSegment>,
+    /// Each with the chain that it has in the copy.
+    pub(crate) segments: Vec<(u32, &'c LogSegment)>,
 }
 
 impl ChangeLog {
@@ -47,20 +51,25 @@ impl<'c> LogCopy<'c> {
         let known = to.logs.logs.iter().find(|log| log.manifest.history_id == source.manifest.history_id);
         let (mut chains, mut segments) = (Vec::new(), Vec::new());
         for chain in &source.manifest.chains {
-            let old = known.and_then(|log| log.manifest.find_chain(chain.id));
-            // A writer has continued the copy, so the two have other times for the same revisions.
-            if old.is_some_and(|old| old.recorder.is_some() && old.legacy_until.is_none() || old.is_closed) {
+            // A writer that has continued the copy has other times for the same revisions. The source goes on under another ID then.
+            let find = |id: u32| known.and_then(|log| log.manifest.find_chain(id));
+            let is_foreign = |old: &LogChain| old.is_closed && !chain.is_closed || old.recorder.is_some();
+            let ids = std::iter::successors(Some(chain.id), |id| Some(id.wrapping_add(CHAIN_ID_STEP)));
+            let Some(id) = ids.take(1000).find(|id| find(*id).is_none_or(|old| !is_foreign(old))) else { continue };
+            if find(chain.id)
+                .is_some_and(|old| id != chain.id && !old.is_closed && old.find_last_time() >= chain.find_last_time())
+            {
                 continue;
             }
-            chains.push(merge_chain(chain, old, |base| find_base_copy(base, from, to)));
-            let is_missing = |segment: &&LogSegment| !known.is_some_and(|log| log.has_range(chain.id, segment.range));
-            segments.extend(source.list_segments(chain.id).iter().filter(is_missing));
+            chains.push(LogChain { id, ..merge_chain(chain, find(id), |base| find_base_copy(base, from, to)) });
+            let is_missing = |segment: &&LogSegment| !known.is_some_and(|log| log.has_range(id, segment.range));
+            segments.extend(source.list_segments(chain.id).iter().filter(is_missing).map(|segment| (id, segment)));
         }
         LogCopy { source, known, chains, segments }
     }
 
     pub(crate) fn has_plaintext(&self) -> bool {
-        self.segments.iter().any(|segment| !segment.is_encrypted)
+        self.segments.iter().any(|(_, segment)| !segment.is_encrypted)
     }
 
     /// Copies the segments, and then writes the manifest. Returns the problems of the segments that were left out.
@@ -87,15 +96,10 @@ impl<'c> LogCopy<'c> {
         let problems = self.copy_segments(ctx, to, recipients).await?;
         let before = entry.manifest.clone();
         for chain in &self.chains {
-            match entry.manifest.find_chain_mut(chain.id) {
-                Some(old) => old.clone_from(chain),
-                None => {
-                    let at =
-                        entry.manifest.chains.partition_point(|other| other.find_last_time() <= chain.find_last_time());
-                    entry.manifest.chains.insert(at, chain.clone());
-                }
-            }
+            entry.manifest.chains.retain(|old| old.id != chain.id);
+            entry.manifest.chains.push(chain.clone());
         }
+        entry.manifest.chains.sort_by_key(LogChain::find_last_time);
         let manifest = &mut entry.manifest;
         (manifest.origin, manifest.is_encrypted) =
             (source.origin.clone(), source.is_encrypted || !recipients.is_empty());
@@ -122,7 +126,7 @@ impl<'c> LogCopy<'c> {
     ) -> Result<Vec<Error>> {
         let log_dir = to.open_log_dir(self.source.manifest.history_id);
         let (mut merged, mut problems) = (MergedWriter::new(&log_dir, ctx.caller_dirs(), recipients), Vec::new());
-        for segment in &self.segments {
+        for &(chain, segment) in &self.segments {
             let (parts, fetched) = match segment.fetch(ctx).await {
                 Err(error) if matches!(error.code(), codes::CHAIN_BROKEN | codes::OBJECT_ARCHIVED) => {
                     problems.push(error);
@@ -136,8 +140,8 @@ impl<'c> LogCopy<'c> {
             for part in &parts {
                 file.seek(SeekFrom::Start(offset)).map_err(moved)?;
                 offset += part.size;
-                if !self.known.is_some_and(|log| log.has_range(segment.chain, part.range)) {
-                    is_valid &= merged.add_part((segment.chain, segment.is_encrypted), part, &file).await?;
+                if !self.known.is_some_and(|log| log.has_range(chain, part.range)) {
+                    is_valid &= merged.add_part((chain, segment.is_encrypted), part, &file).await?;
                 }
             }
             problems.extend((!is_valid).then(|| segment.report_corrupt("the segment does not match its SHA-256")));
@@ -153,13 +157,17 @@ impl<'c> LogCopy<'c> {
 pub(crate) async fn expire_copy(
     ctx: &CallContext<'_>,
     to: &BackupRepository,
-    log: &ChangeLog,
+    (log, source): (&ChangeLog, Option<&ChangeLog>),
     keep: Option<ElapsedTime>,
 ) -> Result<()> {
     if log.manifest.writer.as_ref().is_none_or(|writer| writer.id != COPY_WRITER) {
         return Ok(());
     }
-    let expiry = log.plan_expiry(log.manifest.choose_keep_changes(keep), to.now());
+    // What the source still has would be copied again.
+    let oldest =
+        source.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|base| base.time).min();
+    let in_source = ElapsedTime(oldest.map_or(0, |oldest| to.now().0 - oldest.0));
+    let expiry = log.plan_expiry(log.manifest.choose_keep_changes(keep).max(in_source), to.now());
     if expiry.is_empty() {
         return Ok(());
     }

@@ -185,6 +185,13 @@ impl LegacyFiles {
             let (chain, range, directory) = (name.id.chain, name.range, self.directory.clone());
             listing.files.push(LogFile { chain, range, directory, name: file.clone() });
         }
+        let own = self
+            .segments
+            .iter()
+            .filter(|(id, _)| id.cluster_id == manifest.cluster_id)
+            .flat_map(|(_, segments)| segments);
+        let later = own.filter(|(name, _)| Some(name.range.to) > manifest.legacy_time);
+        listing.ends.extend(later.map(|(name, file)| (name.id.chain, name.range.last_revision, file.modified)));
         for (id, until) in manifest.chains.iter().filter_map(|chain| Some((chain.id, chain.legacy_until?))) {
             let id = ChainId { cluster_id: manifest.cluster_id, chain: id };
             let mut left: Vec<_> =

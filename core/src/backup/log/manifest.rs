@@ -82,7 +82,7 @@ pub(crate) struct LogChain {
     pub(crate) bases: Vec<BaseSnapshot>,
     /// The times up to which every event is known to be recorded, the oldest first.
     pub(crate) proven: Vec<TimeSpan>,
-    /// True if its hash differed from the cluster's. What was recorded after its end does not count.
+    /// True if the cluster is not known to continue it, as after a different hash. What was recorded after its end does not count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_closed: bool,
     /// The end of its segments in the layout without a manifest.

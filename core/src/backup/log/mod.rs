@@ -16,12 +16,15 @@ mod route;
 pub(super) mod sealed;
 pub(crate) mod segment;
 pub(super) mod spool;
+#[cfg(test)]
+mod tests;
 pub(super) mod writer;
 
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 
 use super::identity::HistoryId;
+use super::metadata::BackupFileName;
 use super::prelude::*;
 use legacy::LegacyFiles;
 use manifest::{LogManifest, ManifestEntry};
@@ -44,6 +47,8 @@ pub(crate) struct ChangeLog {
     lines: BTreeMap<u32, Vec<LogSegment>>,
     /// The files that can expire, including those that no chain uses.
     files: Vec<LogFile>,
+    /// The highest revision of the files that the manifest should have named by now.
+    stored_revision: Option<Revision>,
     /// The names and sizes of the location's snapshots.
     snapshots: Arc<BTreeMap<String, u64>>,
 }
@@ -78,7 +83,13 @@ pub(super) async fn read_logs(repository: &BackupRepository) -> Result<ChangeLog
     let parse = |name: &String| name.parse().ok().map(HistoryId).filter(|id| id.to_string() == *name);
     let histories = listing.directories.iter().filter_map(parse);
     let (mut entries, mut problems) = (Vec::new(), Vec::new());
-    for newest in try_join_all(histories.map(|id| manifest::read_newest(repository, id))).await? {
+    let histories: Vec<_> = histories.collect();
+    for (id, newest) in
+        histories.iter().zip(try_join_all(histories.iter().map(|id| manifest::read_newest(repository, *id))).await?)
+    {
+        if newest.entry.is_none() && newest.problems.is_empty() {
+            problems.extend(describe_lost_manifest(&repository.open_log_dir(*id)).await?);
+        }
         entries.extend(newest.entry);
         problems.extend(newest.problems.iter().map(Error::to_single_line));
     }
@@ -95,6 +106,19 @@ pub(super) async fn read_logs(repository: &BackupRepository) -> Result<ChangeLog
         ));
     }
     Ok(ChangeLogs { logs, problems, markers: legacy.markers })
+}
+
+/// Reports a log that has segments and no manifest, as after an interrupted copy.
+async fn describe_lost_manifest(log_dir: &Location) -> Result<Option<String>> {
+    for name in [segment::SEGMENT_DIR, merged::MERGED_DIR] {
+        if !log_dir.join(name).list_after(None, 1).await?.is_empty() {
+            return Ok(Some(format!(
+                "the change log in {} has no manifest, so its segments cannot be used",
+                log_dir.address().display()
+            )));
+        }
+    }
+    Ok(None)
 }
 
 impl ChangeLog {
@@ -119,8 +143,14 @@ impl ChangeLog {
         }
         legacy.add_segments(&manifest, &mut listing);
         let location = repository.location.path().to_owned();
+        // A writer commits a segment soon after it has sent it.
+        let committed = UtcTimestamp(UtcTimestamp::now().0 - repository.location.heartbeat_interval());
+        let is_due = |(chain, _, modified): &&(u32, Revision, UtcTimestamp)| {
+            *modified < committed && manifest.find_chain(*chain).is_none_or(|chain| !chain.is_closed)
+        };
+        let stored_revision = listing.ends.iter().filter(is_due).map(|(_, revision, _)| *revision).max();
         let (entry, lines, files) = ((number, modified), BTreeMap::new(), listing.files);
-        let mut log = ChangeLog { manifest, entry, location, lines, files, snapshots };
+        let mut log = ChangeLog { manifest, entry, location, lines, files, stored_revision, snapshots };
         log.add_segments(listing.segments);
         Ok(log)
     }
@@ -142,6 +172,13 @@ impl ChangeLog {
 
     fn list_segments(&self, chain: u32) -> &[LogSegment] {
         self.lines.get(&chain).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns true if the names of the location's snapshots show that the newest one of the cluster may be encrypted.
+    pub(super) fn ends_with_encrypted_snapshot(&self) -> bool {
+        let names = self.snapshots.keys().filter_map(|name| BackupFileName::parse(name));
+        let own = names.filter(|name| name.cluster_id == self.manifest.cluster_id && name.end == name.snapshot_end());
+        own.map(|name| (name.time, name.end == "db.age")).max().is_some_and(|(_, is_encrypted)| is_encrypted)
     }
 
     pub(super) fn to_entry(&self) -> ManifestEntry {

@@ -201,7 +201,24 @@ impl ChangeLog {
                 self.list_reaches(chain).map(|reach| reach.revision).filter(|it| *it < chain.revision).collect();
             missing.extend(ends.iter().map(|end| format!("the segment after revision {end} is missing or corrupt")));
         }
+        missing.extend(self.describe_unnamed());
         missing
+    }
+
+    /// Reports segments with later revisions than the manifest knows of.
+    pub(crate) fn describe_unnamed(&self) -> Option<String> {
+        let known = self
+            .manifest
+            .chains
+            .iter()
+            .flat_map(|chain| chain.bases.iter().map(|base| base.revision).chain([chain.revision]))
+            .max();
+        self.stored_revision.filter(|revision| Some(*revision) > known).map(|revision| {
+            format!(
+                "the change log has segments up to revision {revision} that its manifest does not name, so they are not used: manifest \
+                 entries are missing, a writer was killed, or an earlier version of etcdsh wrote them"
+            )
+        })
     }
 
     pub(crate) fn has_base_named(&self, name: &str) -> bool {

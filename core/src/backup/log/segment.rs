@@ -180,21 +180,21 @@ pub(super) struct LogFile {
 pub(super) struct SegmentListing {
     pub(super) segments: Vec<LogSegment>,
     pub(super) files: Vec<LogFile>,
+    /// The chain and last revision of each file, whether or not the manifest names it, and the time at which it was written.
+    pub(super) ends: Vec<(u32, Revision, UtcTimestamp)>,
 }
 
 impl SegmentListing {
     /// Lists the segments that a manifest names. A merge writes its file before it deletes the parts, so this order misses none.
     pub(super) async fn add_log_dir(&mut self, log_dir: &Location, manifest: &LogManifest) -> Result<()> {
         let directory = log_dir.join(SEGMENT_DIR);
-        let mut files = Vec::new();
-        if manifest.last_segment > manifest.merged_until {
-            files = directory.list_after(Some(&format!("{:012}", manifest.merged_until + 1)), usize::MAX).await?;
-        }
+        let mut files = directory.list_after(Some(&format!("{:012}", manifest.merged_until + 1)), usize::MAX).await?;
         for name in manifest.unmerged.iter().filter(|name| !name.contains('/')) {
             files.extend(directory.find(name).await?);
         }
         for (name, file) in files.into_iter().filter_map(|file| Some((SegmentName::parse(&file.name)?, file))) {
             let (chain, range, directory) = (name.chain, name.part.range, directory.clone());
+            self.ends.push((chain, range.last_revision, file.modified));
             if !manifest.has_segment(name.number, &name.session) && !manifest.unmerged.contains(&file.name) {
                 continue;
             }
@@ -218,6 +218,7 @@ impl SegmentListing {
         for (name, file) in files.iter().filter_map(|file| Some((MergedName::parse(&file.name)?, file))) {
             let MergedName { chain, range, is_encrypted, .. } = name;
             self.files.push(LogFile { chain, range, directory: directory.clone(), name: file.name.clone() });
+            self.ends.push((chain, range.last_revision, file.modified));
             if file.name == name.data_file() && file.size == name.size && names.contains(&*name.index_file()) {
                 let (directory, file, index) = (directory.clone(), file.clone(), PartIndex::Merged(name));
                 self.segments.push(LogSegment { chain, range, is_encrypted, number: None, directory, file, index });

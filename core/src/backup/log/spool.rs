@@ -98,22 +98,25 @@ pub(crate) struct SegmentSpool {
     lock: Option<LockedFile>,
 }
 
-/// Returns the directory that has all spools for a location.
-fn find_location_dir(dirs: &CallerDirs, location: &BackupLocation) -> PathBuf {
-    let path: PathBuf = location.path().components().collect();
-    dirs.state.join("follow").join(compute_short_hash(path.as_os_str().as_bytes()))
+/// Returns the directories with the spools for a location. Earlier versions named them by the path as it was spelled.
+fn list_location_dirs(dirs: &CallerDirs, location: &BackupLocation) -> [PathBuf; 2] {
+    let find_dir = |path: PathBuf| dirs.state.join("follow").join(compute_short_hash(path.as_os_str().as_bytes()));
+    [location.resolve(), location.path().components().collect()].map(find_dir)
 }
 
 /// Lists the spools for a location on this host.
 pub(crate) fn list_spool_paths(dirs: &CallerDirs, location: &BackupLocation) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(find_location_dir(dirs, location)).into_iter().flatten().flatten();
+    let entries =
+        BTreeSet::from(list_location_dirs(dirs, location)).into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }
 
 /// Returns the spool of a cluster. Its endpoints name it, because its ID is unknown while it is down.
 pub(crate) fn choose_spool_path(dirs: &CallerDirs, location: &BackupLocation, mut endpoints: Vec<String>) -> PathBuf {
     endpoints.sort();
-    find_location_dir(dirs, location).join(compute_short_hash(endpoints.join(",")))
+    let [resolved, spelled] =
+        list_location_dirs(dirs, location).map(|it| it.join(compute_short_hash(endpoints.join(","))));
+    if spelled.exists() { spelled } else { resolved }
 }
 
 fn open_private(path: &Path, options: &mut OpenOptions) -> io::Result<File> {

@@ -294,8 +294,13 @@ async fn filter_continued(
 }
 
 /// Compares the new snapshot with an older backup. A file that can be read cheaply must still have its hash.
-async fn compare_unchanged(ctx: &CallContext<'_>, new: &CheckedSnapshot, old: &BackupFile) -> Result<Option<HistoryMatch>> {
-    let has_changed = async { Ok(old.is_plain_file() && !hash_file(&old.path).await.is_ok_and(|sum| sum == old.metadata.sha256)) };
+async fn compare_unchanged(
+    ctx: &CallContext<'_>,
+    new: &CheckedSnapshot,
+    old: &BackupFile,
+) -> Result<Option<HistoryMatch>> {
+    let has_changed =
+        async { Ok(old.is_plain_file() && !hash_file(&old.path).await.is_ok_and(|sum| sum == old.metadata.sha256)) };
     if ctx.run_cancellable(has_changed).await? {
         return Err(BackupTargetError::Changed.into());
     }

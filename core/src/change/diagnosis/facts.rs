@@ -137,6 +137,7 @@ impl BackupFacts {
 }
 
 impl RecoveryWindow {
+    const SECOND: i64 = 1_000_000_000;
     /// The length of a gap that a leader election or a restart can cause.
     pub(crate) const SHORT_GAP: i64 = 10_000_000_000;
 
@@ -158,19 +159,28 @@ impl RecoveryWindow {
 
     /// Describes a span in whole seconds, in UTC. The start is rounded up, so that `--at` accepts both ends.
     pub(crate) fn describe_span((from, to): (UtcTimestamp, UtcTimestamp)) -> String {
-        let convert = chrono::DateTime::from_timestamp_nanos;
-        let (first, last) = (convert(from.0.saturating_add(999_999_999)), convert(to.0));
-        let has_second = first.timestamp() <= last.timestamp();
-        let (first, time) = if has_second { (first, "%T") } else { (convert(from.0), "%T%.3f") };
-        let day = if first.date_naive() == last.date_naive() { String::new() } else { last.format("%F ").to_string() };
-        format!("from {} {} to {day}{} UTC", first.format("%F"), first.format(time), last.format(time))
+        let first = from.0.saturating_add(Self::SECOND - 1);
+        if first / Self::SECOND <= to.0 / Self::SECOND {
+            Self::format_times(first, to.0, "%T")
+        } else {
+            Self::describe_exactly((from, to))
+        }
     }
 
     /// Describes a gap by the whole seconds around it, so that `--at` accepts both. A short one has milliseconds.
     pub(crate) fn describe_gap((before, after): (UtcTimestamp, UtcTimestamp)) -> String {
-        let (convert, is_short) = (chrono::DateTime::from_timestamp_nanos, after.0 - before.0 < Self::SHORT_GAP);
-        let (round_up, time) = if is_short { (0, "%T%.3f") } else { (999_999_999, "%T") };
-        let (first, last) = (convert(before.0), convert(after.0.saturating_add(round_up)));
+        match after.0 - before.0 < Self::SHORT_GAP {
+            true => Self::describe_exactly((before, after)),
+            false => Self::format_times(before.0, after.0.saturating_add(Self::SECOND - 1), "%T"),
+        }
+    }
+
+    fn describe_exactly((from, to): (UtcTimestamp, UtcTimestamp)) -> String {
+        Self::format_times(from.0, to.0, "%T%.3f")
+    }
+
+    fn format_times(from: i64, to: i64, time: &str) -> String {
+        let [first, last] = [from, to].map(chrono::DateTime::from_timestamp_nanos);
         let day = if first.date_naive() == last.date_naive() { String::new() } else { last.format("%F ").to_string() };
         format!("from {} {} to {day}{} UTC", first.format("%F"), first.format(time), last.format(time))
     }
@@ -181,7 +191,10 @@ impl std::fmt::Display for RecoveryWindow {
         let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else {
             return f.write_str("no recovery window: no base snapshot is followed by a change log");
         };
-        write!(f, "recovery window {}, ", Self::describe_span((first.0, last.1)))?;
+        // A first span without a whole second would seem to begin after its end.
+        let has_second = first.0.0.saturating_add(Self::SECOND - 1) / Self::SECOND <= first.1.0 / Self::SECOND;
+        let describe = if has_second { Self::describe_span } else { Self::describe_exactly };
+        write!(f, "recovery window {}, ", describe((first.0, last.1)))?;
         match self.list_gaps().as_slice() {
             [] => f.write_str("no gaps"),
             [gap] => write!(f, "with a gap {}", Self::describe_gap(*gap)),

@@ -86,12 +86,10 @@ impl Operation for BackupCopy {
         let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
         let (missing, copier) =
             (source.list_missing_in(&known), BackupCopier { from: &from, to: &to, recipients: &recipients });
-        // A copy of a location that was encrypted later on may have its old backups as they are.
-        let mut plain = missing
-            .iter()
-            .filter(|it| !it.metadata.is_encrypted() && source.check_plaintext(it.metadata.cluster_id).is_ok());
         if recipients.is_empty() && !allow_plaintext {
-            plain.try_for_each(|backup| known.check_plaintext(backup.metadata.cluster_id))?;
+            let snapshots = missing.iter().filter(|it| !it.metadata.is_encrypted()).map(|it| it.metadata.cluster_id);
+            let logs = source.logs.logs.iter().filter(|log| LogCopy::plan(log, &source, &known).has_plaintext());
+            snapshots.chain(logs.map(|log| log.manifest.cluster_id)).try_for_each(|id| known.check_plaintext(id))?;
         }
         let (mut copied, mut segments) = (Ok(missing.clone()), 0);
         if !dry_run {
@@ -100,7 +98,7 @@ impl Operation for BackupCopy {
         for log in &source.logs.logs {
             let count = match dry_run {
                 true => Ok(LogCopy::plan(log, &source, &known).segments.len()),
-                false => ctx.run_cancellable(copier.copy_log(ctx, log.manifest.history_id, allow_plaintext)).await,
+                false => ctx.run_cancellable(copier.copy_log(ctx, log.manifest.history_id)).await,
             };
             copied = copied.and_then(|copied| count.map(|count| segments += count).map(|()| copied));
         }

@@ -1,7 +1,6 @@
 //! `backup follow`: saves a base snapshot, and then every event of a cluster.
 
-use crate::backup::follow::settings::{DEFAULT_BASE_EVERY, DEFAULT_MERGE_EVERY, FollowOptions, check_period};
-use crate::backup::log::cleanup::DEFAULT_KEEP_CHANGES;
+use crate::backup::follow::settings::{FollowOptions, check_period};
 use crate::backup::follow::{follow_cluster, plan_follow};
 use crate::backup::retention::RetentionRules;
 use crate::backup::{BackupLocation, BackupRepository};
@@ -116,7 +115,7 @@ impl Operation for BackupFollow {
     type Report = FollowReport;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<FollowReport> {
-        let (start, options) = (Instant::now(), parse_options(&args)?);
+        let (start, options) = (Instant::now(), parse_options(ctx, &args)?);
         crate::allocator::return_freed_memory();
         ctx.require_cluster()?;
         let repository = BackupRepository::open(ctx, &BackupLocation::choose(ctx, args.folder)?)?;
@@ -145,7 +144,7 @@ impl Operation for BackupFollow {
     }
 }
 
-fn parse_options(args: &Args) -> Result<FollowOptions, BadArgument> {
+fn parse_options(ctx: &CallContext<'_>, args: &Args) -> Result<FollowOptions, BadArgument> {
     if args.max_lag < 1 {
         return Err(BadArgument::invalid("max_lag", "is less than 1", "pass a number of revisions, such as 20000"));
     }
@@ -155,16 +154,18 @@ fn parse_options(args: &Args) -> Result<FollowOptions, BadArgument> {
         }
         (given, old) => Ok(given.or(old)),
     };
-    // Nushell fills in defaults, so a value that equals one counts as not given.
-    let unless_default = |given: ElapsedTime, default| (given != default).then_some(given);
+    let if_given = |name, value: ElapsedTime| ctx.was_given(name).then_some(value);
     let counts = [args.keep_last, args.keep_hourly, args.keep_daily, args.keep_weekly, args.keep_monthly];
     Ok(FollowOptions {
         encrypt_to: args.encrypt_to.clone(),
         allow_plaintext: args.allow_plaintext,
-        keep_changes: check_period("keep_changes", unless_default(args.keep_changes, DEFAULT_KEEP_CHANGES))?,
+        keep_changes: check_period("keep_changes", if_given("keep_changes", args.keep_changes))?,
         keep_bases: Some(RetentionRules::parse(counts)?).filter(|_| counts.iter().any(Option::is_some)),
-        base_every: choose(("base_every", args.base_every), ("fold_every", unless_default(args.fold_every, DEFAULT_BASE_EVERY)))?,
-        merge_every: choose(("merge_every", args.merge_every), ("join_every", unless_default(args.join_every, DEFAULT_MERGE_EVERY)))?,
+        base_every: choose(("base_every", args.base_every), ("fold_every", if_given("fold_every", args.fold_every)))?,
+        merge_every: choose(
+            ("merge_every", args.merge_every),
+            ("join_every", if_given("join_every", args.join_every)),
+        )?,
         max_lag: args.max_lag,
         duration: check_period("duration", args.duration)?,
     })

@@ -316,13 +316,14 @@ impl SnapshotJob<'_> {
         (from, to): (&BackupRepository, &BackupRepository),
         history: HistoryId,
     ) -> Result<()> {
-        let copied =
-            BackupCopier { from, to, recipients: &self.recipients }.copy_log(ctx, history, self.allow_plaintext).await;
+        let copied = BackupCopier { from, to, recipients: &self.recipients }.copy_log(ctx, history).await;
         if self.rules.is_set() {
             let (logs, keep) =
                 (to.list_logs().await?.logs, read_rule(&ctx.require_settings()?.maintain, "keep_changes")?);
+            let sources = from.list_logs().await?.logs;
+            let source = sources.iter().find(|log| log.manifest.history_id == history);
             for log in logs.iter().filter(|log| log.manifest.history_id == history) {
-                ctx.run_cancellable(expire_copy(ctx, to, log, keep)).await?;
+                ctx.run_cancellable(expire_copy(ctx, to, (log, source), keep)).await?;
             }
         }
         copied.map(drop)

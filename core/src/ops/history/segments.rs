@@ -255,7 +255,7 @@ pub(super) fn list_location_routes(
         .zip(routes.iter().skip(1))
         .any(|(old, new)| old.history_id != new.history_id && new.base.time < old.time);
     if is_mixed {
-        catalog.find_newest(ctx.caller_dirs())?;
+        catalog.find_newest(ctx)?;
     }
     let Some(last) = routes.last() else { return Ok(routes) };
     let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
