@@ -38,7 +38,13 @@ pub(super) struct SingleMember {
 
 impl SingleMember {
     pub(super) fn start() -> Self {
-        SingleMember::start_with(|_| {})
+        let member = SingleMember::start_with(|_| {});
+        // A snapshot from before that counts as one of etcd 3.5.
+        wait_until("the member has a storage version", || {
+            let status = member.run_etcdctl("endpoint status -w json");
+            if status.contains(r#""storageVersion":"3.6"#) { Ok(()) } else { Err(status) }
+        });
+        member
     }
 
     /// Starts a member after a function has created its data directory.
