@@ -128,7 +128,11 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
     check_dry_run(words).map_err(CommandLineError::Argument)?;
     if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
         let help = format!("put the option after the command: etcdsh {} --allow CODE", call.entry.spec.name);
-        let error = BadArgument::invalid("allow", "must come after the command; before it, the option applies only to scripts", help);
+        let error = BadArgument::invalid(
+            "allow",
+            "must come after the command; before it, the option applies only to scripts",
+            help,
+        );
         return Err(CommandLineError::Argument(error));
     }
     let before = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
