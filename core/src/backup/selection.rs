@@ -169,7 +169,7 @@ impl BackupCatalog {
             _ if time > now => "it is in the future",
             _ if spans.iter().any(|(from, to)| (*from..=*to).contains(&time)) => "another base snapshot leads there",
             (None, _) => "it is before the first base snapshot",
-            (_, None) => "it is after the last time that is known",
+            (_, None) => "it is after the end of the recovery window",
             _ => "it is in a gap",
         };
         let mut choices: Vec<_> =
@@ -194,8 +194,8 @@ impl BackupCatalog {
         let advice = match choices.is_empty() {
             true => "pass a single backup from `backup list`".to_owned(),
             false => format!(
-                "the nearest states are {}{revisions}. Without `--at`, the newest state is used",
-                choices.join(", and ")
+                "for the nearest state, pass {}{revisions}. Without `--at`, the newest state is used",
+                choices.join(" or ")
             ),
         };
         let restorable = Self::describe_windows(logs.iter().copied()).join("; ");

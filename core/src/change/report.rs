@@ -256,7 +256,7 @@ impl ChangeReport {
             _ if planned == 0 => format!("{operation}: there is nothing to do"),
             (false, true) => {
                 let quorum = self.describe_new_quorum();
-                format!("dry run of {operation}: nothing was changed, and the change would not be refused{quorum}")
+                format!("dry run of {operation}: nothing was changed; the change would be allowed{quorum}")
             }
             (false, false) => {
                 let first = self.refusals.first().map(|refusal| format!(": {}", refusal.message)).unwrap_or_default();

@@ -169,7 +169,7 @@ mod tests {
           help:
         invalid_argument (keep):
           help: 0
-        age_unknown (age): 3600s
+        age_unknown (age): 1
           help: `--keep` `--revision`
         ");
     }

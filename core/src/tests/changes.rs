@@ -138,7 +138,7 @@ fn guards_refuse_dangerous_actions() {
       peer_scheme_differs: all other peer URLs use http, but https://10.0.0.7:2380 does not
         remedy: use an http URL; to change the scheme of all members, see 'From http to https' in docs/changes.md
     remove_member infra3 (3)
-      corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the quorum would depend on that member
+      corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the cluster would need that member for its quorum
         remedy: replace infra2 (2) first
     promote_member infra9 (9)
       learner_lagging: the learner is 500 log entries behind; at most 100 are allowed for a promotion
@@ -254,7 +254,7 @@ fn stopped_changes_name_cause_and_next_command() {
       because: interrupted
       help: run the command again to create a plan from the current state of the cluster
     outcome_unknown: member remove stopped after 1 of 2 steps
-      because: the response to remove_member was lost, and the cluster does not show its effect
+      because: the response to remove_member was lost, and the step does not seem to have been applied
       because: http://10.0.0.1:2379: the connection was lost before the response
       help: the request may still be applied; check `status` and `member list` before you run the command again
     cluster_mismatch: member remove stopped after 1 of 2 steps

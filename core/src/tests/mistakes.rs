@@ -100,7 +100,7 @@ fn another_members_process_is_not_stopped() {
         Error::from(crate::change::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
     });
     insta::assert_snapshot!(format_errors(refusals), @"
-    data_in_use: member replace was refused: the host of infra2 runs infra2 (2), not 9
+    data_in_use: member replace was refused: the host of infra2 runs the member infra2 (2), not 9
       help: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again. To override, pass `--allow data_in_use`
     ");
     // Old data of another member belongs to no current member.

@@ -93,7 +93,7 @@ fn process_and_data_must_belong_to_the_member() {
     data_in_use: the data directory of infra2 belongs to another cluster, 7
       remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data
     --
-    data_in_use: the host of infra2 runs infra3 (3), not 2
+    data_in_use: the host of infra2 runs the member infra3 (3), not 2
       remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
     data_in_use: the process on the host of infra2 is named infra3
@@ -107,7 +107,7 @@ fn process_and_data_must_belong_to_the_member() {
     --
     --
     --
-    data_in_use: the host of infra2 runs infra3 (3), not infra2
+    data_in_use: the host of infra2 runs the member infra3 (3), not infra2
       remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
     data_in_use: the data directory of infra2 belongs to infra3 (3), which is still a member of the cluster

@@ -265,7 +265,7 @@ fn all_commands_read_an_encrypted_backup_from_a_bucket() {
     let mut bytes = std::fs::read(server.path_of(&file)).unwrap();
     bytes[9000] ^= 1;
     server.put_object(&file, &bytes);
-    assert!(setup.run("backup list s3://bucket/prod --check").stdout.contains("SHA-256 is not"));
+    assert!(setup.run("backup list s3://bucket/prod --check").stdout.contains("SHA-256 does not match"));
 }
 
 #[test]

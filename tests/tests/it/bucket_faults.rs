@@ -124,7 +124,9 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
         }
     }
     // Killed between the snapshot and its metadata file. Leftovers stay for an hour, in case their run is still active.
-    setup.proxy.set_rule(|request| (request.method == "PUT" && request.target.ends_with(".json")).then_some(S3Fault::HoldBefore));
+    setup.proxy.set_rule(|request| {
+        (request.method == "PUT" && request.target.ends_with(".json")).then_some(S3Fault::HoldBefore)
+    });
     setup.proxy.run_until_held(&mut setup.command(&line));
     setup.proxy.clear();
     let uploads = server.count_uploads("bucket");

@@ -285,7 +285,7 @@ fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
     };
     refuse("1day", "before the first base");
     refuse("2200-01-01", "in the future");
-    refuse("0s", "after the last change");
+    refuse("0s", "after the end of the recovery window");
     // The continuous backup misses an event that is compacted.
     cluster.run_etcdctl(&["put", "/k/missed", "1"]);
     let in_gap = etcdsh_core::units::format_rfc3339(etcdsh_core::units::UtcTimestamp::now().0);

@@ -285,17 +285,17 @@ fn invalid_backups_are_listed_and_other_files_ignored() {
         .iter()
         .map(|invalid| format!("{}: {}", invalid.path.file_name().unwrap().to_string_lossy(), invalid.problem));
     insta::assert_snapshot!(problems.collect::<Vec<_>>().join("\n"), @r"
-    abc-20261127T123013Z.db: it cannot be read: Too many levels of symbolic links (os error 40)
-    abc-20261127T123012Z.db: its note cannot be read: it is not a file
-    abc-20261127T123011Z.db: it is a broken link
-    abc-20261127T123010Z.db: it is not a regular file
-    abc-20261127T123007Z.json: its snapshot is missing
-    abc-20261127T123006Z.db: it is a folder
-    abc-20261127T123005Z.db: its note cannot be read: missing field `time` at line 1 column 11
-    abc-20261127T123004Z.db: it has 4 bytes, but its note says 8
-    abc-20261127T123003Z.db: its note has format 2, but this etcdsh supports only 1
-    abc-20261127T123002Z.db: its note cannot be read: EOF while parsing an object at line 1 column 18
-    abc-20261127T123001Z.db: its note is missing
+    abc-20261127T123013Z.db: cannot read the snapshot: Too many levels of symbolic links (os error 40)
+    abc-20261127T123012Z.db: cannot read the metadata file: not a regular file
+    abc-20261127T123011Z.db: the snapshot is a broken symbolic link
+    abc-20261127T123010Z.db: the snapshot is not a regular file
+    abc-20261127T123007Z.json: the snapshot is missing
+    abc-20261127T123006Z.db: the snapshot is a directory
+    abc-20261127T123005Z.db: cannot read the metadata file: missing field `time` at line 1 column 11
+    abc-20261127T123004Z.db: the snapshot has 4 bytes, but the metadata file says 8
+    abc-20261127T123003Z.db: the metadata has format version 2, but this etcdsh supports only version 1
+    abc-20261127T123002Z.db: cannot read the metadata file: EOF while parsing an object at line 1 column 18
+    abc-20261127T123001Z.db: the metadata file is missing
     ");
     let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     let before: Vec<_> = names(directory.path()).into_iter().filter(|name| !name.contains("T123008Z")).collect();

@@ -126,11 +126,7 @@ fn a_finished_change_is_a_sentence_and_a_table() {
         true,
         "rolling-restart finished in 18.2 s: 3 of 3 voters are healthy",
     );
-    let dry = report(
-        Vec::new(),
-        true,
-        "dry run of rolling-restart: nothing was changed, and the change would not be refused",
-    );
+    let dry = report(Vec::new(), true, "dry run of rolling-restart: nothing was changed; the change would be allowed");
     let shown = [done, dry].map(|report| format_result(&report, columns_of("rolling-restart"), layout(80)));
     insta::assert_snapshot!(shown.join("\n\n----\n\n"), @"
     rolling-restart finished in 18.2 s: 3 of 3 voters are healthy
@@ -142,7 +138,7 @@ fn a_finished_change_is_a_sentence_and_a_table() {
 
     ----
 
-    dry run of rolling-restart: nothing was changed, and the change would not be refused
+    dry run of rolling-restart: nothing was changed; the change would be allowed
 
     plan:
     number  step

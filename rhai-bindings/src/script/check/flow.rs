@@ -128,7 +128,7 @@ impl FlowChecker<'_> {
                 let help = match self.script.find_functions(&function).next() {
                     Some(_) => "end the function with its result, or use return",
                     None if self.functions.changes_in_place(&function) => {
-                        "the function modifies its variable and returns nothing; call it in a separate statement, then use the variable"
+                        "the function modifies its variable in place; call it in a separate statement, then use the variable"
                     }
                     None => "call the function in a separate statement",
                 };
