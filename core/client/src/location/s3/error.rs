@@ -147,15 +147,15 @@ fn mentions_lock(body: &str) -> bool {
 
 /// Returns true if the same request may succeed later.
 pub(super) fn is_temporary(status: u16, body: &str) -> bool {
-    let code = find_text(body, "Code").unwrap_or_default();
+    let s3_code = find_text(body, "Code").unwrap_or_default();
     match status {
         // Completing an upload can fail after the status was sent. A bulk deletion has errors for single keys.
-        200 => !body.contains("<DeleteResult") && matches!(&*code, "InternalError" | "SlowDown"),
-        400 => code == "RequestTimeout",
+        200 => !body.contains("<DeleteResult") && matches!(&*s3_code, "InternalError" | "SlowDown"),
+        400 => s3_code == "RequestTimeout",
         409 => !mentions_lock(body),
         408 | 429 => true,
         501 => false,
-        _ => status >= 500 && code != "NotImplemented",
+        _ => status >= 500 && s3_code != "NotImplemented",
     }
 }
 
