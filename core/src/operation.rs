@@ -36,7 +36,7 @@ crate::args! {
         /// Read a continuous backup as of this point in time: a date and time, a time of day in UTC such as 14:05, or a
         /// duration before now.
         at: Option<crate::units::UtcTimestamp>,
-        /// File with the private keys for an encrypted backup; by default ETCDSH_IDENTITY, or identity in the settings.
+        /// File with the private keys for an encrypted backup; defaults to ETCDSH_IDENTITY, then to `identity` in config.toml.
         identity: Option<std::path::PathBuf>,
         /// Read a continuous backup as of this revision.
         revision: Option<i64>,

@@ -479,8 +479,8 @@ pub static SETTINGS: &[SettingRange] = &[
     SettingRange {
         names: &["experimental-*", "discovery", "discovery-proxy"],
         support: ReleaseRange::Before(release(3, 7, 0)),
-        remedy: "rename these flags before the upgrade; 3.6 supports each of them under its new name or in \
-                 --feature-gates",
+        remedy: "replace these flags before the upgrade: in 3.6, an experimental flag has a new name or a feature gate, and \
+                 v3 discovery replaces v2 discovery",
         source: UPGRADE_TO_3_7,
     },
     SettingRange {

@@ -17,6 +17,9 @@ pub(crate) struct BackupCatalog {
     pub(crate) logs: ChangeLogs,
 }
 
+/// The smallest step between two revisions that counts as the revision bump of a restore.
+pub(super) const MIN_REVISION_BUMP: i64 = 1_000_000;
+
 /// The backups of one cluster, for as long as its revisions follow each other.
 pub(crate) struct BackupHistory<'c> {
     pub(crate) id: HistoryId,
@@ -81,6 +84,17 @@ impl BackupHistory<'_> {
         of_backups.max(self.log.and_then(|log| log.manifest.find_last_time()))
     }
 
+    /// Returns true if a revision is so far ahead that it comes from a restore with a revision bump, not from writes.
+    pub(super) fn is_bumped_to(&self, (time, revision): (UtcTimestamp, Revision)) -> bool {
+        const MAX_REVISIONS_PER_SECOND: i64 = 100_000;
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| chain.revision);
+        let highest = self.backups.iter().map(|backup| backup.metadata.revision).chain(chains).max();
+        highest.zip(self.find_last_time()).is_some_and(|(highest, last)| {
+            let possible = ((time.0 - last.0) / SECOND).saturating_mul(MAX_REVISIONS_PER_SECOND);
+            revision.0 - highest.0 >= possible.clamp(MIN_REVISION_BUMP, 500 * MIN_REVISION_BUMP)
+        })
+    }
+
     /// Returns the first time at which the highest revision is known to have existed.
     fn find_last_write(&self) -> Option<UtcTimestamp> {
         let backups = self.backups.iter().map(|backup| (backup.metadata.revision, backup.metadata.timestamp()));
@@ -89,7 +103,7 @@ impl BackupHistory<'_> {
     }
 
     /// Returns true if it has had no write since another history began, and no sign of life either, or none for a day.
-    fn has_ended_before(&self, new: &BackupHistory<'_>) -> bool {
+    pub(super) fn has_ended_before(&self, new: &BackupHistory<'_>) -> bool {
         let (start, last) = (Some(new.find_first_time()), self.find_last_time());
         let day_later = last.map(|last| UtcTimestamp(last.0.saturating_add(24 * HOUR)));
         self.find_last_write() < start && (last < start || day_later < new.find_last_time())
@@ -166,7 +180,13 @@ impl BackupCatalog {
         let (histories, mut restores) = (self.list_histories(), Vec::new());
         for new in &histories {
             let mut sources = new.list_restore_sources();
-            sources.extend(list_recorded_sources(dirs, &histories, new.cluster_id, &new.find_origin()));
+            // A later history with the same cluster ID has lost the restored data.
+            if histories
+                .iter()
+                .all(|it| it.cluster_id != new.cluster_id || it.find_first_time() >= new.find_first_time())
+            {
+                sources.extend(list_recorded_sources(dirs, &histories, new.cluster_id, &new.find_origin()));
+            }
             for old in
                 histories.iter().filter(|old| old.id != new.id && !sources.is_empty() && old.has_ended_before(new))
             {
@@ -269,6 +289,21 @@ impl BackupCatalog {
             }
         }
         omissions
+    }
+
+    /// Warns that a history is not the last one in the location.
+    pub(crate) fn warn_of_later_history(&self, ctx: &CallContext<'_>, id: HistoryId) {
+        let histories = self.list_histories();
+        let Some(own) = histories.iter().find(|history| history.id == id) else { return };
+        let later = histories.iter().filter(|it| it.id != id && it.find_last_time() > own.find_last_time());
+        for route in later.filter_map(|history| self.find_newest_of(history.id)) {
+            ctx.warn(format!(
+                "this is read from an earlier history of cluster {}; for the later one of cluster {}, pass {}",
+                own.cluster_id,
+                route.cluster_id,
+                quote_argument(&route.to_name().to_string_lossy())
+            ));
+        }
     }
 
     /// Lists the file names of the snapshots that change logs need, or may be about to register.

@@ -18,7 +18,17 @@ pub(super) const SNAPSHOT_CORRUPTION_CODES: &[&str] = &[
     codes::PROTOBUF_DAMAGED,
     codes::RECORD_DAMAGED,
     codes::ROW_DAMAGED,
+    codes::SHA256_MISMATCH,
 ];
+
+/// Returns true if a backup has the SHA-256 of its metadata file. It needs no key.
+///
+/// # Errors
+/// The backup cannot be fetched.
+pub(super) async fn has_stored_sum(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<bool> {
+    let fetched = fetch_file(ctx, &backup.path).await?;
+    Ok(hash_file(fetched.data_path()).await.is_ok_and(|sum| sum == backup.metadata.sha256))
+}
 
 /// Reads a backup, and returns its problem, if any. Returns none if it was deleted meanwhile.
 ///

@@ -7,7 +7,7 @@
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
+use super::catalog::{BackupCatalog, BackupHistory, MIN_REVISION_BUMP, list_recorded_sources};
 use super::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, ReplayedEvents, TipMatch};
 use super::log::{ChangeLog, time_text};
 use super::metadata::BackupFile;
@@ -270,7 +270,10 @@ impl HistoryFinder<'_> {
         for history in &same_id {
             let is_continued = match self.recorded {
                 Some(recorded) => recorded == history.id,
-                None => self.is_continued(ctx, history, (snapshot, revision)).await,
+                None => {
+                    !history.is_bumped_to((time, revision))
+                        && self.is_continued(ctx, history, (snapshot, revision)).await
+                }
             };
             if is_continued {
                 let restored_from = history.list_restore_sources();
@@ -282,8 +285,13 @@ impl HistoryFinder<'_> {
                 };
             }
         }
-        let mut restored_from = list_recorded_sources(ctx.caller_dirs(), &others, cluster_id, &origin);
-        for history in &others {
+        // The record of a restore applies only to the first history of the restored cluster.
+        let mut restored_from = match same_id.is_empty() {
+            true => list_recorded_sources(ctx.caller_dirs(), &others, cluster_id, &origin),
+            false => Vec::new(),
+        };
+        let bumped = same_id.iter().filter(|it| it.is_bumped_to((time, revision)) && origin.is_same(&it.find_origin()));
+        for history in others.iter().chain(bumped).collect::<Vec<_>>() {
             if !restored_from.contains(&history.id) && is_restore_of(ctx, history, (snapshot, revision)).await {
                 restored_from.push(history.id);
             }
@@ -328,14 +336,13 @@ impl HistoryFinder<'_> {
     }
 }
 
-/// Returns true if a snapshot of a cluster with a new ID has the data of a history.
+/// Returns true if a snapshot of a cluster with a new ID or a bumped revision has the data of a history.
 async fn is_restore_of(
     ctx: &CallContext<'_>,
     history: &BackupHistory<'_>,
     (snapshot, revision): (&Path, Revision),
 ) -> bool {
     // Unrelated Kubernetes clusters create the same first keys. A revision bump, as restores make it, tells them apart.
-    const MIN_REVISION_BUMP: i64 = 1_000_000;
     let older =
         history.backups.iter().filter(|old| old.metadata.revision <= revision && old.metadata.history.is_some());
     for old in older.take(MAX_RESTORE_SOURCES) {

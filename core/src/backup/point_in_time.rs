@@ -8,7 +8,7 @@
 use std::fs::File;
 
 use super::catalog::BackupCatalog;
-use super::check::SNAPSHOT_CORRUPTION_CODES;
+use super::check::{SNAPSHOT_CORRUPTION_CODES, has_stored_sum};
 use super::identity::{HistoryId, LiveCluster, find_live_log};
 use super::log::RecoveryRoute;
 use super::log::segment::FetchedSegments;
@@ -21,7 +21,6 @@ use crate::change::engine::journal::list_runs;
 use crate::change::{ObserveDepth, observe_cluster};
 use crate::context::PointInTime;
 use crate::data_source::{DbFile, name_point_in_time, split_point_in_time};
-use crate::fetch::{fetch_file, hash_file};
 use crate::file::{FileWriteError, check_free_space};
 use crate::file_source;
 use crate::format::archive::DatabaseFile;
@@ -237,9 +236,7 @@ pub(crate) async fn read_state<T>(
     if let Some(other) =
         from_log.filter(|other| route.is_snapshot() && query.base.is_none() && other.base_path != route.base_path)
         && let Some(backup) = catalog.snapshots.backups.iter().find(|backup| backup.path == route.base_path)
-        && !hash_file(fetch_file(ctx, &backup.path).await?.data_path())
-            .await
-            .is_ok_and(|sum| sum == backup.metadata.sha256)
+        && !has_stored_sum(ctx, backup).await?
     {
         ctx.warn(format!("{} is corrupt, so the same revision is read from the change log", backup.path.display()));
         route = other;

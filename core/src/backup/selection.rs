@@ -82,10 +82,24 @@ impl BackupCatalog {
             .into());
         }
         let route = routes.pop().ok_or_else(|| self.refuse_limit(&logs, query))?;
-        if limit == PastLimit::End {
-            self.list_omissions(&route).into_iter().for_each(|omission| ctx.warn(omission));
+        match (limit, base, history) {
+            (PastLimit::End, ..) => self.list_omissions(&route).into_iter().for_each(|omission| ctx.warn(omission)),
+            (PastLimit::Time(time), None, None) if self.has_other_history_at(route.history_id, time) => {
+                let problem = format!("has several histories, and only one of them has {}", describe_limit(limit));
+                return Err(SeveralHistories::new(&self.location, problem, &[route]).into());
+            }
+            (PastLimit::Revision(_), None, None) => self.warn_of_later_history(ctx, route.history_id),
+            _ => {}
         }
         Ok(route)
+    }
+
+    /// Returns true if another history had begun by a time, and ran beside this one.
+    fn has_other_history_at(&self, id: HistoryId, time: UtcTimestamp) -> bool {
+        let histories = self.list_histories();
+        histories.iter().find(|own| own.id == id).is_some_and(|own| {
+            histories.iter().any(|it| it.id != id && it.find_first_time() <= time && !it.has_ended_before(own))
+        })
     }
 
     /// Finds a snapshot with a revision in each history whose change log does not have it.

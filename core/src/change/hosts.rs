@@ -239,7 +239,7 @@ pub(super) fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, 
         _ if host.process != HostProcessState::Running => return,
         (_, Some(called)) if called == name => return,
         (_, Some(called)) => {
-            format!("the process on the host of {name} is named {}", escape_word(called))
+            format!("etcd on the host of {name} runs with the member name {}", escape_word(called))
         }
         (data, None) => {
             let why = match data {

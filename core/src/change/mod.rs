@@ -57,7 +57,7 @@ crate::args! {
     pub struct ChangeOptions() {
         /// Show the plan and any refusals without changing anything.
         dry_run: bool,
-        /// Codes of the refusals to override.
+        /// Override the safety checks with these codes.
         allow: Vec<RefusalCode>,
         /// Timeout for each step.
         wait: ElapsedTime = "1min",

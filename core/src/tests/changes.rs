@@ -105,7 +105,7 @@ fn guards_refuse_dangerous_actions() {
         remedy: check `health` and `member list`
     add_member infra7
       quorum_at_risk: adding a voter would leave 2 of 4 voters healthy, but a quorum requires 3
-        remedy: add the member as a learner, start it, and promote it when it has caught up
+        remedy: repair or remove any voter that is down; then add the member as a learner, start it, and promote it when it has caught up
       server_would_refuse: etcd would reject the request: etcdserver: unhealthy cluster
         remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
     remove_member infra2 (2)

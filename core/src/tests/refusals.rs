@@ -96,7 +96,7 @@ fn process_and_data_must_belong_to_the_member() {
     data_in_use: the host of infra2 runs the member infra3 (3), not 2
       remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
-    data_in_use: the process on the host of infra2 is named infra3
+    data_in_use: etcd on the host of infra2 runs with the member name infra3
       remedy: correct the host and directories in the profile; if the member was replaced in the meantime, run the command again
     --
     data_in_use: cannot identify the process on the host of infra2: there are files, and none of them is a WAL file

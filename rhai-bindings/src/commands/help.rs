@@ -22,7 +22,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("status", "Show the version, database size and raft state of members"),
             ("quorum", "Show whether there is a quorum, and the failure tolerance"),
             ("doctor", "Diagnose current and upcoming problems, with remedies"),
-            ("can", "Check whether a member can be stopped or removed safely"),
+            ("can", "Check whether a member can be restarted or removed safely"),
             ("hash", "Compare the data of the members"),
             ("alarm", "List and disarm alarms"),
             ("report", "Write an HTML report about the cluster"),

@@ -48,7 +48,7 @@ pub struct Simulation {
 enum SimulationError {
     #[error("a replay or a test cannot connect to another cluster")]
     #[info(code = "not_recorded")]
-    #[help("use `etcd`, or connect to the profile that was recorded")]
+    #[help("use the predefined variable `etcd`, or connect with the profile that the recording was made with")]
     OtherCluster,
     #[error("{0} requires a recording")]
     #[info(code = "no_recording")]

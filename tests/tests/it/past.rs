@@ -293,7 +293,12 @@ fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
     cluster.run_etcdctl(&["compact", &user.read_revision().to_string()]);
     let missing = user.run("history /k/missed --profile prod");
     assert!(missing.stderr.contains("events in between are missing"), "{missing:?}");
-    user.stop_follower("backups", user.follow("backups", ""));
+    let follower = user.follow("backups", "");
+    wait_until("the change log continues after the gap", || {
+        let listed = user.run("backup list backups").stderr;
+        if listed.contains("with a gap") { Ok(()) } else { Err(listed) }
+    });
+    user.stop_follower("backups", follower);
     refuse(&in_gap, "in a gap");
     assert!(user.run("history --prefix /k/ --db backups").stderr.contains("has a gap"));
     user.fail(&format!("backup extract backups gap.db --revision {}", good.revision + 4), "not_restorable");

@@ -106,6 +106,15 @@ impl ChangeLog {
         self.manifest.chains.iter().rposition(is_old).map(|at| self.plan_expiry_before((at, time))).unwrap_or_default()
     }
 
+    /// Finds the base snapshot that takes the place of those that an expiry releases.
+    pub(crate) fn find_successor(&self, expiry: &LogExpiry) -> Option<&str> {
+        expiry.bases.first()?;
+        let mut bases = self.manifest.chains.iter().flat_map(|chain| &chain.bases);
+        let kept =
+            bases.find(|base| self.has_base(base) && expiry.bases.iter().all(|released| released.base != **base));
+        kept.map(|base| base.file.as_str())
+    }
+
     fn plan_expiry_before(&self, (first_kept, horizon): (usize, UtcTimestamp)) -> LogExpiry {
         let mut expiry = LogExpiry { horizon: Some(horizon), ..LogExpiry::default() };
         for (at, chain) in self.manifest.chains.iter().enumerate() {

@@ -38,7 +38,7 @@ pub struct AddMember {
 #[async_trait(?Send)]
 impl Action for AddMember {
     fn traits(&self) -> ActionTraits {
-        let remedy = "add the member as a learner, start it, and promote it when it has caught up";
+        let remedy = "repair or remove any voter that is down; then add the member as a learner, start it, and promote it when it has caught up";
         // etcd derives a new member's ID from its peer URLs and the current second. So a member that is added, removed and added again
         // within one second gets the removed ID, which is rejected.
         let temporary_codes = &[codes::MEMBER_NOT_FOUND];

@@ -254,7 +254,7 @@ impl SnapshotJob<'_> {
         }
         let (mut saved, mut outcomes, mut failure) = (SavedBackups::default(), Vec::new(), None);
         for (number, location) in locations.iter().enumerate() {
-            match Box::pin(self.save_in(ctx, location, &mut saved)).await {
+            match Box::pin(self.save_in(ctx, (location, locations), &mut saved)).await {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => {
                     return Err(error);
@@ -281,7 +281,7 @@ impl SnapshotJob<'_> {
     async fn save_in(
         &self,
         ctx: &CallContext<'_>,
-        location: &BackupLocation,
+        (location, all): (&BackupLocation, &[BackupLocation]),
         saved: &mut SavedBackups,
     ) -> Result<RetentionOutcome> {
         let repository = BackupRepository::open(ctx, location)?;
@@ -291,7 +291,8 @@ impl SnapshotJob<'_> {
             Some(snapshot) => (target.add_snapshot(ctx, snapshot).await?, &*snapshot),
             none => {
                 let live = LiveCluster::new(ctx.require_cluster()?, self.view);
-                let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
+                let copy = self.find_earlier_copy(ctx, &catalog, all).await;
+                let finder = HistoryFinder { catalog: copy.as_ref().unwrap_or(&catalog), live: &live, recorded: None };
                 let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
                 saved.log_source = catalog.find_log(backup.history_id()).map(|_| repository.clone());
                 (backup, &*none.insert(snapshot))
@@ -307,6 +308,28 @@ impl SnapshotJob<'_> {
             Some(source) => self.copy_log(ctx, (source, &repository), backup.history_id()).await.and(outcome),
             None => outcome,
         }
+    }
+
+    /// Finds another location with backups of this cluster ID, if this one has none, as after the loss of a host.
+    async fn find_earlier_copy(
+        &self,
+        ctx: &CallContext<'_>,
+        own: &BackupCatalog,
+        all: &[BackupLocation],
+    ) -> Option<BackupCatalog> {
+        let has_cluster =
+            |it: &BackupCatalog| it.list_histories().iter().any(|history| history.cluster_id == self.view.cluster_id);
+        if has_cluster(own) {
+            return None;
+        }
+        for location in all.iter().filter(|location| **location != own.location) {
+            // A location that cannot be read is reported when the backup is copied to it.
+            let Ok(repository) = BackupRepository::open(ctx, location) else { continue };
+            if let Some(catalog) = self.inspect_location(ctx, &repository).await.ok().filter(has_cluster) {
+                return Some(catalog);
+            }
+        }
+        None
     }
 
     /// Brings the copy of a change log up to date. If there are retention rules, its old part expires.

@@ -258,6 +258,9 @@ pub(super) fn list_location_routes(
         catalog.find_newest(ctx)?;
     }
     let Some(last) = routes.last() else { return Ok(routes) };
+    if base.is_none() {
+        catalog.warn_of_later_history(ctx, last.history_id);
+    }
     let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
     let newest = catalog.find_newest_of(last.history_id).filter(|newest| newest.revision > last.revision);
     if filter

@@ -48,10 +48,10 @@ impl SingleMember {
     }
 
     /// Starts a member after a function has created its data directory.
-    pub(super) fn start_with(prepare: impl FnOnce(&MemberConfig)) -> Self {
+    pub(super) fn start_with(prepare: impl FnOnce(&mut MemberConfig)) -> Self {
         let home = TestHome::new();
-        let config = MemberConfig::for_members(1, home.path(), false).remove(0);
-        prepare(&config);
+        let mut config = MemberConfig::for_members(1, home.path(), false).remove(0);
+        prepare(&mut config);
         let mut member = SingleMember { running: None, config, home };
         member.restart_after(|_| {});
         member

@@ -145,6 +145,7 @@ fn log_of_a_replaced_cluster_expires_except_for_its_last_state() {
 
     // Another host restores the cluster, so only the location can show where the new one came from.
     let new = SingleMember::start_with(|config| {
+        config.client_url.clone_from(&old.config.client_url);
         let members = format!("--initial-cluster {}={}", config.name, config.peer_url);
         let operator = BackupHost::without_profile(&host.location);
         operator.run_json(&format!("snapshot restore plan {} {members} --data-dirs restored", host.location));
@@ -161,4 +162,44 @@ fn log_of_a_replaced_cluster_expires_except_for_its_last_state() {
     assert_eq!(reader.read_keys(""), newest.keys);
     assert_eq!(parse_keys(&reader.run(&format!("keys --db {name} -o json"))), last.keys);
     reader.expect_error(&format!("keys --db {} --at {early}", host.location), "not_restorable");
+}
+
+#[test]
+fn restore_with_the_same_id_and_a_revision_bump_begins_a_history() {
+    let mut member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    member.put("/k", "0");
+    let last = host.save_backup("");
+    let members = format!("--name {0} --initial-cluster {0}={1}", member.config.name, member.config.peer_url);
+    let members = format!("{members} --initial-advertise-peer-urls {}", member.config.peer_url);
+    let restore = |member: &mut SingleMember, source: &str| {
+        member.restart_after(|data| {
+            std::fs::remove_dir_all(data).unwrap();
+            let options = "--initial-cluster-token same --bump-revision 1000000000 --mark-compacted";
+            host.run_json(&format!("snapshot restore {source} --data-dir {} {members} {options}", data.display()));
+        });
+    };
+    // The first restore gives the cluster the ID that the second one keeps.
+    restore(&mut member, &last);
+    let bumped = host.save_backup("");
+    member.put("/later", "paid");
+    let before = host.save_backup("");
+    restore(&mut member, &bumped);
+    host.save_backup("--keep-last 1");
+    assert!(Path::new(&before).exists());
+    assert_eq!(BackupHost::without_profile(&host.location).read_keys(""), member.read_state().keys);
+}
+
+#[test]
+fn empty_cluster_on_a_new_host_does_not_continue_the_history_of_the_copy() {
+    let mut member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let lost = member.put("/precious", "1");
+    host.save_backup(&format!("--also {copy}"));
+    std::fs::remove_dir_all(&host.location).unwrap();
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    member.put("/other", "1");
+    let new = member.put("/other", "2");
+    host.run(&format!("backup run --also {copy} --keep-last 1"));
+    check_choices(&copy, [&lost, &new]);
 }

@@ -44,3 +44,32 @@ fn follow_deletes_what_its_dry_run_lists_when_the_profile_gets_the_rules() {
     process.wait_for(BASE_SAVED, 4);
     assert!(!process.stop().contains("deleted") && before.iter().all(|path| path.exists()));
 }
+
+#[test]
+fn older_base_snapshot_is_used_and_kept_if_the_next_one_is_corrupt() {
+    let member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    let process = host.start_follow("--base-every 3s");
+    member.put("/k", "1");
+    process.wait_for(BASE_SAVED, 2);
+    process.stop();
+    let process = host.spawn_follow("");
+    let last = member.put("/k", "2");
+    host.wait_until_stored(&last);
+    process.stop();
+    let mut snapshots = host.list_snapshots();
+    let oldest = snapshots.pop().unwrap();
+    for path in snapshots {
+        let mut bytes = std::fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        std::fs::write(path, bytes).unwrap();
+    }
+    assert_eq!(host.read_keys(""), last.keys);
+
+    let_seconds_pass(3);
+    let process = host.spawn_follow("--keep-changes 1s --keep-last 1");
+    process.wait_for("is corrupt", 1);
+    process.stop();
+    assert!(std::fs::exists(oldest).unwrap() || host.run("backup list --check").status.success());
+    assert_eq!(host.read_keys(""), last.keys);
+}

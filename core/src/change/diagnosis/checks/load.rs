@@ -209,7 +209,7 @@ fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
         _ if watchers >= 10_000 => format!("the member has {watchers} watchers, which use a lot of memory"),
         _ => return None,
     };
-    let remedy = "find the clients that create the watchers; `lease list` shows leases without keys";
+    let remedy = "find the clients that open the watches, and check that they read and close them";
     Some(
         ClusterFinding::new(Info, FindingCode::MANY_WATCHERS_OR_LEASES, message, remedy)
             .with_evidence("watchers", watchers),

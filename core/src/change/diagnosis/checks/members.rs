@@ -80,7 +80,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             "check the logs of the voters, and the network between their peer ports".to_owned()
         } else {
             format!(
-                "{}; if a majority is permanently lost, restore with `snapshot restore plan FILE`",
+                "{}; if a majority is permanently lost, plan a restore with `snapshot restore plan FILE`",
                 suggest_start(&stopped, facts.has_hosts)
             )
         };

@@ -578,7 +578,7 @@ enum HostMismatch {
     #[error("{member} and {other} have the same data directory, {data_dir} on {host_name}")]
     #[help("correct `hosts` in the profile: each member needs its own data directory")]
     SharedDataDir { member: String, other: String, data_dir: String, host_name: String },
-    #[error("the etcd process on the host of {member} is named {called}")]
+    #[error("etcd on the host of {member} runs with the member name {called}")]
     #[help(
         "check each member's host and directories in the profile. If they are correct and that host should run \
          {member}, first change the member name in its etcd configuration"
