@@ -573,6 +573,9 @@ impl PlanRefused {
     fn suggest_remedies(&self) -> Option<String> {
         let remedies = remove_duplicates(self.refusals.iter().map(|r| r.remedy.as_str()), |a, b| a == b);
         let codes = remove_duplicates(self.refusals.iter().map(|r| r.code.word()), |a, b| a == b);
-        Some(format!("{}. To override, pass `--allow {}`", remedies.join("; "), codes.join(",")))
+        // Only etcdsh's own check is skipped, not that of the server.
+        let is_predicted = self.refusals.iter().any(|r| r.code == RefusalCode::ServerWouldRefuse);
+        let purpose = if is_predicted { "To send the request anyway" } else { "To override" };
+        Some(format!("{}. {purpose}, pass `--allow {}`", remedies.join("; "), codes.join(",")))
     }
 }

@@ -339,7 +339,7 @@ pub(crate) fn resolve_time(
 #[error("this host has no record of the revision that cluster {cluster} had at {}{}", format_minutes(at.0), self.describe_oldest())]
 #[info(code = "time_unknown", argument = *argument)]
 #[help(
-    "etcdsh records the revision whenever it runs a change; use a later time, or pass a revision: `history KEY` \
+    "etcdsh records the revision each time it modifies the cluster; use a later time, or pass a revision: `history KEY` \
      lists the revisions of a key"
 )]
 struct RevisionTimeUnknown {

@@ -32,7 +32,7 @@ impl ClusterChange for CompactOperation {
                   that still need them must be restarted. Compaction does not shrink the database files; run \
                   `defrag` for that.\n\n\
                   etcd does not store the time of a revision. `--age` and `--at` therefore rely on the revisions \
-                  that etcdsh records on this host with every change.",
+                  that etcdsh records on this host each time it modifies the cluster.",
         search: &["etcdctl", "compaction", "history", "revision", "space", "mvcc"],
         examples: &[
             example!("Keep the last 10,000 revisions", keep = 10_000),
@@ -80,7 +80,7 @@ impl ClusterChange for CompactOperation {
                 )
             }
             _ => {
-                let help = "pass exactly one of `--revision`, `--keep` and `--age`";
+                let help = "pass exactly one of `--revision`, `--keep`, `--age` and `--at`";
                 return Err(BadArgument::invalid(
                     "revision",
                     "is missing, or is combined with `--keep` or `--age`",
@@ -113,7 +113,9 @@ impl ClusterChange for CompactOperation {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("this host has no record of the revision that cluster {cluster} had {} ago", age.to_words())]
 #[info(code = "age_unknown", argument = "age")]
-#[help("pass `--keep` or `--revision`, or try again later; etcdsh records the current revision with every change")]
+#[help(
+    "pass `--keep` or `--revision`; etcdsh knows only the revisions that it recorded when it modified the cluster from this host"
+)]
 struct RevisionAgeUnknown {
     age: ElapsedTime,
     cluster: ClusterId,
@@ -162,9 +164,9 @@ mod tests {
         ];
         insta::assert_snapshot!(summarize_errors(errors), @"
         invalid_argument (revision): `--age` `--keep`
-          help: `--age` `--keep` `--revision`
+          help: `--age` `--at` `--keep` `--revision`
         invalid_argument (revision): `--age` `--keep`
-          help: `--age` `--keep` `--revision`
+          help: `--age` `--at` `--keep` `--revision`
         invalid_argument (revision): 100 101
           help:
         invalid_argument (keep):

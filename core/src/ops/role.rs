@@ -307,7 +307,7 @@ impl ClusterChange for RoleRevoke {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the role {role} has no permission for {keys}")]
+#[error("the role {role} has no permission that is defined for {keys}")]
 #[info(code = "permission_not_found", argument = "key", sent = SendState::Never)]
 #[help(if known.is_empty(), "the role has no permissions at all")]
 #[help("the role has these permissions: {}", known.join("; "))]

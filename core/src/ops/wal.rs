@@ -83,7 +83,7 @@ record! {
         term: i64,
         /// ID of the member that this member voted for in that term, in hex; null if it did not vote.
         vote: Option<MemberId>,
-        /// Last stored commit index. A killed member may have known a newer one.
+        /// Last stored commit index. After a crash, the real commit index may be higher.
         commit: i64,
         /// WAL files, in order.
         files: Vec<WalFile>,

@@ -76,7 +76,7 @@ fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgument> {
         return Err(BadArgument::invalid(
             "rows",
             "contains an item that is not a map",
-            "pass rows, such as etcd.health()",
+            "pass an array of maps, such as the result of etcd.health()",
         ));
     }
     let mut maps = rows.iter().filter_map(Dynamic::read_lock::<Map>);

@@ -455,7 +455,7 @@ enum FollowError {
     #[info(code = "backup_in_progress", argument = "folder", retryable)]
     #[help("one process per host is enough; on another host, `backup follow` waits as a standby")]
     InProgress { location: BackupLocation },
-    #[error("the continuous backup ended while it could not record")]
+    #[error("the continuous backup stopped while it was unable to record events")]
     #[info(code = source.code())]
     #[help("{help}earlier events can still be restored", help = source.help_before("; "))]
     NotRecording { source: Error },

@@ -68,7 +68,7 @@ record! {
         /// The result in a few lines.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
-        /// Done, or warning if an older backup has a higher revision, or an expired one another history: the cluster has lost data.
+        /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a different history.
         #[role(Verdict)]
         verdict: BackupVerdict,
         /// The new backup; null for a dry run.
@@ -97,16 +97,16 @@ impl Operation for BackupRun {
         summary: "Save a verified snapshot to a directory or a bucket, and delete expired ones.",
         details: "The file name has the cluster ID and the time, and a JSON metadata file with the same name describes \
                   the backup. Only one `backup run` at a time uses a directory for the same cluster. It also removes \
-                  what a killed run has left. If one of several locations fails, the others get the backup, and the \
+                  the files of an interrupted run. If one of several locations fails, the others get the backup, and the \
                   command fails.\n\n\
                   Older backups are deleted only if the new one is valid and continues their history. The newest valid \
                   backup, the one with the highest revision, renamed backups, and base snapshots that a change log \
                   needs are always kept. A backup from before a loss of data, or one that cannot be read, is kept with \
-                  a warning. In a bucket, nothing is deleted under an object lock, or while the clocks differ by more \
+                  a warning. In a bucket, nothing is deleted under an object lock, or while the clocks of this host and the server differ by more \
                   than five minutes.\n\n\
-                  Hours, days, weeks (from Monday) and months are in UTC, and only those with a backup count. If the \
+                  Hours, days, weeks (from Monday) and months are in UTC. Periods without a backup are not counted. If the \
                   cluster lost data in such a period, its backup with the highest revision is kept too. The newest \
-                  corrupt backup is kept while it is among the latest.",
+                  corrupt backup is kept for analysis, until newer backups displace it.",
         search: &["snapshot", "retention", "prune", "rotate", "schedule", "cron", "s3", "bucket", "encrypt", "age"],
         multi_cluster: on_multiple_clusters(ClusterPace::Limited, &["folder", "also"]),
         examples: &[

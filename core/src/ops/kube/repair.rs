@@ -31,7 +31,7 @@ impl ClusterChange for KubeRepair {
                   The command saves a snapshot and then restores the newest readable version of the object. If \
                   etcd's history has no readable version, the key is deleted. Nothing is written if the key is \
                   modified in the meantime.\n\n\
-                  Values that an API server may be able to read are refused: intact protobuf, JSON or YAML (also in \
+                  The command refuses to change a value that an API server may still read: intact protobuf, JSON or YAML (also in \
                   base64), CBOR, and encrypted data.",
         search: &["kubernetes", "k8s", "unreadable", "corrupt", "malformed", "damaged", "object"],
         examples: &[

@@ -44,7 +44,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             if status.damage.len() > 1 { format!(" (and {} more)", status.damage.len() - 1) } else { String::new() };
         let message = format!("some backups cannot be restored: {first}{more}");
         let remedy = format!(
-            "run `backup list {} --check`; put the files back from a copy, or delete what is left of them",
+            "run `backup list {} --check` to list the affected backups; replace their files from a copy, or delete those backups",
             quote_argument(location)
         );
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_CORRUPT, message, remedy));

@@ -90,10 +90,10 @@ fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
     let is_stalled = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
     let message = match (failed, pending.map(to_integer)) {
         (Some(failed), _) => {
-            format!("number of failed writes in a sample of {:.1} s: {failed}", facts.window.as_secs_f64())
+            format!("writes are failing: {failed} failed within {:.1} s", facts.window.as_secs_f64())
         }
         (None, Some(pending @ 1..)) if is_stalled => {
-            format!("the member is not applying any writes; number of pending writes: {pending}")
+            format!("the member is not applying any writes, with {pending} pending")
         }
         _ => return None,
     };
