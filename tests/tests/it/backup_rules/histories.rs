@@ -185,7 +185,7 @@ fn restore_with_the_same_id_and_a_revision_bump_begins_a_history() {
     member.put("/later", "paid");
     let before = host.save_backup("");
     restore(&mut member, &bumped);
-    host.save_backup("--keep-last 1");
+    assert_eq!(host.run("backup run --keep-last 1").status.code(), Some(3));
     assert!(Path::new(&before).exists());
     assert_eq!(BackupHost::without_profile(&host.location).read_keys(""), member.read_state().keys);
 }
