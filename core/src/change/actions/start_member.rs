@@ -190,8 +190,8 @@ pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -
 #[error("the closure finished, but {member} is not serving requests")]
 #[info(code = "not_started", member)]
 #[help(
-    "check the member's log for the cause. Old data or an old process on the host can prevent the start. The closure \
-     is not called again to clean these up, so archive the data and stop the process manually, then resume the run"
+    "check the member's log. If an old etcd process or data directory is in the way, stop the process, move the \
+     directory aside, and then resume the run; resuming does not repeat this cleanup"
 )]
 pub(crate) struct StartNotSeen {
     pub(crate) member: String,

@@ -136,12 +136,15 @@ impl Operation for MaintainOperation {
                   is not installed.\n\n\
                   A failed step does not stop the others. Defragmentation is skipped if the cluster is unhealthy or \
                   no new backup was saved.\n\n\
-                  The settings are in the table [profiles.NAME.maintain]: every, keep_last, keep_hourly, keep_daily, \
-                  keep_weekly, keep_monthly, defrag, defrag_allow, quota, drill_every, etcd, ignore, sample and \
-                  follow, and for `backup follow` also keep_changes and base_every. Without settings, no backup is \
+                  The settings are under [profiles.NAME.maintain] in config.toml. `every` is the interval between runs. \
+                  `keep_last`, `keep_hourly`, `keep_daily`, `keep_weekly` and `keep_monthly` are the retention rules. \
+                  `defrag` is the condition for defragmenting a member, and `defrag_allow` and `quota` are its options. \
+                  `drill_every` is the interval between test restores, and `etcd` the version for them. `ignore` and \
+                  `sample` apply to `doctor`. `follow`, `keep_changes` and `base_every` configure the continuous \
+                  backup. Without settings, no backup is \
                   deleted and no member is defragmented.\n\n\
                   A problem is listed in the column `news` when it appears, gets worse or is resolved, and affects \
-                  the verdict as long as it is open. If two runs overlap, even on different hosts, one does the work \
+                  the verdict until it is resolved. If two runs overlap, even on different hosts, one does the work \
                   and the other returns the verdict busy.",
         multi_cluster: Some(MultiCluster {
             pace: ClusterPace::Limited,
