@@ -7,7 +7,7 @@ use super::metadata::{
 };
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
-use crate::change::revision_samples::was_restored_from;
+use crate::change::revision_samples::find_first_revision;
 use crate::data_source::name_point_in_time;
 use crate::format::changes::PastLimit;
 
@@ -109,19 +109,24 @@ impl BackupHistory<'_> {
         self.find_last_write() < start && (last < start || day_later < new.find_last_time())
     }
 
-    /// Lists the candidates for the newest state: one, unless backups of earlier versions show that the revision went back.
+    /// Lists the candidates for the newest state: one, unless the revision went back between backups that were not compared.
     fn list_newest_routes(&self) -> Vec<RecoveryRoute> {
         let mut routes: Vec<_> = self.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
         routes.extend(self.log.iter().flat_map(|log| log.list_last_routes()));
         // For the same revision, the later snapshot has the later users and roles.
         let highest =
             routes.iter().max_by_key(|route| (route.revision, route.base.time, route.segments.len())).cloned();
-        let has_lineage = |route: &RecoveryRoute| {
-            self.backups.iter().any(|backup| backup.path == route.base_path && backup.metadata.lineage.is_some())
+        let find_since = |route: &RecoveryRoute| {
+            let base = self.backups.iter().find(|backup| backup.path == route.base_path)?;
+            base.metadata.lineage.as_ref().map(|lineage| lineage.since)
         };
         let latest = routes.into_iter().max_by_key(|route| route.time);
         let is_reset = |latest: &RecoveryRoute| Some(latest.revision) < highest.as_ref().map(|it| it.revision);
-        let is_proven = |latest: &RecoveryRoute| has_lineage(latest) && highest.as_ref().is_some_and(has_lineage);
+        // A job that may only write to a location compares nothing, and each of its backups is the first one for it.
+        let is_proven = |latest: &RecoveryRoute| {
+            let highest = highest.as_ref().filter(|highest| find_since(highest).is_some());
+            find_since(latest).zip(highest).is_some_and(|(since, highest)| since <= highest.time)
+        };
         let after_reset = latest.filter(|latest| is_reset(latest) && !is_proven(latest));
         highest.into_iter().chain(after_reset).collect()
     }
@@ -136,23 +141,22 @@ struct HistoryRestore {
 }
 
 /// Lists the histories that a cluster was restored from, as this host has recorded it. That record has only cluster IDs, so it decides
-/// among several histories with one ID only by their URLs.
+/// among several histories with one ID only by their URLs. A cluster below its first revision has lost the restored data.
 pub(super) fn list_recorded_sources(
     dirs: &CallerDirs,
-    histories: &[BackupHistory<'_>],
-    cluster_id: ClusterId,
-    origin: &ClusterOrigin,
+    histories: &[&BackupHistory<'_>],
+    (cluster_id, origin): (ClusterId, &ClusterOrigin),
+    revision: Revision,
 ) -> Vec<HistoryId> {
     let is_certain = |old: &&BackupHistory<'_>| {
         old.find_origin().is_known_same(origin)
             || histories.iter().all(|other| other.id == old.id || other.cluster_id != old.cluster_id)
     };
-    histories
-        .iter()
-        .filter(|old| was_restored_from(dirs, cluster_id, old.cluster_id))
-        .filter(is_certain)
-        .map(|old| old.id)
-        .collect()
+    let is_source = |old: &&BackupHistory<'_>| {
+        let first = || find_first_revision(dirs, vec![old.cluster_id.to_string()], cluster_id);
+        old.cluster_id != cluster_id && first().is_some_and(|first| first <= revision)
+    };
+    histories.iter().copied().filter(is_source).filter(is_certain).map(|old| old.id).collect()
 }
 
 impl BackupCatalog {
@@ -185,7 +189,9 @@ impl BackupCatalog {
                 .iter()
                 .all(|it| it.cluster_id != new.cluster_id || it.find_first_time() >= new.find_first_time())
             {
-                sources.extend(list_recorded_sources(dirs, &histories, new.cluster_id, &new.find_origin()));
+                let (all, cluster) = (histories.iter().collect::<Vec<_>>(), (new.cluster_id, &new.find_origin()));
+                let lowest = new.backups.iter().map(|backup| backup.metadata.revision).min();
+                sources.extend(lowest.into_iter().flat_map(|it| list_recorded_sources(dirs, &all, cluster, it)));
             }
             for old in
                 histories.iter().filter(|old| old.id != new.id && !sources.is_empty() && old.has_ended_before(new))
@@ -216,6 +222,12 @@ impl BackupCatalog {
             }
         }
         found
+    }
+
+    /// Returns the newest history with the origin of a planned backup. It compares no data.
+    pub(crate) fn guess_history(&self, planned: &BackupFile) -> Option<HistoryId> {
+        let is_earlier = |backup: &&BackupFile| backup.metadata.verified && backup.is_related_to(planned);
+        self.snapshots.backups.iter().find(is_earlier).map(BackupFile::history_id)
     }
 
     pub(crate) fn find_log(&self, id: HistoryId) -> Option<&ChangeLog> {
@@ -339,18 +351,22 @@ impl BackupCatalog {
     /// follows all others.
     ///
     /// # Errors
-    /// The newest snapshot is encrypted, or a change log that is newer still.
+    /// A history has encrypted data, and no unencrypted snapshot of the same cluster follows it.
     pub(crate) fn check_plaintext(&self, cluster_id: ClusterId) -> Result<()> {
-        let has_own = self.snapshots.backups.iter().any(|backup| backup.metadata.cluster_id == cluster_id);
-        let is_relevant = |id: ClusterId| id == cluster_id || !has_own;
-        let newest = self.snapshots.backups.iter().find(|backup| is_relevant(backup.metadata.cluster_id));
-        let is_encrypted_later = |log: &ChangeLog| {
-            is_relevant(log.manifest.cluster_id)
-                && log.manifest.is_encrypted
-                && log.manifest.find_last_time() > newest.map(|backup| backup.metadata.timestamp())
+        let histories = self.list_histories();
+        let has_own = histories.iter().any(|history| history.cluster_id == cluster_id);
+        let relevant: Vec<_> = histories.iter().filter(|it| it.cluster_id == cluster_id || !has_own).collect();
+        let ends_encrypted = |history: &&BackupHistory<'_>| {
+            let of_backups = history.backups.iter().find(|backup| backup.metadata.is_encrypted());
+            let of_log =
+                history.log.filter(|log| log.manifest.is_encrypted).and_then(|it| it.manifest.find_last_time());
+            let encrypted = of_backups.map(|backup| backup.metadata.timestamp()).max(of_log);
+            let origin = history.find_origin();
+            let successors = relevant.iter().filter(|it| !has_own || it.find_origin().is_same(&origin));
+            let plain = successors.filter_map(|it| it.backups.iter().find(|backup| !backup.metadata.is_encrypted()));
+            encrypted > plain.map(|backup| backup.metadata.timestamp()).max()
         };
-        if newest.is_some_and(|backup| backup.metadata.is_encrypted()) || self.logs.logs.iter().any(is_encrypted_later)
-        {
+        if relevant.iter().any(ends_encrypted) {
             return Err(PlaintextRefused { location: self.location.clone() }.into());
         }
         Ok(())

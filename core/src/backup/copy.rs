@@ -2,6 +2,7 @@
 
 use super::catalog::BackupCatalog;
 use super::directory::BackupJob;
+use super::history_map::HistoryMap;
 use super::identity::HistoryId;
 use super::log::copy::LogCopy;
 use super::metadata::{BackupFile, file_name};
@@ -16,6 +17,7 @@ pub(crate) struct BackupCopier<'c> {
     pub(crate) to: &'c BackupRepository,
     /// The keys for data that are not encrypted yet.
     pub(crate) recipients: &'c Recipients,
+    pub(crate) histories: &'c HistoryMap,
 }
 
 impl BackupCatalog {
@@ -28,7 +30,8 @@ impl BackupCatalog {
 }
 
 impl BackupCopier<'_> {
-    /// Copies snapshots. One that has changed is left out, and the first such failure is returned at the end.
+    /// Copies snapshots that already have the histories of the target. One that has changed is left out, and the first such failure is
+    /// returned at the end.
     ///
     /// # Errors
     /// A snapshot was not copied.
@@ -70,13 +73,15 @@ impl BackupCopier<'_> {
         }
     }
 
-    /// Copies what the target lacks of the change log of a history, with its base snapshots. Returns the number of segments.
+    /// Copies what the target lacks of the change log of a history, with its base snapshots. The ID is that in the target. Returns the
+    /// number of segments.
     ///
     /// # Errors
     /// A location failed, or a segment is corrupt. All other segments are copied then.
     pub(crate) async fn copy_log(&self, ctx: &CallContext<'_>, history: HistoryId) -> Result<usize> {
         repeat_if_moved(async || {
-            let (from, mut to) = (self.from.read_catalog().await?, self.to.read_catalog_if_any().await?);
+            let from = self.histories.apply_to(self.from.read_catalog().await?);
+            let mut to = self.to.read_catalog_if_any().await?;
             let Some(log) = from.find_log(history) else { return Ok(0) };
             let mut bases = from.list_missing_in(&to);
             bases.retain(|backup| log.has_base_named(&file_name(&backup.path)));

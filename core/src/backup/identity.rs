@@ -33,6 +33,12 @@ const MAX_RESTORE_SOURCES: usize = 8;
 #[serde(transparent)]
 pub(crate) struct HistoryId(pub(crate) ClusterId);
 
+impl HistoryId {
+    pub(super) fn derive(text: &str) -> Self {
+        HistoryId(compute_short_hash(text).parse().unwrap_or(ClusterId(0)))
+    }
+}
+
 impl std::fmt::Display for HistoryId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
@@ -262,19 +268,21 @@ impl HistoryFinder<'_> {
         (time, revision): (UtcTimestamp, Revision),
     ) -> BackupLineage {
         let (cluster_id, origin) = (self.live.cluster_id(), self.live.origin().clone());
-        let (mut same_id, others): (Vec<_>, Vec<_>) =
-            self.catalog.list_histories().into_iter().partition(|history| history.cluster_id == cluster_id);
+        let histories = self.catalog.list_histories();
+        let mut same_id: Vec<_> = histories.iter().filter(|history| history.cluster_id == cluster_id).collect();
         same_id.sort_by_key(|history| {
-            (!origin.is_same(&history.find_origin()), std::cmp::Reverse(history.find_last_time()))
+            let is_elsewhere = !origin.is_same(&history.find_origin());
+            (Some(history.id) != self.recorded, is_elsewhere, std::cmp::Reverse(history.find_last_time()))
         });
         for history in &same_id {
-            let is_continued = match self.recorded {
-                Some(recorded) => recorded == history.id,
-                None => {
-                    !history.is_bumped_to((time, revision))
-                        && self.is_continued(ctx, history, (snapshot, revision)).await
-                }
-            };
+            let is_continued = !history.is_bumped_to((time, revision))
+                && match (self.recorded, history.log) {
+                    // The watch may not have noticed a restore yet.
+                    (Some(recorded), Some(log)) if recorded == history.id => {
+                        !matches!(match_log(self.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)))
+                    }
+                    _ => self.is_continued(ctx, history, (snapshot, revision)).await,
+                };
             if is_continued {
                 let restored_from = history.list_restore_sources();
                 return BackupLineage {
@@ -285,21 +293,11 @@ impl HistoryFinder<'_> {
                 };
             }
         }
-        // The record of a restore applies only to the first history of the restored cluster.
-        let mut restored_from = match same_id.is_empty() {
-            true => list_recorded_sources(ctx.caller_dirs(), &others, cluster_id, &origin),
-            false => Vec::new(),
-        };
-        let bumped = same_id.iter().filter(|it| it.is_bumped_to((time, revision)) && origin.is_same(&it.find_origin()));
-        for history in others.iter().chain(bumped).collect::<Vec<_>>() {
-            if !restored_from.contains(&history.id) && is_restore_of(ctx, history, (snapshot, revision)).await {
-                restored_from.push(history.id);
-            }
-        }
+        let all: Vec<_> = histories.iter().collect();
+        let restored_from = find_restore_sources(ctx, &all, (cluster_id, &origin), (snapshot, (time, revision))).await;
         // Two jobs that meet a new history at the same time choose the same ID.
         let known: Vec<_> = same_id.iter().filter(|it| origin.is_same(&it.find_origin())).map(|it| it.id).collect();
-        let hash = compute_short_hash(format!("{cluster_id} {origin:?} {known:?}"));
-        let history_id = self.recorded.unwrap_or(HistoryId(hash.parse().unwrap_or(cluster_id)));
+        let history_id = HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"));
         BackupLineage { history_id, since: time, restored_from, origin }
     }
 
@@ -325,15 +323,41 @@ impl HistoryFinder<'_> {
             Some(old) => compare_with_backup(ctx, snapshot, old).await.ok().flatten(),
             None => None,
         };
-        let (own, other) = (self.live.origin(), history.find_origin());
-        match comparison {
-            Some(HistoryMatch::Differs) => false,
-            _ if tip == TipMatch::Verified => true,
-            Some(HistoryMatch::SameRows) => true,
-            Some(HistoryMatch::SomeRows | HistoryMatch::SameKeys) => own.shares_urls(&other),
-            Some(HistoryMatch::NoEvidence) | None => own.is_same(&other),
+        tip == TipMatch::Verified && comparison != Some(HistoryMatch::Differs)
+            || is_same_history(comparison, self.live.origin(), &history.find_origin())
+    }
+}
+
+/// Decides from a comparison of data whether two backups have one history. The weaker it is, the more their origins must agree.
+pub(super) fn is_same_history(comparison: Option<HistoryMatch>, own: &ClusterOrigin, other: &ClusterOrigin) -> bool {
+    match comparison {
+        Some(HistoryMatch::Differs) => false,
+        Some(HistoryMatch::SameRows) => true,
+        Some(HistoryMatch::SomeRows | HistoryMatch::SameKeys) => own.shares_urls(other),
+        Some(HistoryMatch::NoEvidence) | None => own.is_same(other),
+    }
+}
+
+/// Finds the histories that a cluster was restored from, by a snapshot that continues none of them.
+pub(super) async fn find_restore_sources(
+    ctx: &CallContext<'_>,
+    histories: &[&BackupHistory<'_>],
+    (cluster_id, origin): (ClusterId, &ClusterOrigin),
+    (snapshot, (time, revision)): (&Path, (UtcTimestamp, Revision)),
+) -> Vec<HistoryId> {
+    // The record of a restore applies only to the first history of the restored cluster.
+    let mut sources = match histories.iter().all(|history| history.cluster_id != cluster_id) {
+        true => list_recorded_sources(ctx.caller_dirs(), histories, (cluster_id, origin), revision),
+        false => Vec::new(),
+    };
+    for history in histories {
+        let is_candidate = history.cluster_id != cluster_id
+            || history.is_bumped_to((time, revision)) && origin.is_same(&history.find_origin());
+        if is_candidate && !sources.contains(&history.id) && is_restore_of(ctx, history, (snapshot, revision)).await {
+            sources.push(history.id);
         }
     }
+    sources
 }
 
 /// Returns true if a snapshot of a cluster with a new ID or a bumped revision has the data of a history.

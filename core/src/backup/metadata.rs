@@ -107,6 +107,10 @@ impl BackupMetadata {
         to_timestamp(self.time)
     }
 
+    pub(crate) fn to_point(&self) -> (UtcTimestamp, Revision) {
+        (self.timestamp(), self.revision)
+    }
+
     /// Returns true if this snapshot was complete before another one was requested. Only then a lower revision of that one is a loss.
     pub(crate) fn precedes(&self, later: &BackupMetadata) -> bool {
         self.timestamp() <= later.started.unwrap_or(later.timestamp())

@@ -13,6 +13,7 @@ pub(crate) mod copy;
 pub(crate) mod directory;
 pub(crate) mod follow;
 pub(crate) mod hints;
+pub(crate) mod history_map;
 pub(crate) mod identity;
 pub(crate) mod log;
 pub(crate) mod metadata;

@@ -183,7 +183,7 @@ impl CheckedSnapshot {
     }
 
     /// Returns the path of the local file, which is valid as long as this value.
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }

@@ -218,11 +218,6 @@ pub(crate) fn find_first_revision(dirs: &CallerDirs, of: Vec<String>, cluster: C
     restored.filter(|(id, ..)| *id == cluster.to_string()).map(|(_, revision, _)| Revision(revision)).max()
 }
 
-/// Returns true if this host has recorded that a cluster was restored from the data of another one.
-pub(crate) fn was_restored_from(dirs: &CallerDirs, cluster: ClusterId, source: ClusterId) -> bool {
-    cluster != source && descendants(dirs, vec![source.to_string()]).contains(&cluster.to_string())
-}
-
 /// Returns these sources and the IDs of all clusters restored from them, directly or indirectly.
 pub(crate) fn descendants(dirs: &CallerDirs, of: Vec<String>) -> Vec<String> {
     let (mut left, mut visited) = (of, Vec::new());

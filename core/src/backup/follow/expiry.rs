@@ -3,11 +3,10 @@
 use super::ownership::LogClaimer;
 use super::settings::FollowSettings;
 use crate::backup::catalog::BackupCatalog;
-use crate::backup::check::has_stored_sum;
 use crate::backup::directory::BackupJob;
 use crate::backup::identity::HistoryId;
 use crate::backup::log::ChangeLog;
-use crate::backup::log::cleanup::LogExpiry;
+use crate::backup::log::cleanup::expire_idle_log;
 use crate::backup::log::spool::SegmentSpool;
 use crate::backup::log::writer::LogWriter;
 use crate::backup::metadata::{BackupFile, file_name};
@@ -28,32 +27,7 @@ pub(super) async fn clean_log(
         log = writer.read_log().await?;
     }
     let expiry = log.plan_expiry(log.manifest.choose_keep_changes(settings.keep_changes), writer.repository.now());
-    check_successor(ctx, &writer.repository, &log, &expiry).await?;
-    let expired = writer.expire(ctx, &expiry).await;
-    expired.and(writer.delete_merged(ctx, &log, &expiry).await).and(merged).map(|_| !expiry.bases.is_empty())
-}
-
-/// Reads the base snapshot that an expiry relies on. If it is corrupt, the older ones are still needed.
-async fn check_successor(
-    ctx: &CallContext<'_>,
-    repository: &BackupRepository,
-    log: &ChangeLog,
-    expiry: &LogExpiry,
-) -> Result<()> {
-    let Some(name) = log.find_successor(expiry) else { return Ok(()) };
-    let catalog = repository.read_catalog().await?;
-    match catalog.snapshots.backups.iter().find(|backup| file_name(&backup.path) == name) {
-        Some(backup) if has_stored_sum(ctx, backup).await? => Ok(()),
-        _ => Err(SuccessorCorrupt { path: repository.location.path().join(name) }.into()),
-    }
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the base snapshot {} is corrupt, so the older ones are kept", path.display())]
-#[info(code = "chain_broken")]
-#[help("put the file back from a copy, or delete it")]
-struct SuccessorCorrupt {
-    path: PathBuf,
+    writer.clean_log(ctx, &log, &expiry).await.and(merged).map(|_| !expiry.bases.is_empty())
 }
 
 /// Selects the base snapshots of a history that neither a change log nor a rule needs.
@@ -105,10 +79,7 @@ pub(super) async fn clean_location(
     for &(log, keep, _) in managed.iter().filter(|(log, ..)| log.manifest.history_id != own) {
         let expiry = log.plan_final_expiry(keep, now);
         if !expiry.is_empty() && claimer.is_free(&log.to_entry(), &spool.id).await? {
-            check_successor(ctx, repository, log, &expiry).await?;
-            let other = LogWriter::claim(repository, log.to_entry(), &spool.id).await?;
-            let expired = other.expire(ctx, &expiry).await.and(other.delete_merged(ctx, log, &expiry).await);
-            other.release().await.and(expired)?;
+            expire_idle_log(ctx, (repository, log), &expiry, &spool.id).await?;
             is_changed = true;
         }
     }

@@ -454,7 +454,7 @@ impl<'k> Housekeeper<'k> {
                 return Err(error);
             }
         }
-        let claimed = self.claimer.claim_history((history, backup.metadata.cluster_id), spool, &settings).await?;
+        let claimed = self.claimer.claim_history(backup, spool, &settings).await?;
         let path = self.claimer.repository.location.path().to_owned();
         let writer = Arc::new(claimed.ok_or(ChangeLogError::Replaced { path })?);
         self.shared.lock_state().writer = Some(Arc::clone(&writer));

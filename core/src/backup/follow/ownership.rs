@@ -10,6 +10,7 @@ use crate::backup::log::manifest::{LogChain, LogManifest, ManifestEntry, read_ne
 use crate::backup::log::recent::{MAX_RECENT_REVISIONS, RecentEvents, TipMatch};
 use crate::backup::log::spool::{ChainPosition, SegmentSpool};
 use crate::backup::log::writer::{LogWriter, SendMode};
+use crate::backup::metadata::BackupFile;
 use crate::backup::prelude::*;
 
 pub(super) enum ClaimOutcome {
@@ -168,23 +169,27 @@ impl LogClaimer {
     /// Claims the log of the history that a new base snapshot continues or begins. Returns none if another process writes it.
     pub(super) async fn claim_history(
         &mut self,
-        (history, cluster_id): (HistoryId, ClusterId),
+        base: &BackupFile,
         spool: &SegmentSpool,
         settings: &FollowSettings,
     ) -> Result<Option<LogWriter>> {
+        let history = base.history_id();
         self.identified = Some(history);
-        let known = self.repository.list_logs().await?.logs.into_iter().find(|log| log.manifest.history_id == history);
-        let entry = match known {
+        let logs = self.repository.list_logs().await?.logs;
+        let entry = match logs.iter().find(|log| log.manifest.history_id == history) {
             Some(log) => log.to_entry(),
             None => {
                 let mut newest = read_newest(&self.repository, history).await?;
                 newest.problems.pop().filter(|_| newest.entry.is_none()).map_or(Ok(()), Err)?;
-                let new = ManifestEntry {
-                    number: 0,
-                    modified: UtcTimestamp(0),
-                    manifest: LogManifest::new(history, cluster_id),
+                let mut manifest = LogManifest::new(history, base.metadata.cluster_id);
+                // A restore must not shorten the recovery window.
+                let is_earlier = |old: &&LogManifest| {
+                    let mut lineage = base.metadata.lineage.iter();
+                    lineage.any(|it| it.restored_from.contains(&old.history_id) || it.origin.is_same(&old.origin))
                 };
-                newest.entry.unwrap_or(new)
+                let earlier = logs.iter().map(|log| &log.manifest).filter(is_earlier);
+                manifest.keep_seconds = earlier.max_by_key(|old| old.find_last_time()).and_then(|old| old.keep_seconds);
+                newest.entry.unwrap_or(ManifestEntry { number: 0, modified: UtcTimestamp(0), manifest })
             }
         };
         if self.is_free(&entry, &spool.id).await? {

@@ -14,6 +14,7 @@ use super::segment::{LogSegment, PartIndex, SEGMENT_DIR, SegmentName, SegmentRan
 use super::spool::{SENT_DIR, SegmentSpool};
 use super::writer::LogWriter;
 use super::{ChangeLog, ChangeLogs, LOG_DIR};
+use crate::backup::check::has_stored_sum;
 use crate::backup::metadata::{BackupFile, file_name};
 use crate::backup::prelude::*;
 use crate::format::encryption::Recipients;
@@ -107,7 +108,7 @@ impl ChangeLog {
     }
 
     /// Finds the base snapshot that takes the place of those that an expiry releases.
-    pub(crate) fn find_successor(&self, expiry: &LogExpiry) -> Option<&str> {
+    fn find_successor(&self, expiry: &LogExpiry) -> Option<&str> {
         expiry.bases.first()?;
         let mut bases = self.manifest.chains.iter().flat_map(|chain| &chain.bases);
         let kept =
@@ -195,12 +196,59 @@ async fn delete_oldest<'n>(directory: &Location, names: &'n [String], deleted: &
     result
 }
 
+/// Reads the base snapshot that an expiry relies on. If it is corrupt, the older ones are still needed.
+async fn check_successor(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    log: &ChangeLog,
+    expiry: &LogExpiry,
+) -> Result<()> {
+    let Some(name) = log.find_successor(expiry) else { return Ok(()) };
+    let catalog = repository.read_catalog().await?;
+    match catalog.snapshots.backups.iter().find(|backup| file_name(&backup.path) == name) {
+        Some(backup) if has_stored_sum(ctx, backup).await? => Ok(()),
+        _ => Err(SuccessorCorrupt { path: repository.location.path().join(name) }.into()),
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the base snapshot {} is corrupt, so the older ones are kept", path.display())]
+#[info(code = "chain_broken")]
+#[help("put the file back from a copy, or delete it")]
+struct SuccessorCorrupt {
+    path: PathBuf,
+}
+
+/// Becomes the writer of a log that has none, for as long as it takes to delete what has expired.
+///
+/// # Errors
+/// As for [`LogWriter::clean_log`].
+pub(crate) async fn expire_idle_log(
+    ctx: &CallContext<'_>,
+    (repository, log): (&BackupRepository, &ChangeLog),
+    expiry: &LogExpiry,
+    writer_id: &str,
+) -> Result<()> {
+    if expiry.is_empty() {
+        return Ok(());
+    }
+    let writer = LogWriter::claim(repository, log.to_entry(), writer_id).await?;
+    let cleaned = writer.clean_log(ctx, log, expiry).await;
+    writer.release().await.and(cleaned)
+}
+
 impl LogWriter {
-    /// Takes what has expired out of the manifest, and deletes it.
+    /// Deletes what has expired, and the segments that were merged.
     ///
     /// # Errors
-    /// The writer was replaced, or the location failed.
-    pub(crate) async fn expire(&self, ctx: &CallContext<'_>, expiry: &LogExpiry) -> Result<()> {
+    /// The writer was replaced, the location failed, or the oldest base snapshot that would remain is corrupt.
+    pub(crate) async fn clean_log(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
+        check_successor(ctx, &self.repository, log, expiry).await?;
+        self.expire(ctx, expiry).await.and(self.delete_merged(ctx, log, expiry).await)
+    }
+
+    /// Takes what has expired out of the manifest, and deletes it.
+    pub(super) async fn expire(&self, ctx: &CallContext<'_>, expiry: &LogExpiry) -> Result<()> {
         if expiry.is_empty() {
             return Ok(());
         }
@@ -257,10 +305,7 @@ impl LogWriter {
     }
 
     /// Deletes the oldest segments that were merged, those of replaced writers once they have expired, and old manifest entries.
-    ///
-    /// # Errors
-    /// The writer was replaced, or the location failed.
-    pub(crate) async fn delete_merged(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
+    pub(super) async fn delete_merged(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
         let (directory, manifest) = (self.log_dir().join(SEGMENT_DIR), &log.manifest);
         let is_unused = |file: &String| {
             SegmentName::parse(file).is_some_and(|SegmentName { number, chain, part, .. }| {

@@ -4,6 +4,7 @@
 use std::io::{Seek, SeekFrom};
 
 use super::ChangeLog;
+use super::cleanup::{LogExpiry, expire_idle_log};
 use super::manifest::{BaseSnapshot, BaseState, LogChain, LogManifest, ManifestEntry};
 use super::merged::MergedWriter;
 use super::proof::add_span;
@@ -93,6 +94,11 @@ impl<'c> LogCopy<'c> {
         if is_active && to.files.read_clock().await?.0 - entry.modified.0 <= to.location.takeover_timeout() {
             return Err(LogInUse { location: to.location.clone() }.into());
         }
+        // Segments without a manifest would look like a loss.
+        if entry.number == 0 && !self.segments.is_empty() {
+            entry.manifest.origin = source.origin.clone();
+            entry = LogWriter::claim(to, entry, COPY_WRITER).await?.last_entry().await;
+        }
         let problems = self.copy_segments(ctx, to, recipients).await?;
         let before = entry.manifest.clone();
         for chain in &self.chains {
@@ -150,30 +156,33 @@ impl<'c> LogCopy<'c> {
     }
 }
 
-/// Deletes what has expired in the copy of a change log, unless a `backup follow` writes it.
+/// Finds what has expired in the copy of a change log. Nothing has, if a `backup follow` writes it.
+pub(crate) fn plan_copy_expiry(
+    (log, source): (&ChangeLog, Option<&ChangeLog>),
+    keep: Option<ElapsedTime>,
+    now: UtcTimestamp,
+) -> LogExpiry {
+    if log.manifest.writer.as_ref().is_none_or(|writer| writer.id != COPY_WRITER) {
+        return LogExpiry::default();
+    }
+    // What the source still has would be copied again.
+    let oldest =
+        source.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|base| base.time).min();
+    let in_source = ElapsedTime(oldest.map_or(0, |oldest| now.0 - oldest.0));
+    log.plan_expiry(log.manifest.choose_keep_changes(keep).max(in_source), now)
+}
+
+/// Deletes what has expired in the copy of a change log.
 ///
 /// # Errors
-/// The location failed.
+/// The location failed, or the oldest base snapshot that would remain is corrupt.
 pub(crate) async fn expire_copy(
     ctx: &CallContext<'_>,
     to: &BackupRepository,
     (log, source): (&ChangeLog, Option<&ChangeLog>),
     keep: Option<ElapsedTime>,
 ) -> Result<()> {
-    if log.manifest.writer.as_ref().is_none_or(|writer| writer.id != COPY_WRITER) {
-        return Ok(());
-    }
-    // What the source still has would be copied again.
-    let oldest =
-        source.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|base| base.time).min();
-    let in_source = ElapsedTime(oldest.map_or(0, |oldest| to.now().0 - oldest.0));
-    let expiry = log.plan_expiry(log.manifest.choose_keep_changes(keep).max(in_source), to.now());
-    if expiry.is_empty() {
-        return Ok(());
-    }
-    let writer = LogWriter::claim(to, log.to_entry(), COPY_WRITER).await?;
-    let expired = writer.expire(ctx, &expiry).await.and(writer.delete_merged(ctx, log, &expiry).await);
-    writer.release().await.and(expired)
+    expire_idle_log(ctx, (to, log), &plan_copy_expiry((log, source), keep, to.now()), COPY_WRITER).await
 }
 
 /// Finds the copy of a base snapshot, which has another name if it was encrypted on the way.

@@ -108,11 +108,7 @@ pub(crate) async fn plan_rules(
     mut planned: BackupFile,
     rules: RetentionRules,
 ) -> Result<RetentionOutcome> {
-    let backups = &mut catalog.snapshots.backups;
-    let last = backups
-        .iter()
-        .find(|backup| backup.metadata.verified && backup.is_related_to(&planned))
-        .map(BackupFile::history_id);
+    let (last, backups) = (catalog.guess_history(&planned), &mut catalog.snapshots.backups);
     planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
     backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
     let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());

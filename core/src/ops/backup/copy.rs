@@ -3,6 +3,8 @@
 use super::list::{BackupRow, SAVED_CORRUPT, build_row};
 use crate::backup::catalog::BackupCatalog;
 use crate::backup::copy::BackupCopier;
+use crate::backup::history_map::HistoryMap;
+use crate::backup::log::ChangeLog;
 use crate::backup::log::copy::LogCopy;
 use crate::backup::target::choose_recipients;
 use crate::backup::{BackupLocation, BackupRepository};
@@ -84,8 +86,12 @@ impl Operation for BackupCopy {
         let source = ctx.run_cancellable(from.read_catalog()).await.map_err(rename("from"))?;
         let valid = count_valid(ctx, &source)?;
         let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
-        let (missing, copier) =
-            (source.list_missing_in(&known), BackupCopier { from: &from, to: &to, recipients: &recipients });
+        let unsent = ctx.run_cancellable(describe_unsent(ctx, &from, &source)).await?;
+        let histories = HistoryMap::build(ctx, (&source, &known), None).await;
+        ctx.check_cancelled()?;
+        let source = histories.apply_to(source);
+        let missing = source.list_missing_in(&known);
+        let copier = BackupCopier { from: &from, to: &to, recipients: &recipients, histories: &histories };
         if recipients.is_empty() && !allow_plaintext {
             let snapshots = missing.iter().filter(|it| !it.metadata.is_encrypted()).map(|it| it.metadata.cluster_id);
             let logs = source.logs.logs.iter().filter(|log| LogCopy::plan(log, &source, &known).has_plaintext());
@@ -110,6 +116,7 @@ impl Operation for BackupCopy {
         let mut lines: Vec<_> = copied.iter().map(|backup| format!("{verb} {}", backup.path.display())).collect();
         lines.push(format!("backups {done}: {}; already there: {}", copied.len(), valid - missing.len()));
         lines.extend((!source.logs.logs.is_empty()).then(|| format!("segments of the change log {done}: {segments}")));
+        lines.extend(unsent);
         Ok(BackupCopyReport {
             summary: lines.join("\n"),
             copied: copied.iter().map(build_row).collect(),
@@ -118,6 +125,20 @@ impl Operation for BackupCopy {
             took: start.elapsed().into(),
         })
     }
+}
+
+/// Describes the events that `backup follow` has on this host, and has not sent to the source.
+async fn describe_unsent(ctx: &CallContext<'_>, from: &BackupRepository, sent: &BackupCatalog) -> Result<Vec<String>> {
+    let find_end = |log: &ChangeLog| log.manifest.chains.last().map(|chain| chain.revision);
+    let describe = |log: &ChangeLog| {
+        let (end, last) = (find_end(sent.find_log(log.manifest.history_id)?)?, find_end(log)?);
+        (last > end).then(|| {
+            format!(
+                "not copied: the events after revision {end}, which `backup follow` has not sent from this host yet"
+            )
+        })
+    };
+    Ok(from.read_catalog_with_unsent(ctx).await?.logs.logs.iter().filter_map(describe).collect())
 }
 
 /// Counts the valid backups, and warns about the others.

@@ -8,8 +8,9 @@ use crate::backup::catalog::BackupCatalog;
 use crate::backup::copy::BackupCopier;
 use crate::backup::directory::{BackupDirError, BackupJob};
 use crate::backup::follow::settings::read_rule;
+use crate::backup::history_map::HistoryMap;
 use crate::backup::identity::{BackupLineage, ClusterOrigin, HistoryFinder, HistoryId, LiveCluster};
-use crate::backup::log::copy::expire_copy;
+use crate::backup::log::copy::{expire_copy, plan_copy_expiry};
 use crate::backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
 use crate::backup::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
 use crate::backup::target::{BackupTarget, CheckedSnapshot, choose_recipients};
@@ -210,8 +211,8 @@ struct SnapshotJob<'j> {
 struct SavedBackups {
     snapshot: Option<CheckedSnapshot>,
     backups: Vec<BackupFile>,
-    /// The first location, if it has a change log of the snapshot's history.
-    log_source: Option<BackupRepository>,
+    /// The location that got the snapshot first, with what it holds, and the new backup there.
+    source: Option<(BackupRepository, BackupCatalog, BackupFile)>,
 }
 
 impl SnapshotJob<'_> {
@@ -229,17 +230,39 @@ impl SnapshotJob<'_> {
     }
 
     async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
-        let (planned, mut outcomes) = (plan_backup(self.view, self.member)?, Vec::new());
+        let (planned, mut outcomes, mut first) = (plan_backup(self.view, self.member)?, Vec::new(), None);
         for location in locations {
             let repository = BackupRepository::open(ctx, location)?;
             let catalog = ctx.run_cancellable(repository.read_catalog_if_any()).await?;
             if self.recipients.is_empty() && !self.allow_plaintext {
                 catalog.check_plaintext(self.view.cluster_id)?;
             }
+            match &first {
+                Some(first) => self.plan_copy_expiry(ctx, (first, &catalog), &planned)?,
+                None if locations.len() > 1 => first = Some(repository.read_catalog_if_any().await?),
+                None => {}
+            }
             outcomes
                 .push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), self.rules)).await?);
         }
         Ok(outcomes)
+    }
+
+    /// Reports the files that have expired in the copy of the cluster's change log.
+    fn plan_copy_expiry(
+        &self,
+        ctx: &CallContext<'_>,
+        (from, to): (&BackupCatalog, &BackupCatalog),
+        planned: &BackupFile,
+    ) -> Result<()> {
+        let [source, copy] = [from, to].map(|it| it.find_log(it.guess_history(planned)?));
+        if let Some((log, source)) = copy.zip(source).filter(|_| self.rules.is_set()) {
+            let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
+            for path in plan_copy_expiry((log, Some(source)), keep, UtcTimestamp::now()).list_paths() {
+                ctx.inform(format!("would delete the expired file {}", path.display()));
+            }
+        }
+        Ok(())
     }
 
     /// Saves the backup in each location. One that fails does not keep it from the others.
@@ -254,7 +277,7 @@ impl SnapshotJob<'_> {
         }
         let (mut saved, mut outcomes, mut failure) = (SavedBackups::default(), Vec::new(), None);
         for (number, location) in locations.iter().enumerate() {
-            match Box::pin(self.save_in(ctx, (location, locations), &mut saved)).await {
+            match Box::pin(self.save_in(ctx, location, &mut saved)).await {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(error) if error.code() == codes::BACKUP_UNSOUND || ctx.cancel_token().is_cancelled() => {
                     return Err(error);
@@ -281,20 +304,25 @@ impl SnapshotJob<'_> {
     async fn save_in(
         &self,
         ctx: &CallContext<'_>,
-        (location, all): (&BackupLocation, &[BackupLocation]),
+        location: &BackupLocation,
         saved: &mut SavedBackups,
     ) -> Result<RetentionOutcome> {
         let repository = BackupRepository::open(ctx, location)?;
         let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?;
-        let catalog = self.inspect_location(ctx, &repository).await?;
-        let (backup, snapshot) = match &mut saved.snapshot {
-            Some(snapshot) => (target.add_snapshot(ctx, snapshot).await?, &*snapshot),
-            none => {
+        let (mut catalog, mut histories) = (self.inspect_location(ctx, &repository).await?, HistoryMap::default());
+        let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
+            (Some(snapshot), Some((_, source, first))) => {
+                histories = HistoryMap::build(ctx, (source, &catalog), Some((first, snapshot.path()))).await;
+                snapshot.metadata.lineage.clone_from(&first.metadata.lineage);
+                histories.apply_to_backup(&mut snapshot.metadata);
+                (target.add_snapshot(ctx, snapshot).await?, &*snapshot)
+            }
+            (none, _) => {
                 let live = LiveCluster::new(ctx.require_cluster()?, self.view);
-                let copy = self.find_earlier_copy(ctx, &catalog, all).await;
-                let finder = HistoryFinder { catalog: copy.as_ref().unwrap_or(&catalog), live: &live, recorded: None };
+                let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
                 let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
-                saved.log_source = catalog.find_log(backup.history_id()).map(|_| repository.clone());
+                catalog.snapshots.backups.insert(0, backup.clone());
+                saved.source = Some((repository.clone(), catalog, backup.clone()));
                 (backup, &*none.insert(snapshot))
             }
         };
@@ -304,49 +332,28 @@ impl SnapshotJob<'_> {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
         }
         drop(target);
-        match saved.log_source.as_ref().filter(|source| source.location != *location) {
-            Some(source) => self.copy_log(ctx, (source, &repository), backup.history_id()).await.and(outcome),
-            None => outcome,
-        }
-    }
-
-    /// Finds another location with backups of this cluster ID, if this one has none, as after the loss of a host.
-    async fn find_earlier_copy(
-        &self,
-        ctx: &CallContext<'_>,
-        own: &BackupCatalog,
-        all: &[BackupLocation],
-    ) -> Option<BackupCatalog> {
-        let has_cluster =
-            |it: &BackupCatalog| it.list_histories().iter().any(|history| history.cluster_id == self.view.cluster_id);
-        if has_cluster(own) {
-            return None;
-        }
-        for location in all.iter().filter(|location| **location != own.location) {
-            // A location that cannot be read is reported when the backup is copied to it.
-            let Ok(repository) = BackupRepository::open(ctx, location) else { continue };
-            if let Some(catalog) = self.inspect_location(ctx, &repository).await.ok().filter(has_cluster) {
-                return Some(catalog);
+        match &saved.source {
+            Some((from, source, first))
+                if from.location != *location && source.find_log(first.history_id()).is_some() =>
+            {
+                let copier =
+                    BackupCopier { from, to: &repository, recipients: &self.recipients, histories: &histories };
+                self.copy_log(ctx, &copier, first.history_id()).await.and(outcome)
             }
+            _ => outcome,
         }
-        None
     }
 
     /// Brings the copy of a change log up to date. If there are retention rules, its old part expires.
-    async fn copy_log(
-        &self,
-        ctx: &CallContext<'_>,
-        (from, to): (&BackupRepository, &BackupRepository),
-        history: HistoryId,
-    ) -> Result<()> {
-        let copied = BackupCopier { from, to, recipients: &self.recipients }.copy_log(ctx, history).await;
+    async fn copy_log(&self, ctx: &CallContext<'_>, copier: &BackupCopier<'_>, history: HistoryId) -> Result<()> {
+        let in_copy = copier.histories.get(history);
+        let copied = copier.copy_log(ctx, in_copy).await;
         if self.rules.is_set() {
-            let (logs, keep) =
-                (to.list_logs().await?.logs, read_rule(&ctx.require_settings()?.maintain, "keep_changes")?);
-            let sources = from.list_logs().await?.logs;
+            let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
+            let (logs, sources) = (copier.to.list_logs().await?.logs, copier.from.list_logs().await?.logs);
             let source = sources.iter().find(|log| log.manifest.history_id == history);
-            for log in logs.iter().filter(|log| log.manifest.history_id == history) {
-                ctx.run_cancellable(expire_copy(ctx, to, (log, source), keep)).await?;
+            for log in logs.iter().filter(|log| log.manifest.history_id == in_copy) {
+                ctx.run_cancellable(expire_copy(ctx, copier.to, (log, source), keep)).await?;
             }
         }
         copied.map(drop)

@@ -135,6 +135,31 @@ impl HistoryDigest {
         Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect(), oldest_keys })
     }
 
+    /// Returns the oldest keys, and the revision before which the store had no others.
+    fn list_oldest_keys(&self) -> (BTreeSet<(i64, u32)>, i64) {
+        let oldest: BTreeSet<_> = self.oldest_keys.iter().flatten().filter_map(|text| parse_pair(text)).collect();
+        let complete_before = match (&self.oldest_keys, oldest.last()) {
+            (None, _) => 0,
+            (_, Some((created, _))) if oldest.len() >= OLDEST_KEYS => *created,
+            _ => {
+                self.spans.last().and_then(|text| parse_pair::<u64>(text)).map_or(0, |(last, _)| last.saturating_add(1))
+            }
+        };
+        (oldest, complete_before)
+    }
+
+    /// Returns true if the digest of a later store shows that it has another history. This finds less than [`Self::compare_with`].
+    #[must_use]
+    pub fn is_contradicted_by(&self, later: &HistoryDigest) -> bool {
+        let ((own, complete_before), (other, _)) = (self.list_oldest_keys(), later.list_oldest_keys());
+        let is_new =
+            |key: &(i64, u32)| key.0 < complete_before && later.compacted >= self.compacted && !own.contains(key);
+        // Without a compaction, the first span is the same in all digests that have a second one.
+        let has_first_span = |digest: &HistoryDigest| digest.compacted == 0 && digest.spans.len() > 1;
+        other.iter().any(is_new)
+            || has_first_span(self) && has_first_span(later) && self.spans.first() != later.spans.first()
+    }
+
     /// Compares a later store with this history. A digest that cannot be parsed matches no store.
     ///
     /// # Errors
@@ -146,14 +171,7 @@ impl HistoryDigest {
         let Some(newest) = own.last().map(|(last, _)| *last).filter(|last| *last <= range.newest_revision()) else {
             return Ok(HistoryMatch::Differs);
         };
-        let oldest: BTreeSet<(i64, u32)> =
-            self.oldest_keys.iter().flatten().filter_map(|text| parse_pair(text)).collect();
-        // The digest has every key that was created before this revision.
-        let complete_before = match (&self.oldest_keys, oldest.last()) {
-            (None, _) => 0,
-            (_, Some((created, _))) if oldest.len() >= OLDEST_KEYS => *created,
-            _ => newest.saturating_add(1),
-        };
+        let (oldest, complete_before) = self.list_oldest_keys();
         let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
         let (mut has_same_key, mut is_contradicted) = (false, false);
         for_each_put(image, |revision, sum, pair| {
@@ -251,6 +269,19 @@ mod tests {
             assert!(is_continued(last, i64::MAX) && is_continued(last + 9, last + 1), "{old:?}");
             assert!(!is_continued(last - 1, i64::MAX) && (2..=last).all(|fork| !is_continued(last + 9, fork)));
         }
+    }
+
+    #[test]
+    fn digests_alone_show_other_first_rows_and_other_keys() {
+        let read = |revisions: &[i64], fork| with_store(revisions, fork, 0, HistoryDigest::read);
+        for last in [2, 17, 33, 34, 150] {
+            let old = read(&list_until(last), i64::MAX);
+            assert!(!old.is_contradicted_by(&read(&list_until(last + 90), last + 1)));
+            assert_eq!(old.is_contradicted_by(&read(&list_until(last + 90), 2)), last >= 33);
+        }
+        let compact = |revisions: &[i64]| with_store(revisions, i64::MAX, 4, HistoryDigest::read);
+        assert!(compact(&[2, 4]).is_contradicted_by(&compact(&[2, 3, 4, 5])));
+        assert!(!compact(&[2, 4]).is_contradicted_by(&compact(&[4, 5])));
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use etcdsh_tests::{get_column, wait_until_within};
+use etcdsh_tests::{find_free_port, get_column, wait_until_within};
+use rstest::rstest;
 
 use super::fixtures::*;
 
@@ -35,9 +36,8 @@ fn check_choices(location: &str, states: [&ObservedState; 2]) {
 
 #[test]
 fn twins_with_one_id_never_get_or_delete_each_others_data() {
-    let (mut first, mut twin) = (SingleMember::start(), None);
-    first.restart_after(|data| twin = Some(SingleMember::start_with(|config| copy_dir(data, &config.data_dir))));
-    let (twin, host) = (twin.unwrap(), BackupHost::for_dir(&first));
+    let (first, twin) = start_twins();
+    let host = BackupHost::for_dir(&first);
     let twin_host = BackupHost::new(&twin, &host.location);
     twin_host.write_profile("[profiles.prod.maintain]\nfollow = true");
     first.put("/owner", "first");
@@ -144,13 +144,7 @@ fn log_of_a_replaced_cluster_expires_except_for_its_last_state() {
     let first_base = host.list_snapshots().pop().unwrap();
 
     // Another host restores the cluster, so only the location can show where the new one came from.
-    let new = SingleMember::start_with(|config| {
-        config.client_url.clone_from(&old.config.client_url);
-        let members = format!("--initial-cluster {}={}", config.name, config.peer_url);
-        let operator = BackupHost::without_profile(&host.location);
-        operator.run_json(&format!("snapshot restore plan {} {members} --data-dirs restored", host.location));
-        copy_dir(operator.home.path().join("restored/m1.etcd"), &config.data_dir);
-    });
+    let new = restore_elsewhere(&host.location, Some(&old.config.client_url));
     let new_host = BackupHost::new(&new, &host.location);
     let process = new_host.start_follow("--keep-changes 2s --keep-last 1");
     wait_until_within(LONG_WAIT, "the first base snapshot has expired", || {
@@ -190,16 +184,184 @@ fn restore_with_the_same_id_and_a_revision_bump_begins_a_history() {
     assert_eq!(BackupHost::without_profile(&host.location).read_keys(""), member.read_state().keys);
 }
 
-#[test]
-fn empty_cluster_on_a_new_host_does_not_continue_the_history_of_the_copy() {
+/// An emptied location gives the ID of the lost history to the next cluster that writes there.
+#[rstest]
+fn empty_cluster_on_a_new_host_does_not_continue_the_history_of_the_copy(
+    #[values("backup run --also COPY --keep-last 1", "backup copy OWN COPY")] copy_line: &str,
+    #[values(false, true)] is_encrypted: bool,
+) {
     let mut member = SingleMember::start();
     let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
-    let lost = member.put("/precious", "1");
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    if is_encrypted {
+        host.write_profile(&format!("encrypt_to = [{:?}]", key.recipient));
+    }
+    let (own, reader) = (&host.location, BackupHost::without_profile(&copy).with_identity(&key.file));
+    let record = |member: &SingleMember, name: &str, value: &str| {
+        member.put(name, "first");
+        std::fs::create_dir_all(own).unwrap();
+        let process = host.spawn_follow("");
+        process.wait_for("following", 1);
+        let state = member.put(name, value);
+        BackupHost::without_profile(own).with_identity(&key.file).wait_until_stored(&state);
+        process.stop();
+        host.run(&copy_line.replace("COPY", &copy).replace("OWN", own));
+        state
+    };
+    let lost = record(&member, "/precious", "1");
+    std::fs::remove_dir_all(own).unwrap();
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    (0..3).for_each(|_| drop(member.put("/other", "early")));
+    record(&member, "/other", "1");
+    let new = record(&member, "/other", "2");
+    let read = |name: &String| parse_keys(&reader.paste(&format!("etcdsh keys --db {name} -o json")));
+    let found: Vec<_> = list_choices(&reader, &format!("keys --db {copy}")).iter().map(read).collect();
+    assert!(found.len() == 2 && found.contains(&lost.keys) && found.contains(&new.keys), "{found:?}");
+}
+
+#[test]
+fn cluster_that_lost_only_its_backups_continues_the_history_of_the_copy() {
+    let member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    member.put("/k", "1");
     host.save_backup(&format!("--also {copy}"));
     std::fs::remove_dir_all(&host.location).unwrap();
+    let new = member.put("/k", "2");
+    let report = host.run_json(&format!("backup run --also {copy} --keep-last 1"));
+    assert_eq!(report["removed"].as_array().unwrap().len(), 1, "{report}");
+    assert_eq!(BackupHost::without_profile(&copy).read_keys(""), new.keys);
+}
+
+/// Restores a location into a new member with a new cluster ID, as an operator on another host does.
+fn restore_elsewhere(location: &str, client_url: Option<&String>) -> SingleMember {
+    SingleMember::start_with(|config| {
+        client_url.into_iter().for_each(|url| config.client_url.clone_from(url));
+        let members = format!("--initial-cluster {}={}", config.name, config.peer_url);
+        let operator = BackupHost::without_profile(location);
+        operator.run_json(&format!("snapshot restore plan {location} {members} --data-dirs restored"));
+        copy_dir(operator.home.path().join("restored/m1.etcd"), &config.data_dir);
+    })
+}
+
+#[test]
+fn cluster_restored_from_the_copy_replaces_the_lost_one_there() {
+    let mut old = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&old), old.shared_dir("copy"));
+    old.put("/k", "1");
+    host.save_backup(&format!("--also {copy}"));
+    old.stop();
+    let new = restore_elsewhere(&copy, Some(&old.config.client_url));
+    for value in ["2", "3"] {
+        let state = new.put("/k", value);
+        BackupHost::for_dir(&new).save_backup(&format!("--also {copy} --keep-last 1"));
+        assert_eq!(BackupHost::without_profile(&copy).read_keys(""), state.keys);
+    }
+}
+
+#[test]
+fn restore_at_other_urls_keeps_the_snapshots_and_the_recovery_window_of_the_original() {
+    let mut old = SingleMember::start();
+    let host = BackupHost::for_dir(&old);
+    old.put("/k", "0");
+    let process = host.start_follow("--base-every 2s --keep-changes 30d");
+    let early = old.put("/k", "1");
+    let time = host.wait_until_stored(&early);
+    process.wait_for(BASE_SAVED, process.count(BASE_SAVED) + 2);
+    process.stop();
+    old.stop();
+    let before = host.list_snapshots();
+    let new = restore_elsewhere(&host.location, None);
+    let new_host = BackupHost::new(&new, &host.location);
+    new_host.start_follow("").stop();
+    new_host.spawn_follow("").wait_for("the recovery window stays at 30", 1);
+    let process = new_host.start_follow("--base-every 2s --keep-changes 1s --keep-last 1");
+    process.wait_for("deleted the expired base snapshot", 1);
+    process.stop();
+    assert!(before.iter().all(|path| Path::new(path).exists()), "{before:?}");
+    assert_eq!(BackupHost::without_profile(&host.location).read_keys(&format!("--at {time}")), early.keys);
+}
+
+#[rstest]
+fn restored_cluster_that_restarts_empty_replaces_nothing(#[values(false, true)] has_backup: bool) {
+    let mut member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    member.put("/k", "0");
+    let state = member.put("/k", "1");
+    host.save_backup("");
+    // With another peer URL, the restored cluster has a new ID, and keeps it when it starts empty.
+    member.config.peer_url = format!("http://127.0.0.1:{}", find_free_port());
+    let members = format!("--name {0} --initial-cluster {0}={1}", member.config.name, member.config.peer_url);
+    let members = format!(
+        "{members} --initial-advertise-peer-urls {} --initial-cluster-token etcd-cluster",
+        member.config.peer_url
+    );
+    member.restart_after(|data| {
+        std::fs::remove_dir_all(data).unwrap();
+        host.run_json(&format!("snapshot restore {} --data-dir {} {members}", host.location, data.display()));
+    });
+    if has_backup {
+        host.save_backup("");
+        assert_eq!(host.read_keys(""), state.keys);
+    }
     member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
-    member.put("/other", "1");
-    let new = member.put("/other", "2");
-    host.run(&format!("backup run --also {copy} --keep-last 1"));
-    check_choices(&copy, [&lost, &new]);
+    member.put("/junk", "1");
+    host.run("backup run");
+    assert_eq!(list_choices(&host, &format!("keys --db {}", host.location)).len(), 2);
+}
+
+#[test]
+fn abandoned_history_is_read_only_with_a_warning() {
+    let mut member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    member.put("/k", "0");
+    member.restart_after(|data| copy_dir(data, &copy));
+    let process = host.start_follow("");
+    let abandoned = member.put("/k", "abandoned");
+    process.stop();
+    member.restart_after(|data| copy_dir(&copy, data));
+    member.put("/k", "1");
+    member.put("/k", "2");
+    host.run("backup run");
+    let reader = BackupHost::without_profile(&host.location);
+    for line in [format!("get /k --revision {}", abandoned.revision), "history /k".to_owned()] {
+        let output = reader.run(&format!("{line} --db {}", host.location));
+        assert!(output.stderr.contains("earlier history") || has_error(&output, "history_ambiguous"), "{output:?}");
+    }
+}
+
+/// Returns two members with one cluster ID.
+fn start_twins() -> (SingleMember, SingleMember) {
+    let (mut first, mut twin) = (SingleMember::start(), None);
+    first.restart_after(|data| twin = Some(SingleMember::start_with(|config| copy_dir(data, &config.data_dir))));
+    (first, twin.unwrap())
+}
+
+#[test]
+fn time_in_a_gap_does_not_return_the_data_of_a_twin() {
+    let (first, twin) = start_twins();
+    let host = BackupHost::for_dir(&first);
+    let twin_host = BackupHost::new(&twin, &host.location);
+    first.put("/owner", "first");
+    twin.put("/owner", "twin");
+    let process = twin_host.start_follow("");
+    host.start_follow("").stop();
+    first.put("/owner", "unrecorded");
+    let time = let_seconds_pass(4);
+    twin.put("/owner", "later");
+    process.stop();
+    BackupHost::without_profile(&host.location)
+        .expect_error(&format!("keys --db {} --at {time}", host.location), "history_ambiguous");
+}
+
+#[test]
+fn plain_backup_of_a_twin_does_not_turn_encryption_off() {
+    let (first, twin) = start_twins();
+    let (host, key) = (BackupHost::for_dir(&first), AgeKeyPair::generate(&first.home, "key.txt"));
+    first.put("/owner", "first");
+    twin.put("/owner", "twin");
+    host.save_backup(&format!("--encrypt-to {}", key.recipient));
+    BackupHost::new(&twin, &host.location).save_backup("--allow-plaintext");
+    host.expect_error("backup run", "encryption_required");
+    host.save_backup("--allow-plaintext");
+    host.save_backup("");
 }

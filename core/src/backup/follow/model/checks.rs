@@ -33,8 +33,6 @@ pub(super) struct LocationChecker {
     offered: OfferedSpans,
     backups: Vec<BackupFile>,
     is_damaged: bool,
-    /// True while the last copy to this location is unfinished.
-    is_partial_copy: bool,
     /// The time at which each site was first seen with encrypted data.
     encrypted: BTreeMap<usize, UtcTimestamp>,
 }
@@ -48,19 +46,7 @@ impl LocationChecker {
         std::fs::create_dir(location).unwrap();
         let (host, sites, dice) = (ModelHost::new(location, "reader", journal), sites.clone(), Dice::new(seed));
         let (owners, answers, restored, offered, backups, encrypted) = Default::default();
-        LocationChecker {
-            host,
-            sites,
-            dice,
-            owners,
-            answers,
-            restored,
-            offered,
-            backups,
-            is_damaged: false,
-            is_partial_copy: false,
-            encrypted,
-        }
+        LocationChecker { host, sites, dice, owners, answers, restored, offered, backups, is_damaged: false, encrypted }
     }
 
     pub(super) fn has_encrypted(&self, site: usize) -> bool {
@@ -92,7 +78,6 @@ impl LocationChecker {
     pub(super) fn expect_copy_of(&mut self, source: &LocationChecker, is_complete: bool) {
         self.answers.extend(&source.answers);
         self.is_damaged |= source.is_damaged;
-        self.is_partial_copy = !is_complete;
         for (history, spans) in source.offered.iter().filter(|_| is_complete) {
             self.offered.entry(*history).or_default().extend(spans);
         }
@@ -100,10 +85,7 @@ impl LocationChecker {
 
     pub(super) async fn check_contents(&mut self) {
         let (catalog, now) = (self.host.repository.read_catalog().await.unwrap(), self.host.journal.now());
-        // The first copy of a log writes its manifest last, so an unfinished one is reported until the next copy completes it.
-        let mut problems = catalog.logs.problems.clone();
-        problems.retain(|problem| !(self.is_partial_copy && problem.contains("has no manifest")));
-        assert_eq!((&problems, &catalog.snapshots.invalid), (&Vec::new(), &Vec::new()));
+        assert_eq!((&catalog.logs.problems, &catalog.snapshots.invalid), (&Vec::new(), &Vec::new()));
         let offered: OfferedSpans =
             catalog.logs.logs.iter().map(|log| (log.manifest.history_id, log.summarize(now).spans)).collect();
         self.check_snapshots(&catalog);

@@ -206,8 +206,7 @@ impl FollowerTask {
                     sent.or_else(|error| if error.code() == codes::WRITER_REPLACED { Ok(()) } else { Err(error) })?;
                 }
                 self.writer = None;
-                let history = (backup.history_id(), id.cluster_id);
-                let claimed = self.claimer.claim_history(history, &process.spool, &settings).await?;
+                let claimed = self.claimer.claim_history(&backup, &process.spool, &settings).await?;
                 self.start_writing(claimed.ok_or_else(report_replaced)?)
             }
         };

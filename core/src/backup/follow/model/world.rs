@@ -12,6 +12,7 @@ use super::host::{FaultKind, ModelHost, ModelJournal, RequestFault, TaskState};
 use super::steps::{Dice, DiskLoss, FOLLOWER_SITES, Step};
 use crate::backup::copy::BackupCopier;
 use crate::backup::follow::settings::FollowSettings;
+use crate::backup::history_map::HistoryMap;
 use crate::backup::log::copy::expire_copy;
 use crate::backup::log::spool::SegmentSpool;
 use crate::backup::prelude::*;
@@ -290,10 +291,12 @@ impl ModelWorld {
             (self.build_host("copier"), ModelHost::new(&self.home.path().join("copy"), "copier", &self.journal));
         target.gate.set_fault(fault);
         let (from, to, ctx) = (&source.repository, &target.repository, source.build_context());
-        let copier = BackupCopier { from, to, recipients: &self.settings.recipients };
         let copy = async {
-            let catalog = from.read_catalog().await?;
-            copier.copy_snapshots(&ctx, &catalog.list_missing_in(&to.read_catalog().await?)).await?;
+            let (catalog, known) = (from.read_catalog().await?, to.read_catalog().await?);
+            let histories = HistoryMap::build(&ctx, (&catalog, &known), None).await;
+            let catalog = histories.apply_to(catalog);
+            let copier = BackupCopier { from, to, recipients: &self.settings.recipients, histories: &histories };
+            copier.copy_snapshots(&ctx, &catalog.list_missing_in(&known)).await?;
             for log in &catalog.logs.logs {
                 copier.copy_log(&ctx, log.manifest.history_id).await?;
             }

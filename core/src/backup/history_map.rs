@@ -1,0 +1,135 @@
+//! Finds the history that a copy has in its target. A history ID is unique only within one location: a location that was emptied gives
+//! the same ID to whichever cluster writes there next, and two locations may have different IDs for one history.
+
+use super::catalog::{BackupCatalog, BackupHistory};
+use super::identity::{HistoryId, compare_with_backup, find_restore_sources, is_same_history};
+use super::metadata::{BackupFile, BackupMetadata};
+use super::prelude::*;
+use crate::format::history_digest::HistoryMatch;
+
+/// For each history of a source, its ID in the target, and the histories there that it was restored from.
+#[derive(Default)]
+pub(crate) struct HistoryMap(BTreeMap<HistoryId, (HistoryId, Vec<HistoryId>)>);
+
+/// A backup that was just saved, and its unencrypted content.
+pub(crate) type NewBackup<'b> = (&'b BackupFile, &'b Path);
+
+impl HistoryMap {
+    /// Matches the histories of two locations. With a new backup, only the data of its history are compared.
+    pub(crate) async fn build(
+        ctx: &CallContext<'_>,
+        (from, to): (&BackupCatalog, &BackupCatalog),
+        new: Option<NewBackup<'_>>,
+    ) -> Self {
+        let (mut map, mut sources, mut targets) = (HistoryMap::default(), from.list_histories(), to.list_histories());
+        let mut taken: BTreeSet<_> = targets.iter().chain(&sources).map(|history| history.id).collect();
+        let rules: [fn(&BackupHistory<'_>, &BackupHistory<'_>) -> bool; 2] = [
+            |source, target| source.id == target.id && (source.is_legacy() || source.shares_backup(target)),
+            |source, target| {
+                !source.is_legacy()
+                    && source.find_origin().is_same(&target.find_origin())
+                    && source.shares_backup(target)
+            },
+        ];
+        for is_match in rules {
+            sources.retain(|source| {
+                let found = targets.iter().position(|target| is_match(source, target));
+                found.map(|at| map.join(source, &targets.remove(at))).is_none()
+            });
+        }
+        sources.sort_by_key(|source| std::cmp::Reverse(source.find_last_time()));
+        for source in &sources {
+            let is_compared = new.is_none_or(|(backup, _)| backup.history_id() == source.id);
+            let newest = source.backups.first().filter(|_| is_compared);
+            let mut found = None;
+            for (at, target) in targets.iter().enumerate().filter(|_| is_compared && !source.is_legacy()) {
+                if found.is_none() && is_one_history(ctx, [source, target], new).await {
+                    found = Some(at);
+                }
+            }
+            if let Some(at) = found {
+                map.join(source, &targets.remove(at));
+                continue;
+            }
+            let mut id = source.id;
+            if to.list_histories().iter().any(|target| target.id == id) {
+                while !taken.insert(id) {
+                    id = HistoryId::derive(&format!("{id} {}", source.find_first_time().0));
+                }
+            }
+            let mut restored_from = Vec::new();
+            if let Some(backup) = newest {
+                let ended: Vec<_> = targets.iter().filter(|target| target.has_ended_before(source)).collect();
+                let (cluster, state) = ((source.cluster_id, &source.find_origin()), backup.metadata.to_point());
+                restored_from = find_restore_sources(ctx, &ended, cluster, (find_content(backup, new), state)).await;
+            }
+            map.0.insert(source.id, (id, restored_from));
+        }
+        map
+    }
+
+    fn join(&mut self, source: &BackupHistory<'_>, target: &BackupHistory<'_>) {
+        self.0.insert(source.id, (target.id, target.list_restore_sources()));
+    }
+
+    pub(crate) fn get(&self, id: HistoryId) -> HistoryId {
+        self.0.get(&id).map_or(id, |(id, _)| *id)
+    }
+
+    /// Gives a backup of the source the history that it has in the target.
+    pub(crate) fn apply_to_backup(&self, metadata: &mut BackupMetadata) {
+        let Some(lineage) = &mut metadata.lineage else { return };
+        let known = self.0.get(&lineage.history_id).into_iter().flat_map(|(_, sources)| sources).copied();
+        let sources: BTreeSet<_> = lineage.restored_from.iter().map(|id| self.get(*id)).chain(known).collect();
+        (lineage.history_id, lineage.restored_from) = (self.get(lineage.history_id), sources.into_iter().collect());
+    }
+
+    /// Gives all backups and change logs of the source the histories that they have in the target.
+    pub(crate) fn apply_to(&self, mut catalog: BackupCatalog) -> BackupCatalog {
+        catalog.snapshots.backups.iter_mut().for_each(|backup| self.apply_to_backup(&mut backup.metadata));
+        catalog.logs.logs.iter_mut().for_each(|log| log.manifest.history_id = self.get(log.manifest.history_id));
+        catalog
+    }
+}
+
+impl BackupHistory<'_> {
+    /// Returns true if it may have backups of earlier versions, which always belong to the history with the ID of their cluster.
+    fn is_legacy(&self) -> bool {
+        self.id.0 == self.cluster_id
+    }
+
+    /// Returns true if the two have a backup in common, or began with the same one.
+    fn shares_backup(&self, other: &BackupHistory<'_>) -> bool {
+        let list_times = |history: &BackupHistory<'_>| -> BTreeSet<UtcTimestamp> {
+            let metadata = history.backups.iter().map(|backup| &backup.metadata);
+            metadata.flat_map(|it| it.lineage.iter().map(|lineage| lineage.since).chain([it.timestamp()])).collect()
+        };
+        self.cluster_id == other.cluster_id && !list_times(self).is_disjoint(&list_times(other))
+    }
+}
+
+fn find_content<'b>(backup: &'b BackupFile, new: Option<NewBackup<'b>>) -> &'b Path {
+    new.filter(|(new, _)| new.path == backup.path).map_or(&backup.path, |(_, content)| content)
+}
+
+/// Returns true if the later of two histories without a common backup continues the other.
+async fn is_one_history(ctx: &CallContext<'_>, mut both: [&BackupHistory<'_>; 2], new: Option<NewBackup<'_>>) -> bool {
+    both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
+    let [earlier, later] = both;
+    let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return false };
+    let (time, revision) = newest.metadata.to_point();
+    let mut chains = earlier.log.iter().flat_map(|log| &log.manifest.chains);
+    if earlier.cluster_id != later.cluster_id
+        || old.metadata.revision > revision
+        || chains.any(|chain| chain.revision > revision && chain.time < newest.metadata.started.unwrap_or(time))
+        || earlier.is_bumped_to((time, revision))
+    {
+        return false;
+    }
+    let comparison = compare_with_backup(ctx, find_content(newest, new), old).await.unwrap_or_else(|_| {
+        // Without the private key, only the two digests can be compared.
+        let mut digests = old.metadata.history.iter().zip(&newest.metadata.history);
+        digests.any(|(old, new)| old.is_contradicted_by(new)).then_some(HistoryMatch::Differs)
+    });
+    is_same_history(comparison, &later.find_origin(), &earlier.find_origin())
+}
