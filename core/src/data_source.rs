@@ -121,24 +121,25 @@ pub(crate) fn split_point_in_time(name: &Path) -> Option<(PathBuf, PastLimit)> {
     (!name.exists()).then(|| (path.into(), limit))
 }
 
-/// Makes the setting `at` a part of the setting `db`, so that all calls read the same point in time.
+/// Makes the setting `at` or `revision` a part of the setting `db`, so that all calls read the same point in time.
 ///
 /// # Errors
-/// The value is not a valid time.
+/// The value is invalid, or both are given.
 pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
-    let Some(at) = settings.remove("at").filter(|at| *at != Value::Null) else { return Ok(()) };
-    let time = from_value(at).map_err(|bad| bad.for_argument("at"))?;
-    let missing = || {
-        BadArgument::invalid(
-            "at",
-            "needs a backup location in `--db`",
-            "pass the backup location that `backup follow` writes to",
-        )
+    let mut take = |name| settings.remove(name).filter(|value| *value != Value::Null);
+    let (argument, limit) = match (take("at"), take("revision")) {
+        (None, None) => return Ok(()),
+        (Some(at), None) => ("at", PastLimit::Time(from_value(at).map_err(|bad| bad.for_argument("at"))?)),
+        (None, Some(revision)) => {
+            ("revision", PastLimit::Revision(from_value(revision).map_err(|bad| bad.for_argument("revision"))?))
+        }
+        (Some(_), Some(_)) => {
+            return Err(BadArgument::invalid("revision", "cannot be combined with `--at`", "pass only one of the two"));
+        }
     };
-    let name = name_point_in_time(
-        settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(),
-        PastLimit::Time(time),
-    );
+    let help = "pass the backup location that `backup follow` writes to";
+    let missing = || BadArgument::invalid(argument, "needs a backup location in `--db`", help);
+    let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), limit);
     settings.insert("db", name.to_string_lossy().into_owned());
     Ok(())
 }

@@ -224,10 +224,11 @@ impl BackupCatalog {
         found
     }
 
-    /// Returns the newest history with the origin of a planned backup. It compares no data.
+    /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no data.
     pub(crate) fn guess_history(&self, planned: &BackupFile) -> Option<HistoryId> {
         let is_earlier = |backup: &&BackupFile| backup.metadata.verified && backup.is_related_to(planned);
-        self.snapshots.backups.iter().find(is_earlier).map(BackupFile::history_id)
+        let last = self.snapshots.backups.iter().find(is_earlier);
+        last.filter(|last| last.metadata.revision <= planned.metadata.revision).map(BackupFile::history_id)
     }
 
     pub(crate) fn find_log(&self, id: HistoryId) -> Option<&ChangeLog> {

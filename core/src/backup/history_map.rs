@@ -2,7 +2,12 @@
 //! the same ID to whichever cluster writes there next, and two locations may have different IDs for one history.
 
 use super::catalog::{BackupCatalog, BackupHistory};
-use super::identity::{HistoryId, compare_with_backup, find_restore_sources, is_same_history};
+use super::identity::{
+    BackupLineage, ClusterOrigin, HistoryId, LiveHistory, compare_with_backup, find_restore_sources, is_same_history,
+    match_log,
+};
+use super::log::ChangeLog;
+use super::log::recent::{MAX_RECENT_REVISIONS, TipMatch};
 use super::metadata::{BackupFile, BackupMetadata};
 use super::prelude::*;
 use crate::format::history_digest::HistoryMatch;
@@ -11,8 +16,14 @@ use crate::format::history_digest::HistoryMatch;
 #[derive(Default)]
 pub(crate) struct HistoryMap(BTreeMap<HistoryId, (HistoryId, Vec<HistoryId>)>);
 
-/// A backup that was just saved, and its unencrypted content.
-pub(crate) type NewBackup<'b> = (&'b BackupFile, &'b Path);
+/// A backup that was just saved.
+#[derive(Clone, Copy)]
+pub(crate) struct NewBackup<'b> {
+    pub(crate) backup: &'b BackupFile,
+    /// The unencrypted snapshot.
+    pub(crate) content: &'b Path,
+    pub(crate) live: &'b dyn LiveHistory,
+}
 
 impl HistoryMap {
     /// Matches the histories of two locations. With a new backup, only the data of its history are compared.
@@ -25,11 +36,7 @@ impl HistoryMap {
         let mut taken: BTreeSet<_> = targets.iter().chain(&sources).map(|history| history.id).collect();
         let rules: [fn(&BackupHistory<'_>, &BackupHistory<'_>) -> bool; 2] = [
             |source, target| source.id == target.id && (source.is_legacy() || source.shares_backup(target)),
-            |source, target| {
-                !source.is_legacy()
-                    && source.find_origin().is_same(&target.find_origin())
-                    && source.shares_backup(target)
-            },
+            |source, target| source.find_origin().is_same(&target.find_origin()) && source.shares_backup(target),
         ];
         for is_match in rules {
             sources.retain(|source| {
@@ -39,10 +46,10 @@ impl HistoryMap {
         }
         sources.sort_by_key(|source| std::cmp::Reverse(source.find_last_time()));
         for source in &sources {
-            let is_compared = new.is_none_or(|(backup, _)| backup.history_id() == source.id);
+            let is_compared = new.is_none_or(|new| new.backup.history_id() == source.id);
             let newest = source.backups.first().filter(|_| is_compared);
             let mut found = None;
-            for (at, target) in targets.iter().enumerate().filter(|_| is_compared && !source.is_legacy()) {
+            for (at, target) in targets.iter().enumerate().filter(|_| is_compared) {
                 if found.is_none() && is_one_history(ctx, [source, target], new).await {
                     found = Some(at);
                 }
@@ -78,6 +85,11 @@ impl HistoryMap {
 
     /// Gives a backup of the source the history that it has in the target.
     pub(crate) fn apply_to_backup(&self, metadata: &mut BackupMetadata) {
+        let (history_id, since) = (HistoryId(metadata.cluster_id), metadata.timestamp());
+        if metadata.lineage.is_none() && self.get(history_id) != history_id {
+            let origin = ClusterOrigin::default();
+            metadata.lineage = Some(BackupLineage { history_id, since, restored_from: Vec::new(), origin });
+        }
         let Some(lineage) = &mut metadata.lineage else { return };
         let known = self.0.get(&lineage.history_id).into_iter().flat_map(|(_, sources)| sources).copied();
         let sources: BTreeSet<_> = lineage.restored_from.iter().map(|id| self.get(*id)).chain(known).collect();
@@ -98,18 +110,32 @@ impl BackupHistory<'_> {
         self.id.0 == self.cluster_id
     }
 
-    /// Returns true if the two have a backup in common, or began with the same one.
+    /// Returns true if the other history had a lower revision after this one had reached a higher one.
+    fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| (chain.time, chain.revision));
+        let mut reached = self.backups.iter().map(|backup| backup.metadata.to_point()).chain(chains);
+        reached.any(|(time, revision)| {
+            let mut later = other.backups.iter().map(|backup| &backup.metadata);
+            later.any(|it| it.revision < revision && time < it.started.unwrap_or(it.timestamp()))
+        })
+    }
+
+    /// Returns true if the two have a backup in common, began with the same one, or have the same base snapshot in their change logs.
     fn shares_backup(&self, other: &BackupHistory<'_>) -> bool {
         let list_times = |history: &BackupHistory<'_>| -> BTreeSet<UtcTimestamp> {
             let metadata = history.backups.iter().map(|backup| &backup.metadata);
-            metadata.flat_map(|it| it.lineage.iter().map(|lineage| lineage.since).chain([it.timestamp()])).collect()
+            let chains = history.log.iter().flat_map(|log| &log.manifest.chains);
+            let bases = chains.flat_map(|chain| &chain.bases).map(|base| base.time);
+            let backups =
+                metadata.flat_map(|it| it.lineage.iter().map(|lineage| lineage.since).chain([it.timestamp()]));
+            backups.chain(bases).collect()
         };
         self.cluster_id == other.cluster_id && !list_times(self).is_disjoint(&list_times(other))
     }
 }
 
 fn find_content<'b>(backup: &'b BackupFile, new: Option<NewBackup<'b>>) -> &'b Path {
-    new.filter(|(new, _)| new.path == backup.path).map_or(&backup.path, |(_, content)| content)
+    new.filter(|new| new.backup.path == backup.path).map_or(&backup.path, |new| new.content)
 }
 
 /// Returns true if the later of two histories without a common backup continues the other.
@@ -117,14 +143,23 @@ async fn is_one_history(ctx: &CallContext<'_>, mut both: [&BackupHistory<'_>; 2]
     both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
     let [earlier, later] = both;
     let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return false };
-    let (time, revision) = newest.metadata.to_point();
-    let mut chains = earlier.log.iter().flat_map(|log| &log.manifest.chains);
     if earlier.cluster_id != later.cluster_id
-        || old.metadata.revision > revision
-        || chains.any(|chain| chain.revision > revision && chain.time < newest.metadata.started.unwrap_or(time))
-        || earlier.is_bumped_to((time, revision))
+        || earlier.is_ahead_of(later)
+        || later.is_ahead_of(earlier)
+        || earlier.is_bumped_to(newest.metadata.to_point())
     {
         return false;
+    }
+    // The cluster may have been restored from the last snapshot of a log, and have made other writes since.
+    let has_more = |log: &&ChangeLog| log.manifest.chains.iter().any(|chain| chain.revision > old.metadata.revision);
+    if let Some(log) = earlier.log.filter(has_more) {
+        let is_continued = match new {
+            Some(new) => !matches!(match_log(new.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _))),
+            None => earlier.find_last_time() >= Some(later.find_first_time()),
+        };
+        if !is_continued {
+            return false;
+        }
     }
     let comparison = compare_with_backup(ctx, find_content(newest, new), old).await.unwrap_or_else(|_| {
         // Without the private key, only the two digests can be compared.

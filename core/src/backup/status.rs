@@ -155,6 +155,12 @@ fn find_missing_copy(
         Err(error) => return Some((location.to_string(), error.to_single_line())),
     };
     let copies = &catalog.snapshots;
+    // The history may have another ID there.
+    let shared = copies.backups.iter().find(|copy| {
+        own.iter().any(|it| it.history_id() == newest.history_id() && it.metadata.time == copy.metadata.time)
+            && copy.metadata.cluster_id == newest.metadata.cluster_id
+    });
+    let history = shared.map_or(newest.history_id(), BackupFile::history_id);
     // A run copies the change log as far as it goes at that time.
     let has_log = |backup: &BackupFile| {
         let (time, Some(log)) = (backup.metadata.timestamp(), log) else { return true };
@@ -165,12 +171,11 @@ fn find_missing_copy(
             .filter(|(from, _)| *from < time)
             .map(|(_, to)| time.min(*to).0 - 60 * SECOND)
             .max();
-        let copied = catalog.find_log(log.manifest.history_id).and_then(|copy| copy.manifest.find_last_time());
+        let copied = catalog.find_log(history).and_then(|copy| copy.manifest.find_last_time());
         copied.map(|time| time.0) >= wanted
     };
     let has_copy = |backup: &BackupFile| {
-        let is_as_new =
-            |copy: &BackupFile| copy.history_id() == backup.history_id() && copy.metadata.time >= backup.metadata.time;
+        let is_as_new = |copy: &BackupFile| copy.history_id() == history && copy.metadata.time >= backup.metadata.time;
         copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy)) && has_log(backup)
     };
     // A run saves the backup first, so the copy of the newest one may still be on its way.

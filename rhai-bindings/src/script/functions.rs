@@ -37,6 +37,8 @@ etcdsh_core::args! {
         skip_hash_check: bool,
         /// Read the data as of this time. `db` must be the location of a continuous backup.
         at: Option<etcdsh_core::units::UtcTimestamp>,
+        /// Read the data as of this revision. `db` must be a backup location.
+        revision: Option<i64>,
     }
 }
 
@@ -86,7 +88,7 @@ fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
             .with_comments(["/// Returns a handle for a snapshot, or for the data directory of a stopped member. It has the same methods as a\n\
                              /// cluster; operations that need a running cluster fail. The file is never changed.\n///\n\
                              /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n\
-                             /// Option: `at` reads the data as of a point in time; `db` must be the location of a continuous backup.\n///\n\
+                             /// Options: `at` or `revision` reads the data as of a point in time; `db` must be the location of a continuous backup.\n///\n\
                              /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
             .with_volatility(true)
     };

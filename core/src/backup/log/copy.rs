@@ -57,9 +57,9 @@ impl<'c> LogCopy<'c> {
             let is_foreign = |old: &LogChain| old.is_closed && !chain.is_closed || old.recorder.is_some();
             let ids = std::iter::successors(Some(chain.id), |id| Some(id.wrapping_add(CHAIN_ID_STEP)));
             let Some(id) = ids.take(1000).find(|id| find(*id).is_none_or(|old| !is_foreign(old))) else { continue };
-            if find(chain.id)
-                .is_some_and(|old| id != chain.id && !old.is_closed && old.find_last_time() >= chain.find_last_time())
-            {
+            let has_later =
+                |old: &LogChain| id != chain.id && !old.is_closed && old.find_last_time() >= chain.find_last_time();
+            if find(chain.id).is_some_and(has_later) && known.is_some_and(|log| log.list_missing().is_empty()) {
                 continue;
             }
             chains.push(LogChain { id, ..merge_chain(chain, find(id), |base| find_base_copy(base, from, to)) });

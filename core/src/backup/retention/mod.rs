@@ -270,7 +270,8 @@ async fn filter_continued(
         let reason = match found {
             Ok(Some(HistoryMatch::Differs)) => OTHER_HISTORY,
             Ok(Some(HistoryMatch::NoEvidence) | None)
-                if old.metadata.lineage.is_none() && old.metadata.total_keys > 0 =>
+                if old.metadata.lineage.as_ref().is_none_or(|it| it.origin.urls.is_empty())
+                    && old.metadata.total_keys > 0 =>
             {
                 NO_EVIDENCE
             }

@@ -8,7 +8,7 @@ use crate::backup::catalog::BackupCatalog;
 use crate::backup::copy::BackupCopier;
 use crate::backup::directory::{BackupDirError, BackupJob};
 use crate::backup::follow::settings::read_rule;
-use crate::backup::history_map::HistoryMap;
+use crate::backup::history_map::{HistoryMap, NewBackup};
 use crate::backup::identity::{BackupLineage, ClusterOrigin, HistoryFinder, HistoryId, LiveCluster};
 use crate::backup::log::copy::{expire_copy, plan_copy_expiry};
 use crate::backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
@@ -310,15 +310,16 @@ impl SnapshotJob<'_> {
         let repository = BackupRepository::open(ctx, location)?;
         let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?;
         let (mut catalog, mut histories) = (self.inspect_location(ctx, &repository).await?, HistoryMap::default());
+        let live = LiveCluster::new(ctx.require_cluster()?, self.view);
         let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
             (Some(snapshot), Some((_, source, first))) => {
-                histories = HistoryMap::build(ctx, (source, &catalog), Some((first, snapshot.path()))).await;
+                let new = NewBackup { backup: first, content: snapshot.path(), live: &live };
+                histories = HistoryMap::build(ctx, (source, &catalog), Some(new)).await;
                 snapshot.metadata.lineage.clone_from(&first.metadata.lineage);
                 histories.apply_to_backup(&mut snapshot.metadata);
                 (target.add_snapshot(ctx, snapshot).await?, &*snapshot)
             }
             (none, _) => {
-                let live = LiveCluster::new(ctx.require_cluster()?, self.view);
                 let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
                 let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
                 catalog.snapshots.backups.insert(0, backup.clone());

@@ -57,3 +57,20 @@ fn change_log_is_copied_incrementally_and_encrypted_on_the_way() {
     process.stop();
     [&stored[0].1, &missed, &last].into_iter().for_each(|state| host.check_revision(state));
 }
+
+#[test]
+fn lost_segment_comes_back_from_the_copy() {
+    let member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let process = host.start_follow("");
+    let first = member.put("/k", "1");
+    host.wait_until_stored(&first);
+    let last = member.put("/k", "2");
+    process.stop();
+    host.run_json(&format!("backup copy {} {copy}", host.location));
+    std::fs::remove_file(list_segments(&host.location).remove(0)).unwrap();
+    host.run_json(&format!("backup copy {copy} {}", host.location));
+    assert_eq!(host.read_keys(""), last.keys);
+    let script = format!("open_db({:?}, #{{ revision: {} }}).get(\"/k\").value", host.location, first.revision);
+    assert_eq!(host.paste(&format!("etcdsh eval '{script}'")).stdout.trim().trim_matches('"'), "1");
+}

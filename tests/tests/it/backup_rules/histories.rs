@@ -365,3 +365,38 @@ fn plain_backup_of_a_twin_does_not_turn_encryption_off() {
     host.save_backup("--allow-plaintext");
     host.save_backup("");
 }
+
+/// The new cluster has the first keys of the lost one, or its last snapshot, and has a higher revision when it is first copied.
+#[rstest]
+fn cluster_that_overtook_the_lost_one_does_not_continue_its_history_in_the_copy(
+    #[values("backup run --also COPY --keep-last 1", "backup copy OWN COPY")] copy_line: &str,
+    #[values(false, true)] is_restored: bool,
+) {
+    let mut member = SingleMember::start();
+    let (host, copy, old_data) = (BackupHost::for_dir(&member), member.shared_dir("copy"), member.shared_dir("old"));
+    let copy_line = copy_line.replace("COPY", &copy).replace("OWN", &host.location);
+    member.put("/k", "first");
+    member.restart_after(|data| copy_dir(data, &old_data));
+    let process = host.start_follow("");
+    member.put("/k", "lost");
+    let lost = member.put("/k", "lost too");
+    process.stop();
+    match is_restored {
+        true => host.run_json(&format!("backup copy {} {copy}", host.location)),
+        false => host.run_json(&format!("backup run --also {copy}")),
+    };
+    std::fs::remove_dir_all(&host.location).unwrap();
+    member.restart_after(|data| copy_dir(&old_data, data));
+    if !is_restored {
+        host.save_backup("");
+    }
+    let new = ["1", "2", "3"].map(|value| member.put("/k", value)).into_iter().next_back().unwrap();
+    if !is_restored {
+        member.compact();
+    }
+    host.save_backup("");
+    host.run(&copy_line);
+    check_choices(&copy, [&lost, &new]);
+    host.write_profile(&format!("backups_also = [{copy:?}]"));
+    assert_eq!(host.find_finding("backup_copy_missing"), None);
+}
