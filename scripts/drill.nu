@@ -1,6 +1,6 @@
 #!/usr/bin/env nu
 # Tests the newest recoverable state of a backup location, including its change log, by restoring it in a temporary
-# cluster. If the location has backups of several clusters, the newest state of each is tested. Exits with code 0 only if
+# cluster. If the location has several histories, the newest state of each is tested. Exits with code 0 only if
 # the restored data matches the backup.
 #
 # When to use: on a schedule, for example every night after a backup. Before an upgrade, run the script with --etcd and
@@ -25,7 +25,7 @@ def list-states [location: string]: nothing -> table {
     let ends = $backups | where {|row| ($row.restorable_revision | default 0) > $row.revision } | each {|row|
         $row | merge {path: $"($row.path)@r($row.restorable_revision)", time: $row.restorable_to, revision: $row.restorable_revision}
     }
-    $ends | uniq-by cluster_id time | append $backups | sort-by --custom {|a, b| $a.time > $b.time }
+    $ends | uniq-by history_id time | append $backups | sort-by --custom {|a, b| $a.time > $b.time }
 }
 
 def main [
@@ -41,7 +41,7 @@ def main [
     let newest = if $at != null or $revision != null or (is-file $location) {
         [{path: $location}]
     } else {
-        list-states $location | uniq-by cluster_id
+        list-states $location | uniq-by history_id
     }
     if ($newest | is-empty) {
         let other_files = etcd backup list $location --others

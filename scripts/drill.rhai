@@ -1,6 +1,6 @@
 #!/usr/bin/env -S etcdsh run --allow sandbox
 //! Tests the newest recoverable state of a backup location, including its change log, by restoring it in a temporary
-//! cluster. If the location has backups of several clusters, the newest state of each is tested. Exits with code 0 only if
+//! cluster. If the location has several histories, the newest state of each is tested. Exits with code 0 only if
 //! the restored data matches the backup.
 //!
 //! When to use: on a schedule, for example every night after a backup. Before an upgrade, run the script with --etcd
@@ -49,8 +49,8 @@ for row in backups.filter(|row| row.verified && row.error == ()) {
     if (row.restorable_revision ?? 0) > row.revision {
         state = #{ path: `${row.path}@r${row.restorable_revision}`, time: row.restorable_to, revision: row.restorable_revision };
     }
-    if !newest.contains(row.cluster_id) || state.time > newest[row.cluster_id].time {
-        newest[row.cluster_id] = state;
+    if !newest.contains(row.history_id) || state.time > newest[row.history_id].time {
+        newest[row.history_id] = state;
     }
 }
 if newest.is_empty() {

@@ -84,6 +84,14 @@ def select-backup [backup: string, at: any, revision: any, cluster: any]: nothin
             ] | str join)}
         }
     }
+    # It may also have passed its old revision since.
+    let other = $valid | where cluster_id == $chosen.cluster_id and history_id != $chosen.history_id | where $at == null or time < $chosen.time | get 0?
+    if $other != null {
+        error make {msg: ([
+            $"($backup) has several histories of cluster ($chosen.cluster_id), as after a loss of data or a restore; pass the one to restore:"
+            $"\n(name-last-state $chosen)\n(name-last-state $other)"
+        ] | str join)}
+    }
     print $"($chosen.path), saved at ($chosen.time), revision ($chosen.revision)(if ($bases | is-not-empty) { ', with its change log' })"
     {file: (if $is_last { name-last-state $chosen } else { $chosen.path }), at: (if ($bases | is-not-empty) { $at })}
 }

@@ -98,6 +98,11 @@ if backups != () {
                 throw `the newest backup has revision ${last}, but an older backup has revision ${last_revision(highest)}; pass the one to restore:` + "\n" + name_last_state(chosen) + "\n" + name_last_state(highest);
             }
         }
+        // It may also have passed its old revision since.
+        let other = all.find(|row| row.cluster_id == chosen.cluster_id && row.history_id != chosen.history_id && (at == () || row.time < chosen.time));
+        if other != () {
+            throw `${file} has several histories of cluster ${chosen.cluster_id}, as after a loss of data or a restore; pass the one to restore:` + "\n" + name_last_state(chosen) + "\n" + name_last_state(other);
+        }
         print(`${chosen.path}, saved at ${chosen.time}, revision ${chosen.revision}${if bases.is_empty() { "" } else { ", with its change log" }}`);
         file = if at == () && revision == () { name_last_state(chosen) } else { chosen.path };
         if bases.is_empty() {

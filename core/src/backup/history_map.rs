@@ -6,7 +6,7 @@ use super::identity::{
     BackupLineage, ClusterOrigin, HistoryId, LiveHistory, compare_with_backup, find_restore_sources, is_same_history,
     match_log,
 };
-use super::log::ChangeLog;
+use super::log::manifest::LogChain;
 use super::log::recent::{MAX_RECENT_REVISIONS, TipMatch};
 use super::metadata::{BackupFile, BackupMetadata};
 use super::prelude::*;
@@ -34,24 +34,28 @@ impl HistoryMap {
     ) -> Self {
         let (mut map, mut sources, mut targets) = (HistoryMap::default(), from.list_histories(), to.list_histories());
         let mut taken: BTreeSet<_> = targets.iter().chain(&sources).map(|history| history.id).collect();
-        let rules: [fn(&BackupHistory<'_>, &BackupHistory<'_>) -> bool; 2] = [
-            |source, target| source.id == target.id && (source.is_legacy() || source.shares_backup(target)),
-            |source, target| source.find_origin().is_same(&target.find_origin()) && source.shares_backup(target),
-        ];
-        for is_match in rules {
-            sources.retain(|source| {
-                let found = targets.iter().position(|target| is_match(source, target));
-                found.map(|at| map.join(source, &targets.remove(at))).is_none()
-            });
-        }
-        sources.sort_by_key(|source| std::cmp::Reverse(source.find_last_time()));
+        // A copy that is up to date comes first, so that no other history takes its place.
+        let find_shared =
+            |source: &BackupHistory<'_>| targets.iter().filter_map(|it| source.find_last_shared(it)).max();
+        sources.sort_by_cached_key(|source| std::cmp::Reverse((find_shared(source), source.find_last_time())));
         for source in &sources {
             let is_compared = new.is_none_or(|new| new.backup.history_id() == source.id);
             let newest = source.backups.first().filter(|_| is_compared);
+            targets.sort_by_cached_key(|target| {
+                std::cmp::Reverse((source.find_last_shared(target), target.id == source.id))
+            });
             let mut found = None;
-            for (at, target) in targets.iter().enumerate().filter(|_| is_compared) {
-                if found.is_none() && is_one_history(ctx, [source, target], new).await {
+            for (at, target) in targets.iter().enumerate().filter(|(_, it)| it.cluster_id == source.cluster_id) {
+                let is_match = match is_compared {
+                    _ if source.id == target.id && source.is_legacy() && source.find_last_shared(target).is_none() => {
+                        true
+                    }
+                    true => is_one_history(ctx, (source, target), new).await,
+                    false => source.find_last_shared(target).is_some(),
+                };
+                if is_match {
                     found = Some(at);
+                    break;
                 }
             }
             if let Some(at) = found {
@@ -110,18 +114,32 @@ impl BackupHistory<'_> {
         self.id.0 == self.cluster_id
     }
 
-    /// Returns true if the other history had a lower revision after this one had reached a higher one.
+    /// Lists the valid snapshots that the other history lacks, the newest first.
+    fn list_missing_in<'h>(&'h self, other: &'h BackupHistory<'_>) -> impl Iterator<Item = &'h BackupMetadata> + Clone {
+        let known: BTreeSet<_> = other.backups.iter().map(|backup| backup.metadata.time).collect();
+        self.backups.iter().map(|backup| &backup.metadata).filter(move |metadata| !known.contains(&metadata.time))
+    }
+
+    /// Lists the chains that go on after what the other history has of them.
+    fn list_longer_chains<'h>(&'h self, other: &'h BackupHistory<'_>) -> impl Iterator<Item = &'h LogChain> {
+        let find = |id: u32| other.log.and_then(|log| log.manifest.find_chain(id));
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains);
+        chains
+            .filter(move |chain| find(chain.id).is_none_or(|known| known.revision < chain.revision && !known.is_closed))
+    }
+
+    /// Returns true if the other history had a lower revision after this one had reached a higher one, which the other does not know.
     fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
-        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| (chain.time, chain.revision));
-        let mut reached = self.backups.iter().map(|backup| backup.metadata.to_point()).chain(chains);
-        reached.any(|(time, revision)| {
-            let mut later = other.backups.iter().map(|backup| &backup.metadata);
-            later.any(|it| it.revision < revision && time < it.started.unwrap_or(it.timestamp()))
+        let chains = self.list_longer_chains(other).map(|chain| (chain.time, chain.revision));
+        let later: Vec<_> = other.list_missing_in(self).collect();
+        self.list_missing_in(other).map(BackupMetadata::to_point).chain(chains).any(|(time, revision)| {
+            later.iter().any(|it| it.revision < revision && time < it.started.unwrap_or(it.timestamp()))
         })
     }
 
-    /// Returns true if the two have a backup in common, began with the same one, or have the same base snapshot in their change logs.
-    fn shares_backup(&self, other: &BackupHistory<'_>) -> bool {
+    /// Returns the last time that the two have in common: that of a backup, of their first backup, or of a base snapshot in their change
+    /// logs. It shows a common past, and not that one continues the other.
+    fn find_last_shared(&self, other: &BackupHistory<'_>) -> Option<UtcTimestamp> {
         let list_times = |history: &BackupHistory<'_>| -> BTreeSet<UtcTimestamp> {
             let metadata = history.backups.iter().map(|backup| &backup.metadata);
             let chains = history.log.iter().flat_map(|log| &log.manifest.chains);
@@ -130,7 +148,9 @@ impl BackupHistory<'_> {
                 metadata.flat_map(|it| it.lineage.iter().map(|lineage| lineage.since).chain([it.timestamp()]));
             backups.chain(bases).collect()
         };
-        self.cluster_id == other.cluster_id && !list_times(self).is_disjoint(&list_times(other))
+        let is_related = self.id == other.id || self.find_origin().is_same(&other.find_origin());
+        let shared = list_times(self).intersection(&list_times(other)).max().copied();
+        shared.filter(|_| self.cluster_id == other.cluster_id && is_related)
     }
 }
 
@@ -138,33 +158,44 @@ fn find_content<'b>(backup: &'b BackupFile, new: Option<NewBackup<'b>>) -> &'b P
     new.filter(|new| new.backup.path == backup.path).map_or(&backup.path, |new| new.content)
 }
 
-/// Returns true if the later of two histories without a common backup continues the other.
-async fn is_one_history(ctx: &CallContext<'_>, mut both: [&BackupHistory<'_>; 2], new: Option<NewBackup<'_>>) -> bool {
-    both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
-    let [earlier, later] = both;
-    let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return false };
-    if earlier.cluster_id != later.cluster_id
-        || earlier.is_ahead_of(later)
-        || later.is_ahead_of(earlier)
-        || earlier.is_bumped_to(newest.metadata.to_point())
+/// Returns true if one of two histories continues the other. Both may go on from one backup, as after a host was rolled back.
+async fn is_one_history(
+    ctx: &CallContext<'_>,
+    (source, target): (&BackupHistory<'_>, &BackupHistory<'_>),
+    new: Option<NewBackup<'_>>,
+) -> bool {
+    if source.is_ahead_of(target) || target.is_ahead_of(source) {
+        return false;
+    }
+    if let Some((own, other)) = source.log.zip(target.log)
+        && own.has_forked_from(ctx, other).await
     {
         return false;
     }
-    // The cluster may have been restored from the last snapshot of a log, and have made other writes since.
-    let has_more = |log: &&ChangeLog| log.manifest.chains.iter().any(|chain| chain.revision > old.metadata.revision);
-    if let Some(log) = earlier.log.filter(has_more) {
-        let is_continued = match new {
-            Some(new) => !matches!(match_log(new.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _))),
-            None => earlier.find_last_time() >= Some(later.find_first_time()),
-        };
-        if !is_continued {
-            return false;
-        }
+    // The cluster may have gone back to a snapshot, and have made other writes since.
+    if let Some((new, log)) = new.zip(target.log).filter(|_| target.list_longer_chains(source).next().is_some())
+        && matches!(match_log(new.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)))
+    {
+        return false;
+    }
+    let (is_shared, mut both) = (source.find_last_shared(target).is_some(), [source, target]);
+    both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
+    let [earlier, later] = both;
+    let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return is_shared };
+    if later.backups.iter().any(|backup| backup.metadata.time == old.metadata.time) && is_shared {
+        return true;
+    }
+    let has_unchecked_end = new.is_none()
+        && earlier.list_longer_chains(later).any(|chain| chain.revision > old.metadata.revision)
+        && earlier.find_last_time() < Some(later.find_first_time());
+    if !is_shared && has_unchecked_end || earlier.is_bumped_to(newest.metadata.to_point()) {
+        return false;
     }
     let comparison = compare_with_backup(ctx, find_content(newest, new), old).await.unwrap_or_else(|_| {
         // Without the private key, only the two digests can be compared.
         let mut digests = old.metadata.history.iter().zip(&newest.metadata.history);
         digests.any(|(old, new)| old.is_contradicted_by(new)).then_some(HistoryMatch::Differs)
     });
-    is_same_history(comparison, &later.find_origin(), &earlier.find_origin())
+    is_shared && comparison != Some(HistoryMatch::Differs)
+        || is_same_history(comparison, &later.find_origin(), &earlier.find_origin())
 }

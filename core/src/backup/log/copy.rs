@@ -33,6 +33,32 @@ pub(crate) struct LogCopy<'c> {
 }
 
 impl ChangeLog {
+    /// Returns true if this log and its copy have both continued a chain, each from an earlier point of the other. A copy takes whole
+    /// parts, so otherwise the shorter one ends where a part of the longer one does.
+    pub(crate) async fn has_forked_from(&self, ctx: &CallContext<'_>, copy: &ChangeLog) -> bool {
+        for own in self.manifest.chains.iter().filter(|chain| !chain.is_closed) {
+            // A chain that a writer has continued there is kept apart by its ID.
+            let Some(other) = copy.manifest.find_chain(own.id).filter(|it| !it.is_closed && it.recorder.is_none())
+            else {
+                continue;
+            };
+            let (log, short, long) = if other.time <= own.time { (self, other, own) } else { (copy, own, other) };
+            if short.revision > long.revision {
+                return true;
+            }
+            let has_end =
+                |it: &&LogSegment| it.range.after_revision < short.revision && short.revision <= it.range.last_revision;
+            let Some(segment) = log.list_segments(own.id).iter().find(has_end) else { continue };
+            let is_end = |range: SegmentRange| range.last_revision == short.revision && range.to <= short.time;
+            if !is_end(segment.range)
+                && segment.fetch(ctx).await.is_ok_and(|(parts, _)| !parts.iter().any(|part| is_end(part.range)))
+            {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Returns true if the segments of a chain have all of a range.
     fn has_range(&self, chain: u32, range: SegmentRange) -> bool {
         let (line, mut reached) = (self.list_segments(chain), range.start());

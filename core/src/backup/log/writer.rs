@@ -22,6 +22,8 @@ use crate::random::random_number;
 
 /// The number of segments that one entry adds. A writer that catches up must show progress.
 const MAX_SEGMENTS_PER_ENTRY: usize = 16;
+/// The most deleted entries that a writer skips: those of more than ten years.
+const MAX_SKIPPED_ENTRIES: u64 = 1 << 27;
 /// The size of the sent segments that a spool keeps until they are merged.
 const MAX_SENT_SIZE: u64 = 256 << 20;
 
@@ -129,12 +131,19 @@ impl LogWriter {
 
     async fn write_entry(&self, state: &mut WriterState, mut manifest: LogManifest, is_stopped: bool) -> Result<()> {
         manifest.writer = Some(WriterClaim { is_stopped, ..self.claim.clone() });
-        let (number, now) = (state.entry.number + 1, self.repository.now());
+        let (directory, text) = (self.log_dir().join(MANIFEST_DIR), to_json_line(&manifest)?);
+        let (mut number, now) = (state.entry.number + 1, self.repository.now());
         state.written = None;
-        if !self.log_dir().join(MANIFEST_DIR).create(&format_entry_name(number), to_json_line(&manifest)?).await? {
+        while !directory.create(&format_entry_name(number), text.clone()).await? {
             // A request that had timed out may have arrived after all.
+            let known = state.entry.number;
             self.verify_newest(state).await?;
-            return Err(ChangeLogError::Moved { path: self.repository.location.path().to_owned() }.into());
+            // Some servers count a deleted object in a versioned bucket as existing. All writers skip the same numbers.
+            let is_deleted = state.entry.number == known && directory.find(&format_entry_name(number)).await?.is_none();
+            if !is_deleted || number - known > MAX_SKIPPED_ENTRIES {
+                return Err(ChangeLogError::Moved { path: self.repository.location.path().to_owned() }.into());
+            }
+            number += number - known;
         }
         *state = WriterState { entry: ManifestEntry { number, modified: now, manifest }, written: Some(now) };
         Ok(())

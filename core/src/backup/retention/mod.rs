@@ -8,7 +8,7 @@ mod rules;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::bucket::{self, REQUESTS_AT_ONCE};
-use super::catalog::BackupCatalog;
+use super::catalog::{BackupCatalog, BackupHistory};
 use super::identity::compare_with_backup;
 use super::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
 use super::prelude::*;
@@ -148,7 +148,9 @@ fn select_for_deletion(
     if first_past > 0 {
         ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
     }
-    let has_lost = describe_lost_revisions(kept.iter().skip(first_past)).map(|message| ctx.warn(message)).is_some();
+    let lost =
+        describe_lost_revisions(kept.iter().skip(first_past)).or_else(|| describe_lost_history(ctx, catalog, newest));
+    let has_lost = lost.map(|message| ctx.warn(message)).is_some();
     let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
         let counted: Vec<_> =
             kept.iter().filter(|it| (has_backup_name(&it.path) || *it == newest) && is_counted(it)).cloned().collect();
@@ -237,6 +239,28 @@ pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b Back
         highest.path.display(),
         highest.metadata.revision,
         newest.metadata.revision
+    ))
+}
+
+/// Returns a warning if the cluster had another history before that of its newest backup, and no restore connects the two.
+fn describe_lost_history(ctx: &CallContext<'_>, catalog: &BackupCatalog, newest: &BackupFile) -> Option<String> {
+    let (histories, replaced) =
+        (catalog.list_histories(), catalog.list_replaced_by(ctx.caller_dirs(), newest.history_id()));
+    // A dry run only guesses the history.
+    let own =
+        histories.iter().find(|history| history.id == newest.history_id() && !newest.path.as_os_str().is_empty())?;
+    let is_lost = |old: &&BackupHistory<'_>| {
+        let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_known_same(&own.find_origin());
+        is_own && old.id != own.id && old.has_ended_before(own) && !replaced.contains_key(&old.id)
+    };
+    let last = catalog.find_newest_of(histories.iter().find(is_lost)?.id)?;
+    Some(format!(
+        "the cluster does not continue its earlier backups, which end with revision {}: it has lost data, or was restored without a \
+         revision bump. If it lacks data, restore {}. Otherwise delete the backups of history {}, which `backup list --columns \
+         path,history_id` shows",
+        last.revision,
+        quote_argument(&last.to_name().to_string_lossy()),
+        last.history_id
     ))
 }
 

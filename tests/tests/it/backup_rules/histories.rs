@@ -400,3 +400,56 @@ fn cluster_that_overtook_the_lost_one_does_not_continue_its_history_in_the_copy(
     host.write_profile(&format!("backups_also = [{copy:?}]"));
     assert_eq!(host.find_finding("backup_copy_missing"), None);
 }
+
+/// The cluster, the location and the spool go back together, and the copy keeps what came later.
+#[rstest]
+fn host_that_was_rolled_back_does_not_continue_the_history_of_the_copy(
+    #[values("backup run --also COPY", "backup copy OWN COPY")] copy_line: &str,
+) {
+    let mut member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let (old_data, old_location, old_home) =
+        (member.shared_dir("data"), member.shared_dir("own"), member.shared_dir("home"));
+    let copy_line = copy_line.replace("COPY", &copy).replace("OWN", &host.location);
+    member.put("/k", "first");
+    host.start_follow("").stop();
+    member.restart_after(|data| copy_dir(data, &old_data));
+    copy_dir(&host.location, &old_location);
+    copy_dir(host.home.path(), &old_home);
+    let record = |member: &SingleMember, keys: &[&str]| {
+        let process = host.spawn_follow("");
+        process.wait_for("following", 1);
+        let state = keys.iter().map(|key| member.put(key, "v")).collect::<Vec<_>>().pop().unwrap();
+        let time = host.wait_until_stored(&state);
+        process.stop();
+        (state, time)
+    };
+    let (lost, time) = record(&member, &["/lost1", "/lost2"]);
+    host.run_json(&format!("backup copy {} {copy}", host.location));
+
+    member.restart_after(|data| copy_dir(&old_data, data));
+    copy_dir(&old_location, &host.location);
+    copy_dir(&old_home, host.home.path());
+    let (new, _) = record(&member, &["/new1", "/new2", "/new3"]);
+    for _ in 0..2 {
+        host.run(&copy_line);
+        check_choices(&copy, [&lost, &new]);
+    }
+    let old = BackupHost::without_profile(&copy).run(&format!("keys --db {copy} --at {time} -o json"));
+    assert!(has_error(&old, "history_ambiguous") || parse_keys(&old) == lost.keys, "{old:?}");
+}
+
+#[test]
+fn cluster_that_restarted_empty_and_passed_its_old_revision_is_reported() {
+    let mut member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    member.put("/old", "1");
+    let old = host.save_backup("");
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    ["1", "2"].into_iter().for_each(|value| drop(member.put("/new", value)));
+    let output = host.run("backup run");
+    assert!(output.status.code() == Some(3) && output.stderr.contains(&old), "{output:?}");
+    let script = etcdsh_tests::pages::work_tree_root().join("scripts/restore-cluster.rhai");
+    let output = host.run(&format!("run --allow restore {} {} --dry-run", script.display(), host.location));
+    assert!(output.stderr.contains("several histories") && output.stderr.contains(&old), "{output:?}");
+}
