@@ -352,8 +352,11 @@ args! {
         /// Member name.
         member: SandboxMemberName,
     ) {
-        /// Failure to simulate: outdated data (stale-data), no data (wiped) or a corrupt database (bad-disk).
+        /// Failure to simulate: killed, restarted, frozen, wiped, stale-data, bad-disk, bad-wal, changed-value or
+        /// own-cluster.
         how: Breakage,
+        /// Leave the member stopped after its data is broken. The other members then need no quorum.
+        leave_stopped: bool,
         /// Name of the test cluster.
         name: SandboxName = "sandbox",
     }
@@ -364,31 +367,46 @@ pub(crate) struct SandboxBreak;
 impl Operation for SandboxBreak {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox break",
-        summary: "Corrupt or remove a member's data, to practice recovery.",
-        details: "Afterwards, the member fails to start. You can also break the leader; the other members then \
-                  elect a new one. The command is refused if the other members would have no quorum.\n\n\
-                  With stale-data, 100 keys are written under etcdsh-sandbox/, and the data directory is then \
-                  replaced with an older copy, as when a virtual machine is reverted to a snapshot. etcd exits with \
-                  `tocommit is out of range`.\n\n\
-                  With wiped, the data directory is archived, and etcd exits with `has already been bootstrapped`.\n\n\
-                  With bad-disk, the beginning of the database is overwritten. In the other two cases, the previous \
-                  data is kept next to the data directory.\n\n\
+        summary: "Simulate a failure of a member, to practice recovery.",
+        details: "killed, restarted and frozen affect only the process: it is killed with SIGKILL, killed and \
+                  started again, or suspended.\n\n\
+                  After wiped, stale-data, bad-disk and bad-wal, the member fails to start. wiped archives the data \
+                  directory. stale-data writes 100 keys under etcdsh-sandbox/, and then replaces the data directory \
+                  with an older copy, as when a virtual machine is reverted to a snapshot. bad-disk overwrites the \
+                  beginning of the database, and bad-wal corrupts a record in the middle of the WAL.\n\n\
+                  After changed-value and own-cluster, the member runs with wrong data. changed-value changes one \
+                  byte of the newest value in its database; if there are no keys, one is written first. own-cluster \
+                  archives the data directory, and bootstraps a new cluster of one member on the same ports.\n\n\
+                  wiped, stale-data and bad-disk are refused if the other members would have no quorum, unless you \
+                  pass `--leave-stopped`. Even then, stale-data must write its keys, so use it before you break the \
+                  quorum.\n\n\
                   To repair the member, run `member remove`, `member add` with the same peer URL, `sandbox wipe`, \
                   `sandbox join` with the settings that `member add` returned, and `member promote`.",
         search: &["corrupt", "damage", "disaster", "chaos", "rehearse"],
         target: OperationTarget::Nothing,
-        examples: &[example!(
-            "Simulate a virtual machine that was reverted to a snapshot",
-            member = "infra2",
-            how = "stale-data"
-        )],
+        examples: &[
+            example!(
+                "Simulate a virtual machine that was reverted to a snapshot",
+                member = "infra2",
+                how = "stale-data"
+            ),
+            example!(
+                "Lose the data of a second member, and with it the quorum",
+                member = "infra3",
+                how = "wiped",
+                leave_stopped = true
+            ),
+        ],
         ..destroys(Capability::Sandbox)
     };
     type Args = BreakArgs;
     type Report = MemberRow;
 
     async fn run(ctx: &CallContext<'_>, args: BreakArgs) -> Result<MemberRow> {
-        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.break_member(&args.member, args.how).await).await
+        run_on_sandbox(ctx, &args.name, async |sandbox| {
+            sandbox.break_member(&args.member, args.how, args.leave_stopped).await
+        })
+        .await
     }
 }
 

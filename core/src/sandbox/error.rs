@@ -58,8 +58,14 @@ pub enum SandboxError {
     DataDirExists { member: String, path: PathBuf },
     #[error("while {member} is down, {healthy} of {voters} voters would be healthy, but a quorum needs {quorum}")]
     #[info(code = "no_quorum", argument = "member", member)]
-    #[help("start the other members, or use a sandbox with more members")]
+    #[help("start the other members, or pass `--leave-stopped` to break the member without a quorum")]
     NoQuorum { member: String, healthy: usize, voters: usize, quorum: usize },
+    #[error("the data of {member} cannot become outdated, because no keys can be written through it")]
+    #[info(code = "no_quorum", argument = "member", member)]
+    #[help(
+        "stale data needs writes after the copy: break this member while it is part of a quorum, and the others afterwards"
+    )]
+    CannotOutdate { member: String, source: Error },
     /// Members cannot serve requests, because too few are running for a quorum.
     #[error("{members} did not become healthy: {shortage}")]
     #[info(code = WaitTimedOut::CODE, retryable)]

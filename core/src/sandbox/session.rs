@@ -130,7 +130,7 @@ impl<'a> LockedSandbox<'a> {
     }
 
     /// Suspends a running member, or resumes a paused one.
-    async fn set_paused(&self, name: &str, is_paused: bool) -> Result<()> {
+    pub(super) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<()> {
         use ProcessState::{Paused, Running};
         let (from, signal, to, help) = match is_paused {
             true => (Running, Signal::STOP, Paused, "only a running member can be paused; see `sandbox list`"),

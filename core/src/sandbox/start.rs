@@ -317,10 +317,10 @@ impl Sandbox {
             session.spawn_member_with(name, more_flags)?;
             self.write_profile(&session.state)?;
         }
-        self.wait_until_stable(name, timeout).await
+        self.save_exit_codes_after(self.wait_until_stable(name, timeout).await, &[name.to_owned()]).await
     }
 
-    async fn wait_until_stable(&self, name: &str, timeout: Duration) -> Result<()> {
+    pub(super) async fn wait_until_stable(&self, name: &str, timeout: Duration) -> Result<()> {
         let since = Instant::now();
         let check = async || {
             let state = self.load_state()?;
@@ -331,9 +331,7 @@ impl Sandbox {
                 (false, _) => Err(self.exited_error(member).into()),
             }
         };
-        let stayed =
-            poll_until(self, &format!("{name} has started and keeps running"), timeout.max(STABLE_TIME), check).await;
-        self.save_exit_codes_after(stayed, &[name.to_owned()]).await
+        poll_until(self, &format!("{name} has started and keeps running"), timeout.max(STABLE_TIME), check).await
     }
 }
 

@@ -92,10 +92,10 @@ async fn broken_member_exits_and_logs_the_cause(
     let home = tempfile::tempdir().unwrap();
     let options = SandboxOptions { etcd: Some(etcd.to_owned()), ..options() };
     let sandbox = Sandbox::start(&dirs(home.path()), "s", options).await.unwrap().into_guard();
-    let row = sandbox.break_member("infra2", breakage).await.unwrap();
+    let row = sandbox.break_member("infra2", breakage, false).await.unwrap();
     assert_eq!((row.state, row.exit_code), (ProcessState::Exited, Some(exit_code)), "{row:?}");
     assert!(row.last_log.as_ref().is_some_and(|line| line.contains(why)), "{row:?}");
-    assert_eq!(sandbox.break_member("infra1", breakage).await.unwrap_err().code(), "no_quorum");
+    assert_eq!(sandbox.break_member("infra1", breakage, false).await.unwrap_err().code(), "no_quorum");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,7 +181,7 @@ async fn restart_without_quorum_reports_missing_members() {
 async fn exit_code_after_restart_is_saved() {
     let home = tempfile::tempdir().unwrap();
     let sandbox = Sandbox::start(&dirs(home.path()), "s", options()).await.unwrap().into_guard();
-    sandbox.break_member("infra2", Breakage::BadDisk).await.unwrap();
+    sandbox.break_member("infra2", Breakage::BadDisk, false).await.unwrap();
     let error = sandbox.restart(Some("infra2"), TIMEOUT).await.unwrap_err();
     assert_eq!(error.code(), "sandbox_member_ended");
     // The process that started the member has saved its exit code, so that other processes can read it.

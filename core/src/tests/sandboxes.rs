@@ -78,7 +78,7 @@ fn errors_of_sandboxes_have_codes() {
     sandbox_state (member): /s/dev infra2
       help: `sandbox wipe`
     no_quorum (member): 1 2 3 infra2
-      help:
+      help: `--leave-stopped`
     sandbox_busy (name): "dev"
       help:
     sandbox_failed: /s

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use etcdsh_core::sandbox::{Sandbox, SandboxOptions};
-use etcdsh_tests::{TestCluster, find_program};
+use etcdsh_tests::{TestCluster, find_program, wait_until};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -57,4 +57,59 @@ fn sandbox_outlives_the_command_that_started_it() {
     assert_eq!(call("sandbox list", json!({})).as_array().unwrap().len(), 2);
     assert_eq!(call("sandbox stop", json!({"name": "other"}))[0]["state"], "stopped");
     assert_eq!(call("sandbox stop", json!({"name": "other"})), json!([]));
+}
+
+#[rstest]
+fn members_run_with_wrong_data(#[values("3.4", "3.6")] version: &str) {
+    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let break_member =
+        |name: &str, how: &str| cluster.call("sandbox break", json!({"member": name, "how": how})).unwrap();
+    assert_eq!(break_member("infra2", "changed-value")["state"], "running");
+    wait_until("the hash of infra2 differs", || {
+        let hash = cluster.call("hash", json!({})).unwrap();
+        if hash["minority"] == json!(["infra2"]) { Ok(()) } else { Err(hash.to_string()) }
+    });
+    let read = |name| cluster.run_etcdctl_on(name, &["get", "etcdsh-sandbox/0", "--print-value-only"]);
+    assert_eq!(read("infra2"), read("infra1").replacen('w', "y", 1));
+
+    cluster.kill(&["infra1"]);
+    assert_eq!(break_member("infra3", "own-cluster")["state"], "running");
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["member", "list"]).lines().count(), 1);
+    assert_eq!(read("infra3"), "");
+    let refused = cluster.call("sandbox break", json!({"member": "infra2", "how": "wiped"})).unwrap_err();
+    assert_eq!(refused.code(), "no_quorum", "{refused:?}");
+}
+
+#[rstest]
+fn members_are_broken_without_a_quorum(#[values("3.4", "3.7")] version: &str) {
+    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let break_member = |name: &str, how: &str, leave_stopped: bool| {
+        cluster.call("sandbox break", json!({"member": name, "how": how, "leave_stopped": leave_stopped}))
+    };
+    let state_after = |name, how, leave_stopped| break_member(name, how, leave_stopped).unwrap()["state"].clone();
+    cluster.run_etcdctl(&["put", "key", "value"]);
+    let followers = cluster.list_followers();
+    let (first, second, last) = (followers[0].as_str(), followers[1].as_str(), &cluster.wait_for_leader());
+    assert_eq!(break_member(first, "killed", false).unwrap()["exit_code"], 137);
+    assert_eq!(break_member(second, "stale-data", false).unwrap_err().code(), "no_quorum");
+    assert_eq!(state_after(second, "stale-data", true), "stopped");
+    assert_eq!(break_member(last, "stale-data", true).unwrap_err().code(), "no_quorum");
+
+    let before = cluster.member(last).to_row().unwrap().pid;
+    let restarted = break_member(last, "restarted", false).unwrap();
+    assert!(restarted["state"] == "running" && restarted["pid"] != json!(before), "{restarted}");
+    assert_eq!(state_after(last, "frozen", false), "paused");
+    assert_eq!(state_after(last, "changed-value", true), "stopped");
+    let count_keys = |name: &str| {
+        let status = cluster.call("snapshot status", json!({"file": cluster.member(name).data_dir()}));
+        status.map(|status| status["total_keys"].as_i64().unwrap())
+    };
+    assert_eq!((count_keys(last).unwrap(), count_keys(second).unwrap()), (101, 1));
+
+    let exited = break_member(first, "bad-wal", false).unwrap();
+    assert!(exited["state"] == "exited" && exited["last_log"].as_str().unwrap().contains("crc mismatch"), "{exited}");
+    assert_eq!(state_after(last, "bad-disk", true), "stopped");
+    assert_eq!(count_keys(last).unwrap_err().code(), "not_a_database");
+    assert_eq!(state_after(second, "wiped", true), "stopped");
+    assert!(!cluster.member(second).data_dir().exists());
 }

@@ -350,7 +350,7 @@ impl<'r> StoreRow<'r> {
 ///
 /// # Errors
 /// The first corrupt page or row.
-pub(crate) fn for_each_row(
+pub fn for_each_row(
     image: &BoltFile,
     gate: Option<&ReadGate>,
     mut take: impl FnMut(&BoltRow<'_>, RowKey, StoredKeyValue<'_>) -> bool,
