@@ -68,6 +68,7 @@ pub const ROW_DAMAGED: &str = "row_damaged";
 pub const SANDBOX_MEMBER_ENDED: &str = "sandbox_member_ended";
 pub const SEGMENT_DAMAGED: &str = "segment_damaged";
 pub const SEGMENT_MISSING: &str = "segment_missing";
+pub const SERVER: &str = "server";
 pub const SHA256_MISMATCH: &str = "sha256_mismatch";
 pub const SNAPSHOT_CORRUPT: &str = "snapshot_corrupt";
 pub const STORE_DENIED: &str = "store_denied";

@@ -190,3 +190,27 @@ fn write_with_lost_answers(setup: VersionSetup) {
     assert_eq!(restored["keys"], 201);
     assert_eq!(cluster.run_etcdctl(&["get", "--prefix", "/app/"]), before);
 }
+
+/// etcd cannot create its copy of the database, and serves as before.
+#[test]
+fn a_failed_defragmentation_is_not_done() {
+    run_on_versions(&["3.6"], |setup| {
+        let proxied = ProxiedClients::start(setup, &[]);
+        let (cluster, profile) = (&proxied.cluster, proxied.profile_through_proxies());
+        let follower = cluster.list_followers().remove(0);
+        let files = cluster.member(&follower).data_dir().join("member");
+        std::fs::rename(files.join("snap"), files.join("moved")).unwrap();
+        let defragment = || {
+            let args = json!({ "members": [follower], "wait": "5s" });
+            let error = cluster.call_with_profile(&profile, "defrag", args).unwrap_err();
+            let outcome = to_json(&error.partial_report().unwrap())["steps"][0]["outcome"].clone();
+            (error.code(), outcome, error_text(&error))
+        };
+        let (code, outcome, text) = defragment();
+        assert_eq!((code, outcome), ("server", json!("failed")), "{text}");
+        assert!(text.contains("no such file or directory") && text.contains("member/snap/db.tmp.*"), "{text}");
+        proxied.proxies.iter().for_each(|proxy| proxy.discard_answers_to("/etcdserverpb.Maintenance/Defragment"));
+        let (code, outcome, text) = defragment();
+        assert_eq!((code, outcome), ("outcome_unknown", json!("unknown")), "{text}");
+    });
+}

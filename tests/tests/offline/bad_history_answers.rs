@@ -132,7 +132,7 @@ fn invalid_watch_answers_end_the_read() {
     an event of an unknown type: protocol, sent maybe, like an event without a key
     a negative compact revision: protocol, sent maybe
     a refused watch: permission_denied, sent answered
-    an unknown cancel reason: server, sent maybe
+    an unknown cancel reason: server, sent answered
     a missing event: protocol, sent maybe
     silence: timeout, sent maybe
     silence after a deletion: timeout, sent maybe, like silence

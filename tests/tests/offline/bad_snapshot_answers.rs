@@ -107,7 +107,7 @@ fn invalid_snapshots_are_rejected_and_leave_no_file() {
     it is empty: protocol, sent maybe
     it ends early: protocol, sent maybe
     endless empty pieces: protocol, sent maybe
-    the server fails: server, sent maybe
+    the server fails: server, sent answered
     the stream is reset: connection_lost, sent maybe
     the stream stalls: snapshot_stalled, sent maybe
     it never begins: timeout, sent maybe

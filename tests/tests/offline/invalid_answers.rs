@@ -67,7 +67,7 @@ fn invalid_member_lists_are_rejected() {
     HTTP status 404: not_etcd, sent answered
     HTTP status 200 without gRPC: connection_lost, sent maybe
     an unknown error: server, sent answered
-    an unknown gRPC code: server, sent maybe, like an unknown error
+    an unknown gRPC code: server, sent answered, like an unknown error
     another service: not_etcd, sent answered
     a reset stream: connection_lost, sent maybe
     a refused stream: connection_lost, sent maybe, like a reset stream

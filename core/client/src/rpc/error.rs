@@ -303,6 +303,9 @@ static SERVER_ERRORS: &[KnownServerError] = &[
         .help("`quorum` shows whether enough members respond"),
     server_error("too many requests", "too_many_requests").with_retry().help("try again when the cluster is less busy"),
     server_error("server stopped", "server_stopped").with_retry().with_unknown_outcome().help("the member is shutting down; try another endpoint"),
+    // These two end the wait for a proposal, not the proposal.
+    server_error("context canceled", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP),
+    server_error("raft: stopped", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP),
     server_error("bad leader transferee", "bad_leader_transferee").help("choose a voter"),
     server_error("user name already exists", "user_exists").help("`user list` shows the users"),
     server_error("role name already exists", "role_exists").help("`role list` shows the roles"),
@@ -369,6 +372,8 @@ static UNSUPPORTED: KnownServerError =
     server_error("", "unsupported").help("the server's etcd version does not support this request");
 static UNAVAILABLE: KnownServerError =
     server_error("", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP);
+/// etcd passes on the errors that it has no code for, such as those of its disk, as `Unknown`. Another member may not have them.
+static FAILED: KnownServerError = server_error("", "server").with_retry().help(SEE_LOG_HELP);
 static OTHER: KnownServerError = server_error("", "server").help(SEE_LOG_HELP);
 
 /// Finds a server error by its text, otherwise by its gRPC code.
@@ -378,7 +383,8 @@ fn find_server_error(status: &Status) -> &'static KnownServerError {
         Code::PermissionDenied => &PERMISSION_DENIED,
         Code::Unauthenticated => &UNAUTHENTICATED,
         Code::Unimplemented => &UNSUPPORTED,
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown => &UNAVAILABLE,
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted => &UNAVAILABLE,
+        Code::Unknown => &FAILED,
         _ => &OTHER,
     })
 }
@@ -497,6 +503,8 @@ mod tests {
     )]
     #[case(Code::Internal, "failed to decode Protobuf message: invalid tag", "protocol", "maybe", false)]
     #[case(Code::Unavailable, "something new", "server", "maybe", true)]
+    #[case(Code::Unknown, "write /d/member/snap/db.tmp.1: no space left on device", "server", "answered", true)]
+    #[case(Code::Unknown, "context canceled", "server", "maybe", true)]
     #[case(Code::Internal, "something new", "server", "answered", false)]
     fn server_messages_have_codes(
         #[case] code: Code,
@@ -530,7 +538,7 @@ mod tests {
 
     #[test]
     fn every_server_error_has_a_code_and_help() {
-        let others = [&PERMISSION_DENIED, &UNAUTHENTICATED, &UNSUPPORTED, &UNAVAILABLE, &OTHER];
+        let others = [&PERMISSION_DENIED, &UNAUTHENTICATED, &UNSUPPORTED, &UNAVAILABLE, &FAILED, &OTHER];
         for error in SERVER_ERRORS.iter().chain(others) {
             assert!(!error.code.is_empty() && error.help.is_some(), "{error:?}");
         }

@@ -9,7 +9,7 @@ use crate::change::engine::{RunningStep, StepEffect};
 use crate::change::guard::{RefusalCode, StepRefusal, refusal};
 use crate::change::observe::{ObserveDepth, observe_cluster};
 use crate::change::observe_keys::find_kubernetes_use;
-use crate::change::view::{ClusterView, MemberView};
+use crate::change::view::{ClusterView, MemberView, PlanInputs};
 use crate::error::{Error, ErrorInfo, Result};
 use crate::units::ByteSize;
 use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
@@ -31,10 +31,11 @@ impl Action for CheckSpace {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let (what, quota) = ("every database is below 90 % of its quota", self.quota);
-        let mut is_unknown = false;
+        let (mut is_unknown, mut sizes) = (false, None);
         let fullest = poll_until(step.ctx, what, step.timeout.min(SIZE_REPORT_DELAY), async || {
             let view = step.ctx.run_cancellable(observe_cluster(step.cluster, ObserveDepth::Status)).await?;
             is_unknown = refuse_unknown_space(&view, quota).is_some();
+            sizes = view.find_fullest(quota).and_then(|(m, _, quota)| Some((m.known_status()?.db_in_use, quota)));
             Ok(match (refuse_full_database(&view, quota), view.find_fullest(quota)) {
                 (None, Some((member, size, quota))) => {
                     let (name, size, quota) = (member.member.display_name(), ByteSize(size), ByteSize(quota));
@@ -46,7 +47,7 @@ impl Action for CheckSpace {
         match fullest.await {
             // A member that is down may have free space, so the error stays a timeout.
             Err(source) if source.code() == WaitTimedOut::CODE && !is_unknown => {
-                let remedy = step.last_view.borrow().inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None));
+                let remedy = explain_full_database(&step.last_view.borrow().inputs, sizes.unwrap_or_default());
                 Err(SpaceNotFreed { remedy, source }.into())
             }
             fullest => fullest.map(StepEffect::with_detail),
@@ -114,12 +115,32 @@ pub(crate) fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
     }
 }
 
+/// Says what fills a database, given its size in use and its quota. Deleting keys is advised only if they do.
+fn explain_full_database(inputs: &PlanInputs, (in_use, quota): (i64, i64)) -> String {
+    let (used, delete) = (ByteSize(in_use), inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None)));
+    match inputs.live {
+        _ if !is_nearly_full(in_use, quota) => {
+            format!("only {used} of the database is in use, and the rest is free pages: release them with `defrag`")
+        }
+        // Pages may be half empty, so keys take up to twice their size.
+        Some(live) if live < in_use / 2 => format!(
+            "current keys account for only {} of the {used} in use: keep fewer old revisions with `space recover --keep 0`, or \
+             raise --quota-backend-bytes on all members",
+            ByteSize(live)
+        ),
+        Some(_) => format!("the space is used by current keys: {delete}"),
+        None => format!(
+            "{used} is used by current keys and the revisions that were kept; if `usage` shows that the keys fill it, {delete}"
+        ),
+    }
+}
+
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the database is still too full after compaction and defragmentation")]
 #[info(code = "space_not_free")]
-#[help("the space is used by current keys: {remedy}")]
+#[help("{remedy}")]
 pub(crate) struct SpaceNotFreed {
-    /// The advice for freeing space.
+    /// What uses the space, and how to free it.
     pub(crate) remedy: String,
     pub(crate) source: Error,
 }
@@ -133,6 +154,16 @@ mod tests {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {
             vec![CheckSpace { quota: Some(1 << 30) }]
         }
+    }
+
+    #[test]
+    fn keys_are_blamed_only_if_they_fill_the_database() {
+        let explain =
+            |live, in_use| explain_full_database(&PlanInputs { live, ..PlanInputs::default() }, (in_use, 1000));
+        let advice = [explain(Some(400), 450), explain(Some(400), 950), explain(Some(800), 950), explain(None, 950)];
+        assert_eq!(advice.each_ref().map(|text| text.contains("delete keys")), [false, false, true, true]);
+        let commands = ["`defrag`", "`space recover --keep 0`", "current keys:", "if `usage`"];
+        assert!(advice.iter().zip(commands).all(|(text, command)| text.contains(command)), "{advice:?}");
     }
 
     #[test]

@@ -13,8 +13,9 @@ use crate::change::guard::{
 };
 use crate::change::hosts::{find_driver, to_refusal};
 use crate::change::view::{ClusterView, MemberView};
+use crate::codes;
 use crate::context::CallContext;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::id::MemberId;
 use crate::units::{ByteSize, ElapsedTime};
@@ -130,16 +131,25 @@ impl Action for DefragmentMember {
             await_response(step.ctx, &what, &status, writer.defragment_member(start + step.copy_timeout())).await?;
             Ok(start.elapsed())
         });
-        Ok(measure_freed_space(step, self.id, took.await?).await)
+        let took = took.await.map_err(|error| explain_failure(step.view.member_label(self.id), error))?;
+        Ok(measure_freed_space(step, self.id, took).await)
     }
 
-    /// The member continues the defragmentation, and serves no requests until it is finished.
+    /// The member continues the defragmentation, and serves no requests until it is finished. It also serves again after a failure,
+    /// so only a smaller database proves the success.
     async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         let (start, what) = (Instant::now(), "the member is healthy again after its defragmentation");
         let status = "the response was lost, and the member is not serving requests yet";
-        wait_until_defragmented(step, self.id, what, status).await.map_err(|_| step.give_up(lost))?;
+        if wait_until_defragmented(step, self.id, what, status).await.is_err() {
+            return Err(step.give_up(lost));
+        }
+        let is_smaller = async || {
+            let sizes = read_size(&step.observe().await?, self.id).zip(read_size(step.view, self.id));
+            Ok(sizes.filter(|(after, before)| after < before))
+        };
+        step.wait_for_outcome(lost, is_smaller).await?;
         let effect = measure_freed_space(step, self.id, start.elapsed()).await;
-        let detail = format!("the response was lost, but the member is healthy again; {}", effect.detail);
+        let detail = format!("the response was lost, but the database is smaller; {}", effect.detail);
         Ok(StepEffect { detail, ..effect })
     }
 
@@ -190,10 +200,13 @@ pub(super) async fn wait_until_defragmented(run: &Executor<'_>, id: MemberId, wh
     serves.await
 }
 
+fn read_size(view: &ClusterView, id: MemberId) -> Option<i64> {
+    view.get(id).and_then(MemberView::known_status).map(|status| status.db_size)
+}
+
 pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, took: Duration) -> StepEffect {
-    let read_size = |view: &ClusterView| view.get(id).and_then(MemberView::known_status).map(|status| status.db_size);
-    let after = step.observe().await.ok();
-    let Some((before, after)) = read_size(step.view).zip(after.as_ref().and_then(read_size)) else {
+    let after = step.observe().await.ok().and_then(|after| read_size(&after, id));
+    let Some((before, after)) = read_size(step.view, id).zip(after) else {
         return StepEffect::default();
     };
     let fields = [
@@ -206,6 +219,32 @@ pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, to
         format!("{} freed; the database size is now {}", ByteSize(before - after), ByteSize(after)),
         fields,
     )
+}
+
+/// Adds the remedy to an error that etcd met while it copied its database.
+fn explain_failure(member: String, source: Error) -> Error {
+    if source.code() != codes::SERVER || source.send_state() != Some(SendState::Answered) {
+        return source;
+    }
+    let is_disk_full = source.to_string().contains("no space left on device");
+    DefragmentationFailed { member, is_disk_full, source }.into()
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("etcd could not defragment {member}")]
+#[info(code = if *is_disk_full { codes::DISK_FULL } else { codes::SERVER }, sent = SendState::Answered)]
+#[help(
+    if *is_disk_full,
+    "the member's disk needs room for a copy of the data in use: delete the incomplete copy member/snap/db.tmp.* from its data \
+     directory, if etcd left one, and free more space on that disk or enlarge it"
+)]
+#[help(
+    "see the member's log; delete the incomplete copy member/snap/db.tmp.* from its data directory, if etcd left one"
+)]
+struct DefragmentationFailed {
+    member: String,
+    is_disk_full: bool,
+    source: Error,
 }
 
 #[cfg(test)]
