@@ -97,6 +97,24 @@ fn doctor_finds_a_slow_disk() {
     });
 }
 
+/// At 300 ms a write, the default sample of 4 s has room for 13 writes.
+#[test]
+fn doctor_finds_a_slow_disk_from_few_writes() {
+    let (directory, tools) = (tempfile::tempdir().unwrap(), etcdsh_tests::find_etcd("3.6").unwrap());
+    let slow = write_slow_etcd(directory.path(), &tools.program("etcd"), "fdatasync", Duration::from_millis(300));
+    let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
+    let only = BTreeMap::from([("infra1".to_owned(), only)]);
+    let cluster = start_cluster("3.6", SandboxOptions { members: 1, only, ..SandboxOptions::default() });
+    let put = || drop(cluster.run_etcdctl_with_input(&["put", "a", "b"], ""));
+    wait_during(put, "the slow disk is found", || {
+        let rows = cluster.call("doctor", json!({})).unwrap();
+        let is_slow = |row: &&serde_json::Value| row["code"] == "disk_slow" && row["severity"] != "info";
+        let slow = rows.as_array().unwrap().iter().find(is_slow).ok_or_else(|| format!("{rows:#}"))?;
+        assert!(slow["evidence"]["writes"].as_i64().unwrap() < 20, "{slow}");
+        Ok(())
+    });
+}
+
 /// Writes many small values, so that the database has many pages.
 fn write_pages(cluster: &TestCluster) {
     let value = "x".repeat(2_000);

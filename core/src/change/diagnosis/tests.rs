@@ -68,6 +68,24 @@ fn metrics(id: u64, changes: &[(&str, f64)]) -> MemberMetrics {
     MemberMetrics::parse(&lines)
 }
 
+/// Builds two samples with 100 fast writes between them, unless `first` changes the writes.
+fn sample_twice(id: u64, first: &[(&str, f64)], later: &[(&str, f64)]) -> [Result<MemberMetrics, String>; 2] {
+    let has_writes = first.iter().any(|(name, _)| name.contains("wal_fsync"));
+    let earlier = if has_writes { Vec::new() } else { count_writes(900.0, 900.0, 900.0) };
+    [Ok(metrics(id, &[&earlier, first].concat())), Ok(metrics(id, later))]
+}
+
+/// Returns the buckets of the writes to the WAL, given the number of fast ones, of those up to 512 ms, and of all.
+fn count_writes(fast: f64, up_to_512: f64, all: f64) -> Vec<(&'static str, f64)> {
+    vec![
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.008\"}", fast),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.016\"}", fast),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.128\"}", fast),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.512\"}", up_to_512),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", all),
+    ]
+}
+
 /// Presents a certificate that is valid from 300 days ago for this number of days from now on.
 fn presented(host: &str, days: i64) -> PresentedCertificates {
     let valid = (UtcTimestamp(now().0 - 300 * DAY), UtcTimestamp(now().0 + days * DAY));
@@ -86,7 +104,7 @@ fn healthy() -> ClusterFacts {
         }
     }
     let member = |id: u64| MemberFacts {
-        metrics: [Ok(metrics(id, &[])), Ok(metrics(id, &[]))],
+        metrics: sample_twice(id, &[], &[]),
         settings: Ok(Vec::new()),
         knows_all_settings: true,
         client_port: Some(Ok(presented(&format!("10.0.0.{id}"), 400))),
@@ -180,7 +198,7 @@ fn change_status(facts: &mut ClusterFacts, id: u64, change: impl Fn(&mut StatusR
 }
 
 fn set_metrics(facts: &mut ClusterFacts, first: &[(&str, f64)], later: &[(&str, f64)]) {
-    facts.members[1].metrics = [Ok(metrics(2, first)), Ok(metrics(2, later))];
+    facts.members[1].metrics = sample_twice(2, first, later);
 }
 
 fn set_voters(facts: &mut ClusterFacts, members: Vec<MemberView>) {
@@ -343,7 +361,7 @@ type Fault = fn(&mut ClusterFacts);
 #[case::settings_unfit(Info, FindingCode::SETTINGS_UNFIT, |f: &mut ClusterFacts| set_flag(f, "max-request-bytes", "20971520"))]
 #[case::fsync_off(Error, FindingCode::FSYNC_OFF, |f: &mut ClusterFacts| set_flag(f, "unsafe-no-fsync", ""))]
 #[case::fsync_seen_off(Error, FindingCode::FSYNC_OFF, |f: &mut ClusterFacts| {
-    set_metrics(f, &[], &[("etcd_server_proposals_applied_total", 5500.0)]);
+    set_metrics(f, &count_writes(1000.0, 1000.0, 1000.0), &[("etcd_server_proposals_applied_total", 5500.0)]);
 })]
 #[case::force_new_cluster(Error, FindingCode::FORCE_NEW_CLUSTER, |f: &mut ClusterFacts| set_flag(f, "force-new-cluster", "true"))]
 #[case::client_port_open(Warning, FindingCode::CLIENT_PORT_OPEN, |f: &mut ClusterFacts| {
@@ -394,6 +412,26 @@ fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: FindingCode, 
     fault(&mut facts);
     let found = codes(&facts);
     assert!(found.contains(&(severity, code)), "{found:?}");
+}
+
+/// The disk has 1,000 fast writes behind it, which say nothing about its speed now.
+#[rstest]
+#[case::ten_of_300_ms(1000.0, 1010.0, 1010.0, Warning, FindingCode::DISK_SLOW)]
+#[case::four_of_a_second(1000.0, 1000.0, 1004.0, Error, FindingCode::DISK_SLOW)]
+#[case::one_of_seconds(1000.0, 1000.0, 1001.0, Warning, FindingCode::DISK_SLOW)]
+#[case::two_of_300_ms(1000.0, 1002.0, 1002.0, Info, FindingCode::NOT_CHECKED)]
+#[case::one_hiccup(1009.0, 1009.0, 1010.0, Info, FindingCode::NOT_CHECKED)]
+#[case::none(1000.0, 1000.0, 1000.0, Info, FindingCode::NOT_CHECKED)]
+fn few_writes_show_a_slow_disk_or_nothing(
+    #[case] fast: f64,
+    #[case] up_to_512: f64,
+    #[case] all: f64,
+    #[case] severity: ReleaseSeverity,
+    #[case] code: FindingCode,
+) {
+    let mut facts = healthy();
+    set_metrics(&mut facts, &count_writes(1000.0, 1000.0, 1000.0), &count_writes(fast, up_to_512, all));
+    assert_eq!(codes(&facts), [(severity, code)]);
 }
 
 /// An expired certificate is named as the cause of a lost link.

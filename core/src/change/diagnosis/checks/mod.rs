@@ -81,7 +81,8 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let quiet: Vec<_> = responding.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
     if !quiet.is_empty() {
         let names = quiet.iter().map(|(member, _)| member.member.display_name()).collect::<Vec<_>>().join(", ");
-        let message = format!("disk latency was not checked for {names}: there were too few writes");
+        let message =
+            format!("disk latency was not checked for {names}: there were too few writes between the two samples");
         add(message, "run the command while clients are writing, or with a longer `--sample`, such as 1min");
     }
     if matches!(facts.backups, BackupFacts::NoLocation) {

@@ -330,20 +330,26 @@ const MIN_WRITES_IN_TOTAL: f64 = 200.0;
 struct ObservedWrites {
     durations: LatencyHistogram,
     period: String,
-    /// True if these are totals since startup, which a single past incident may dominate.
-    is_total: bool,
+    /// True if a single incident may dominate them: they are totals since startup, or very few.
+    is_weak: bool,
 }
 
-/// Chooses the shortest period with enough writes: between the two samples, since an earlier run, or since startup.
-fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
+/// Number of slow writes that is not a coincidence.
+const MIN_SLOW_WRITES: f64 = 3.0;
+
+/// Returns the writes between the two samples. Only they show how fast the disk is now.
+fn observe_window(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
+    let (name, (first, later)) = (if is_fsync { FSYNC } else { COMMIT }, known.both_metrics()?);
+    let durations = later.histogram(name)?.since(&first.histogram(name)?);
+    let (period, is_weak) =
+        (format!("within {:.0} s", facts.window.as_secs_f64()), durations.count() < MIN_SLOW_WRITES);
+    Some(ObservedWrites { durations, period, is_weak })
+}
+
+/// Returns the writes since the last earlier run that has enough of them, or else since startup. They can show that a disk was slow,
+/// but not that it is fast.
+fn observe_past(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
     let name = if is_fsync { FSYNC } else { COMMIT };
-    if let Some((first, later)) = known.both_metrics() {
-        let durations = later.histogram(name)?.since(&first.histogram(name)?);
-        if durations.count() >= MIN_WRITES_IN_WINDOW {
-            let period = format!("within {:.0} s", facts.window.as_secs_f64());
-            return Some(ObservedWrites { durations, period, is_total: false });
-        }
-    }
     let metrics = known.newest_metrics()?;
     let total = metrics.histogram(name)?;
     let id = known.id.to_string();
@@ -352,7 +358,7 @@ fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> 
         let Some(durations) = before.map(|before| total.since(&before)) else { continue };
         if durations.count() >= MIN_WRITES_IN_TOTAL {
             let period = format!("in the last {}", ElapsedTime(facts.now.0 - run.time).to_words());
-            return Some(ObservedWrites { durations, period, is_total: false });
+            return Some(ObservedWrites { durations, period, is_weak: false });
         }
     }
     let uptime = metrics.uptime(facts.now_seconds())?;
@@ -360,30 +366,43 @@ fn observe_writes(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> 
         "since the member started {} ago",
         ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words()
     );
-    (total.count() >= MIN_WRITES_IN_TOTAL).then_some(ObservedWrites { durations: total, period, is_total: true })
+    (total.count() >= MIN_WRITES_IN_TOTAL).then_some(ObservedWrites { durations: total, period, is_weak: true })
 }
 
 /// Returns whether too few writes were seen to assess the disk of a member.
 pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> bool {
-    known.newest_metrics().is_some() && observe_writes(facts, known, true).is_none()
+    known.newest_metrics().is_some()
+        && !observe_window(facts, known, true).is_some_and(|writes| writes.are_enough())
+        && find_slow_writes(facts, known).is_none_or(|(severity, ..)| severity == Info)
+}
+
+impl ObservedWrites {
+    fn are_enough(&self) -> bool {
+        self.durations.count() >= MIN_WRITES_IN_WINDOW
+    }
 }
 
 /// Writes of which too many were slow: the severity, the threshold in seconds, and whether they went to the WAL.
 type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
 
 fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
-    let assess = |is_fsync, limits: [(ReleaseSeverity, f64); 3]| {
-        let writes = observe_writes(facts, known, is_fsync)?;
-        let (severity, threshold) = limits.into_iter().find(|(_, threshold)| {
+    let assess = |writes: ObservedWrites, is_fsync| {
+        let (all, limits) = (writes.durations.count(), if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS });
+        let (severity, threshold) = limits.into_iter().find(|(severity, threshold)| {
             let slow = writes.durations.count_above(*threshold);
-            slow >= 3.0 && slow >= writes.durations.count() * 0.05
+            // The slower a disk is, the fewer writes it manages.
+            let is_stalling = *severity == Error && slow > 0.0 && slow >= all;
+            is_stalling || (slow >= MIN_SLOW_WRITES && slow >= all * 0.05)
         })?;
-        // Totals include past incidents until the member restarts, so they are at most a warning.
-        let severity = if writes.is_total { severity.max(Warning) } else { severity };
-        Some((severity, threshold, writes, is_fsync))
+        Some((if writes.is_weak { severity.max(Warning) } else { severity }, threshold, writes, is_fsync))
     };
-    let found = [assess(true, FSYNC_LIMITS), assess(false, COMMIT_LIMITS)];
-    found.into_iter().flatten().min_by_key(|(severity, ..)| *severity)
+    let found = [true, false].into_iter().flat_map(|is_fsync| {
+        let window = observe_window(facts, known, is_fsync);
+        let is_enough = window.as_ref().is_some_and(ObservedWrites::are_enough);
+        let past = if is_enough { None } else { observe_past(facts, known, is_fsync) };
+        window.into_iter().chain(past).filter_map(move |writes| assess(writes, is_fsync))
+    });
+    found.min_by_key(|(severity, ..)| *severity)
 }
 
 fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {

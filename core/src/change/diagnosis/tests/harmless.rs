@@ -14,19 +14,6 @@ use super::*;
     f.terms = vec![(now().0 - HOUR / 3, 2)];
     change_status(f, 1, |s| s.raft_term = 90);
 })]
-#[case::many_entries_in_one_flush(|f: &mut ClusterFacts| {
-    let written = [
-        ("etcd_server_proposals_applied_total", 9000.0),
-        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 1001.0),
-    ];
-    set_metrics(f, &[], &written);
-})]
-#[case::member_catches_up(|f: &mut ClusterFacts| {
-    set_metrics(f, &[], &[("etcd_server_proposals_applied_total", 9000.0)]);
-    if let Some(Ok(status)) = &mut f.view.members[1].status {
-        status.raft_applied_index = 500;
-    }
-})]
 #[case::few_pages_in_swap(|f: &mut ClusterFacts| {
     f.members[1].machine = Some(Ok(MachineFacts { in_swap: Some(1 << 20), ..MachineFacts::default() }));
 })]
@@ -49,6 +36,20 @@ fn harmless_state_is_not_reported(#[case] state: Fault) {
     let mut facts = healthy();
     state(&mut facts);
     assert_eq!(codes(&facts), []);
+}
+
+/// Many entries with few flushes do not mean that fsync is off. They leave the speed of the disk unknown.
+#[rstest]
+#[case::many_entries_in_one_flush(1001.0, None)]
+#[case::member_catches_up(1000.0, Some(500))]
+fn few_flushes_are_harmless(#[case] flushes: f64, #[case] applied_index: Option<i64>) {
+    let mut facts = healthy();
+    let later = [count_writes(flushes, flushes, flushes), vec![("etcd_server_proposals_applied_total", 9000.0)]];
+    set_metrics(&mut facts, &count_writes(1000.0, 1000.0, 1000.0), &later.concat());
+    if let (Some(Ok(status)), Some(index)) = (&mut facts.view.members[1].status, applied_index) {
+        status.raft_applied_index = index;
+    }
+    assert_eq!(codes(&facts), [(Info, FindingCode::NOT_CHECKED)]);
 }
 
 /// Over weeks, growth that began yesterday would seem slow.
