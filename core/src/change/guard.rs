@@ -133,6 +133,8 @@ crate::choice! {
         OtherCluster = "other_cluster",
         /// Members that do not respond have newer data on disk than the snapshot.
         NewerData = "newer_data",
+        /// A check of `cluster upgrade-check` fails for the expected version.
+        UpgradeBlocked = "upgrade_blocked",
     }
 }
 

@@ -4,6 +4,8 @@ use tokio::time::timeout;
 
 use crate::backup::BackupLocation;
 use crate::backup::status::read_backup_facts;
+use crate::change::diagnosis::checks::upgrade::check_upgrade;
+use crate::change::diagnosis::facts::inspection::ClusterInspection;
 use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts};
 use crate::change::diagnosis::finding::{ClusterFinding, build_rows};
 use crate::change::diagnosis::{DoctorRow, FindingCode, checks, facts, samples};
@@ -14,7 +16,6 @@ use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
-use crate::ops::upgrade_check::{ClusterInspection, check_upgrade};
 use crate::profile::{Profile, discover_endpoints};
 use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};

@@ -1,10 +1,11 @@
 //! The operations on a downgrade by one minor version: `downgrade status`, `validate`, `enable` and `cancel`.
 
 use super::prelude::*;
-use super::upgrade_check::{VersionFinding, check_members, check_settings, format_minor_version, inspect_cluster};
 use crate::change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
 use crate::change::actions::{CancelDowngrade, EnableDowngrade};
+use crate::change::diagnosis::checks::upgrade::{VersionFinding, check_members, check_settings, format_minor_version};
 use crate::change::diagnosis::facts::gather_ports_and_hosts;
+use crate::change::diagnosis::facts::inspection::inspect_cluster;
 use crate::change::guard::StepRefusal;
 use crate::change::observe::compare_statuses;
 use crate::codes;

@@ -1,6 +1,7 @@
 //! The operation `rolling-restart`.
 
 use crate::change::actions::{MoveLeader, RestartMember};
+use crate::change::diagnosis::refusals::EXPECTED_VERSION;
 use crate::change::hosts::NoHostDriver;
 use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
 use crate::ops::prelude::*;
@@ -16,8 +17,8 @@ args! {
         members: Option<Vec<MemberRef>>,
         /// Time for which a restarted member must stay healthy before the next one is restarted.
         settle: ElapsedTime = "5s",
-        /// Version that each member must run after its restart, such as 3.6 or 3.6.16. The run stops at the first
-        /// mismatch.
+        /// Version that each member must run after its restart, such as 3.6 or 3.6.16. The checks of
+        /// `cluster upgrade-check` must pass for it, and the run stops at the first mismatch.
         expect_version: Option<VersionSpec>,
     }
 }
@@ -81,6 +82,9 @@ impl ClusterChange for RollingRestart {
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let members = order_members(view, args.members.as_deref())?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
+        if let Some(version) = args.expect_version {
+            plan = plan.with_resume_argument(EXPECTED_VERSION, version.to_string());
+        }
         for member in members {
             let (id, name) = (member.member.id, member.member.name.clone());
             if !view.hosting.can_control(&name) {

@@ -155,6 +155,14 @@ fn unsupported_flags_prevent_the_upgrade(#[case] version: &str, #[case] next: &s
     let errors = list_codes(&report, "error");
     assert_eq!((&report["ok"], errors), (&json!(false), vec!["unsupported_flag".to_owned()]), "{report}");
     assert_eq!(report["findings"][0]["member"], "infra1");
+    // Without hosts, the flag is on the command line that etcd publishes.
+    let (cluster, args) = (&upgradable.cluster, json!({ "version": next }));
+    let remote = Profile { hosts: None, ..cluster.profile() };
+    let report = cluster.call_with_profile(&remote, "cluster upgrade-check", args).unwrap();
+    assert_eq!(list_codes(&report, "error"), ["unsupported_flag"], "{report}");
+    let plan = cluster.call("rolling-restart", json!({ "expect_version": next, "dry_run": true })).unwrap();
+    let (name, first) = (flag.split('=').next().unwrap(), &plan["refusals"][0]);
+    assert!(first["code"] == "upgrade_blocked" && first["message"].as_str().unwrap().contains(name), "{plan}");
     assert!(upgradable.restart_with_version("infra1", next).is_err());
 }
 
@@ -198,4 +206,24 @@ fn downgrade_during_an_upgrade_is_refused() {
     let error = cluster.call("rolling-restart", json!({})).unwrap_err();
     assert_eq!(error.code(), "version_skew", "{error:?}");
     cluster.call("downgrade cancel", json!({})).unwrap();
+}
+
+#[test]
+fn restart_with_an_older_version_needs_a_downgrade() {
+    let upgradable = UpgradableCluster::start("3.6", SandboxOptions::default()).unwrap();
+    let cluster = &upgradable.cluster;
+    let restart = |version: &str| {
+        cluster.call("rolling-restart", json!({ "expect_version": version, "members": ["infra1"], "settle": "0s" }))
+    };
+    upgradable.set_etcd("infra1", &find_etcd("3.5").unwrap().program("etcd"));
+    assert_eq!(restart("3.8").unwrap_err().code(), "version_skew");
+    let refused = restart("3.5").unwrap_err();
+    assert_eq!(refused.code(), "version_skew");
+    assert!(refused.help().unwrap().contains("`downgrade enable 3.5`"), "{refused:?}");
+    cluster.call("downgrade enable", json!({ "version": "3.5" })).unwrap();
+    wait_until("the downgrade is ready", || match cluster.call("downgrade status", json!({})).unwrap() {
+        status if status["stage"] == "ready" => Ok(()),
+        status => Err(status.to_string()),
+    });
+    assert_eq!(restart("3.5").unwrap()["ok"], true);
 }

@@ -2,6 +2,8 @@
 //! their hosts and from this one. An unresponsive member delays only the first sample. A check reports nothing if its
 //! facts were not gathered.
 
+pub(crate) mod inspection;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

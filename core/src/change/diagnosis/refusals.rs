@@ -2,6 +2,8 @@
 //! next starts.
 
 use super::checks::run_checks;
+use super::checks::upgrade::refuse_version;
+use super::facts::inspection::inspect_cluster;
 use super::facts::{ClusterFacts, PeerPort};
 use super::facts::{gather_ports, parse_peer_urls, probe_peer_url};
 use super::finding::{ClusterFinding, RefusedPlans};
@@ -13,6 +15,11 @@ use crate::change::{ChangeAction, ChangePlan};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
+use crate::value::Value;
+use crate::version::VersionSpec;
+
+/// The argument of a plan that names the version with which its members restart.
+pub(crate) const EXPECTED_VERSION: &str = "expect_version";
 
 /// Adds the refusals that follow from findings. Requests are sent only for plans that start or move a member.
 pub(crate) async fn add_refusals(
@@ -29,6 +36,7 @@ pub(crate) async fn add_refusals(
         let facts = gather_ports(ctx, view).await?;
         refusals.extend(refuse_by_findings(&facts, plan));
         refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
+        refusals.extend(refuse_expected_version(ctx, &facts, plan).await?);
     }
     refusals.extend(refuse_blind_removal(view, plan));
     for action in list_actions(view, plan) {
@@ -45,6 +53,26 @@ pub(crate) async fn add_refusals(
 /// Returns the actions of a plan that have not been applied yet.
 fn list_actions<'p>(view: &'p ClusterView, plan: &'p ChangePlan) -> impl Iterator<Item = &'p ChangeAction> {
     plan.steps.iter().map(|step| &step.action).filter(|action| view.find_reason_to_skip(action).is_none())
+}
+
+/// Checks the version with which a plan restarts running members. Starting a stopped member takes nothing down, whatever its version.
+async fn refuse_expected_version(
+    ctx: &CallContext<'_>,
+    facts: &ClusterFacts,
+    plan: &ChangePlan,
+) -> Result<Vec<StepRefusal>> {
+    let expected = plan.resume_args.get(EXPECTED_VERSION).and_then(Value::as_text);
+    let Some(to) = expected.and_then(|text| VersionSpec::parse(text).ok()) else { return Ok(Vec::new()) };
+    let is_changed = |member: &MemberView| {
+        member.etcd_version().is_some_and(|from| to.version != if to.exact { from } else { from.first_of_minor() })
+            && plan.actions().any(|action| action.host_name() == Some(&member.member.name))
+    };
+    let mut changed = facts.view.clone();
+    changed.members.retain(is_changed);
+    if changed.members.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(refuse_version(facts, to, &inspect_cluster(ctx, &changed, to.cluster_version()).await?))
 }
 
 /// Returns the findings that a plan would turn into an outage.

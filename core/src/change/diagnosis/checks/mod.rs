@@ -7,6 +7,7 @@ mod members;
 mod network;
 mod settings;
 mod storage;
+pub(crate) mod upgrade;
 
 pub(crate) use network::{REACH_ALL, check_endpoints, diagnose_no_response, list_used_cas};
 

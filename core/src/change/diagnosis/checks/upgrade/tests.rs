@@ -2,9 +2,8 @@
 
 use rstest::rstest;
 
-use super::MemberInspection;
-use super::V2Leftovers;
 use super::*;
+use crate::change::diagnosis::facts::inspection::MemberInspection;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
 use crate::host::StartSetting;
 use crate::id::MemberId;
@@ -44,6 +43,7 @@ fn build_uninspected(view: &ClusterView, to: Version) -> ClusterInspection {
     let member = |m: &MemberView| MemberInspection {
         id: m.member.id,
         settings: Err(why()),
+        flags: Vec::new(),
         leftovers: has_leftovers.then(|| Err(why())),
     };
     ClusterInspection {
@@ -160,10 +160,11 @@ fn leftovers_of_the_v2_api_are_reported(
     #[case] expected: &[&str],
 ) {
     let leftovers = Some(Ok(V2Leftovers { stored, requests, entries }));
-    let first = MemberInspection { id: MemberId(1), settings: Ok(Vec::new()), leftovers };
+    let first = MemberInspection { id: MemberId(1), settings: Ok(Vec::new()), flags: Vec::new(), leftovers };
     let others = [2, 3].map(|id| MemberInspection {
         id: MemberId(id),
         settings: Ok(Vec::new()),
+        flags: Vec::new(),
         leftovers: Some(Ok(V2Leftovers::default())),
     });
     let inspection = ClusterInspection { auth: None, members: [first].into_iter().chain(others).collect() };
@@ -182,7 +183,7 @@ fn unsupported_settings_are_reported() {
         // 3.5 does not support this one either.
         setting("debug", "true", SettingOrigin::Variable),
     ];
-    let member = MemberInspection { id: MemberId(1), settings: Ok(settings), leftovers: None };
+    let member = MemberInspection { id: MemberId(1), settings: Ok(settings), flags: Vec::new(), leftovers: None };
     let view = build_cluster(&["3.5.35"; 3]);
     let inspection = ClusterInspection { auth: None, members: vec![member] };
     let report = check_upgrade(&ClusterFacts::from_view(&view), parse_target("3.6"), &inspection);
@@ -232,4 +233,37 @@ fn findings_by_member_state() {
     gone.members.iter_mut().for_each(|m| *m = build_member(m.member.id.0, TestMemberState::Down, false, None, 0));
     let report = check_upgrade(&ClusterFacts::from_view(&gone), parse_target("3.7"), &ClusterInspection::default());
     assert_eq!((report.ok, report.from), (false, None));
+}
+
+#[rstest]
+#[case(&["3.6.16"; 3], None, "3.7", &[])]
+#[case(&["3.6.16"; 3], None, "3.6.14", &[])]
+#[case(&["3.6.16"; 3], None, "3.8", &["version_skew"])]
+#[case(&["3.6.16"; 3], None, "3.5", &["version_skew"])]
+#[case(&["3.6.16"; 3], Some("3.5.0"), "3.5", &[])]
+#[case(&["3.6.16"; 3], Some("3.5.0"), "3.4", &["version_skew"])]
+#[case(&["3.6.16", "3.6.16", "3.5.35"], None, "3.5", &[])]
+#[case(&["3.6.16", "3.6.16", "3.5.35"], None, "3.7", &["version_skew"])]
+#[case(&["3.5.35", "3.5.35", "3.5.19"], None, "3.6", &["upgrade_blocked"])]
+#[case(&["3.5.35"; 3], None, "3.5.2", &["upgrade_blocked"])]
+fn restarts_with_a_version_that_cannot_work_are_refused(
+    #[case] versions: &[&str],
+    #[case] downgrade: Option<&str>,
+    #[case] target: &str,
+    #[case] expected: &[&str],
+) {
+    let mut view = build_cluster(versions);
+    view.statuses_mut().for_each(|status| status.downgrade_target = downgrade.map(str::to_owned));
+    let refusals = refuse_version(&ClusterFacts::from_view(&view), parse_target(target), &ClusterInspection::default());
+    let mut codes: Vec<_> = refusals.iter().map(|refusal| refusal.code.word()).collect();
+    codes.dedup();
+    assert_eq!(codes, expected, "{refusals:?}");
+}
+
+#[test]
+fn upgrade_of_a_full_cluster_is_refused() {
+    let alarms = vec![Alarm { member_id: MemberId(2), kind: AlarmKind::NoSpace }];
+    let facts = ClusterFacts::from_view(&ClusterView { alarms, ..build_cluster(&["3.6.16"; 3]) });
+    let refusals = refuse_version(&facts, parse_target("3.7"), &ClusterInspection::default());
+    assert!(matches!(&refusals[..], [only] if only.message.contains("NOSPACE")), "{refusals:?}");
 }
