@@ -135,6 +135,8 @@ crate::choice! {
         NewerData = "newer_data",
         /// A check of `cluster upgrade-check` fails for the expected version.
         UpgradeBlocked = "upgrade_blocked",
+        /// The voters that remain are not connected to each other.
+        PeerLinkDown = "peer_link_down",
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::change::HostClosures;
 use crate::change::actions::RestartMember;
+use crate::change::diagnosis::facts::links::BrokenLinks;
 use crate::change::diagnosis::refusals::add_refusals;
 use crate::change::guard::{StepRefusal, approve_plan};
 use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
@@ -107,11 +108,11 @@ impl Operation for CanOperation {
         if let Err(error) = check_hosts_ready(ctx, &view, &mut plan, &[]).await {
             plan.refusals.push(to_refusal(&error).ok_or(error)?);
         }
-        Ok(check_plan(&view, args.action, plan))
+        Ok(check_plan(&view, args.action, plan, &BrokenLinks::read(ctx, &view).await?))
     }
 }
 
-fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan) -> ChangeCheck {
+fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links: &BrokenLinks) -> ChangeCheck {
     let table = build_plan_table(&plan, view);
     let mut server_accepts = true;
     let mut after = view.clone();
@@ -129,7 +130,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan) -> Ch
         member: label,
         quorum_before: to_i64(view.quorum_size()),
         quorum_after: to_i64(after.quorum_size()),
-        tolerance_after: to_i64(after.working_voters()) - to_i64(after.quorum_size()),
+        tolerance_after: links.limit_tolerance(&after, to_i64(after.working_voters()) - to_i64(after.quorum_size())),
         refusals,
         plan: table,
     }

@@ -182,3 +182,27 @@ fn run_with_partition(proxied: &ProxiedPeers, operation: &str, member: &str, bot
     assert!(operation == "defrag" || after.iter().all(|(name, pid)| before[name] != *pid), "{before:?} {after:?}");
     stopped
 }
+
+/// Two members dial the third, and nothing is listening at their own peer URLs.
+#[test]
+fn the_member_that_connects_the_others_is_not_taken_down() {
+    let cluster = start_cluster("3.6", SandboxOptions::default());
+    for name in ["infra1", "infra2"] {
+        cluster.call("member update", json!({ "member": name, "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
+    }
+    let ask = |action: &str, member: &str| cluster.call("can", json!({ "action": action, "member": member })).unwrap();
+    cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
+    // The first restart would break the link, and the last one the quorum.
+    assert_eq!(cluster.call("rolling-restart", json!({})).unwrap_err().code(), "peer_link_down");
+    for name in ["infra1", "infra2"] {
+        cluster.call("sandbox restart", json!({ "member": name })).unwrap();
+    }
+    wait_until_healthy(&cluster, 3);
+    for action in ["restart", "defrag", "remove"] {
+        let check = ask(action, "infra3");
+        let refusals = check["refusals"].as_array().unwrap();
+        assert!(refusals.iter().any(|refusal| refusal["code"] == "peer_link_down"), "{check}");
+    }
+    let check = ask("restart", "infra1");
+    assert_eq!((&check["allowed"], &check["tolerance_after"]), (&json!(true), &json!(0)), "{check}");
+}

@@ -3,6 +3,7 @@
 //! facts were not gathered.
 
 pub(crate) mod inspection;
+pub(crate) mod links;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -93,6 +93,12 @@ impl MemberMetrics {
         self.0.entry("etcd_network_active_peers".to_owned()).or_default().push(link);
     }
 
+    pub(crate) fn has_link(&self, to: crate::id::MemberId) -> bool {
+        self.samples("etcd_network_active_peers")
+            .iter()
+            .any(|link| link.label("Remote").parse() == Ok(to) && link.value > 0.0)
+    }
+
     /// Returns all samples of a family.
     pub(crate) fn samples(&self, name: &str) -> &[MetricSample] {
         self.0.get(name).map(Vec::as_slice).unwrap_or_default()

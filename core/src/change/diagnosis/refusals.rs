@@ -4,31 +4,33 @@
 use super::checks::run_checks;
 use super::checks::upgrade::refuse_version;
 use super::facts::inspection::inspect_cluster;
+use super::facts::links::BrokenLinks;
 use super::facts::{ClusterFacts, PeerPort};
 use super::facts::{gather_ports, parse_peer_urls, probe_peer_url};
-use super::finding::{ClusterFinding, RefusedPlans};
+use super::finding::{ClusterFinding, FindingCode, RefusedPlans};
 use crate::change::actions::add_member::{MAX_LEARNERS, depends_on_settings};
-use crate::change::actions::{AddMember, RemoveMember, RestartMember, UpdatePeerUrls};
+use crate::change::actions::{AddMember, MemberDowntime, RemoveMember, RestartMember, UpdatePeerUrls};
 use crate::change::guard::{RefusalCode, StepRefusal, refuse_as_server, refuse_not_reached};
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, same_urls};
 use crate::change::{ChangeAction, ChangePlan};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
+use crate::id::MemberId;
 use crate::value::Value;
 use crate::version::VersionSpec;
 
 /// The argument of a plan that names the version with which its members restart.
 pub(crate) const EXPECTED_VERSION: &str = "expect_version";
 
-/// Adds the refusals that follow from findings. Requests are sent only for plans that start or move a member.
+/// Adds the refusals that follow from findings. Requests are sent only for plans that start, stop or move a member.
 pub(crate) async fn add_refusals(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     plan: &mut ChangePlan,
     is_dry_run: bool,
 ) -> Result<()> {
-    let mut refusals = Vec::new();
+    let (mut refusals, mut closed) = (Vec::new(), Vec::new());
     let is_start =
         |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse everything except starting members.
@@ -37,6 +39,11 @@ pub(crate) async fn add_refusals(
         refusals.extend(refuse_by_findings(&facts, plan));
         refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
         refusals.extend(refuse_expected_version(ctx, &facts, plan).await?);
+        let is_closed = |found: &ClusterFinding| found.code == FindingCode::PEER_URL_UNREACHABLE;
+        closed.extend(run_checks(&facts).into_iter().filter(is_closed).filter_map(|found| found.member_id));
+    }
+    if view.accepts_writes() && list_actions(view, plan).any(|action| find_lost_voter(view, action).is_some()) {
+        refusals.extend(refuse_by_links(view, plan, BrokenLinks::read(ctx, view).await?, &closed));
     }
     refusals.extend(refuse_blind_removal(view, plan));
     for action in list_actions(view, plan) {
@@ -101,6 +108,50 @@ fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans:
         }
         _ => false,
     })
+}
+
+/// Returns the healthy voter that an action takes down or removes.
+fn find_lost_voter(view: &ClusterView, action: &ChangeAction) -> Option<MemberId> {
+    let is_lost = action.traits().downtime != MemberDowntime::None || matches!(action, ChangeAction::RemoveMember(_));
+    let member = view.get(action.target_member()?)?;
+    (is_lost && member.is_serving() && !member.member.is_learner).then_some(member.member.id)
+}
+
+/// Refuses a plan that takes down a voter on which the others depend, because they are not connected to each other. Members whose
+/// peer URL is `closed` lose the link between them when one of them restarts.
+fn refuse_by_links(
+    view: &ClusterView,
+    plan: &ChangePlan,
+    mut broken: BrokenLinks,
+    closed: &[MemberId],
+) -> Option<StepRefusal> {
+    let mut predicted = view.clone();
+    for action in list_actions(view, plan) {
+        let next = predicted.predict_after(action);
+        if let Some(id) = find_lost_voter(&predicted, action) {
+            let without = next.predict_without(id);
+            // If too few voters remain, the guards refuse.
+            if without.has_quorum() && broken.limit_tolerance(&without, 0) < 0 {
+                let name = |id| view.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name());
+                let pairs: Vec<_> = broken.0.iter().map(|(a, b)| format!("{} and {}", name(*a), name(*b))).collect();
+                let message = format!(
+                    "the cluster would have no quorum without {}, because there would be no peer connection between {}",
+                    name(id),
+                    pairs.join(", or ")
+                );
+                let remedy =
+                    "first make sure that the members can reach each other's peer URLs; `doctor` shows the cause";
+                return Some(StepRefusal { code: RefusalCode::PeerLinkDown, message, remedy: remedy.to_owned() });
+            }
+            if action.traits().stops_process && closed.contains(&id) {
+                broken.0.extend(closed.iter().map(|other| (id.min(*other), id.max(*other))).filter(|(a, b)| a != b));
+                broken.0.sort();
+                broken.0.dedup();
+            }
+        }
+        predicted = next;
+    }
+    None
 }
 
 /// Refuses to remove a member that may be healthy. If too few voters are reachable for a quorum, the guards refuse

@@ -329,12 +329,7 @@ fn find_missing_links<'f>(facts: &'f ClusterFacts, member: &MemberView, known: &
     if first.uptime(facts.now_seconds() - facts.window.as_secs_f64()).is_none_or(|uptime| uptime < CONNECTING_TIME) {
         return Vec::new();
     }
-    let has_link = |id: MemberId| {
-        [first, later].iter().any(|metrics| {
-            let links = metrics.samples("etcd_network_active_peers");
-            links.iter().any(|link| link.label("Remote").parse() == Ok(id) && link.value > 0.0)
-        })
-    };
+    let has_link = |id: MemberId| first.has_link(id) || later.has_link(id);
     let has_just_started = |other: &MemberView| {
         let other =
             facts.members.iter().find(|facts| facts.id == other.member.id).and_then(MemberFacts::newest_metrics);
