@@ -115,3 +115,24 @@ fn check_refusals(cluster: &TestCluster, configs: &[MemberConfig], args: &dyn Fn
     assert!(texts[1] != texts[2] && texts[3] == texts[4] && texts[4] != texts[6], "{texts:?}");
     assert!(!cluster.home().join("other").exists());
 }
+
+#[rstest::rstest]
+fn database_of_a_restore_does_not_fit_the_old_wal(#[values("3.4", "3.6", "3.7")] version: &str) {
+    let options = SandboxOptions { members: 1, ..SandboxOptions::default() };
+    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let (file, new, old) =
+        (cluster.home().join("a.db"), cluster.home().join("new"), cluster.member("infra1").data_dir());
+    cluster.run_etcdctl(&["put", "a", "1"]);
+    cluster.call("snapshot save", json!({ "path": file })).unwrap();
+    cluster.call("sandbox stop", json!({ "keep": true })).unwrap();
+    cluster.call("snapshot restore", json!({ "file": file, "data_dir": new })).unwrap();
+    let verify = |directory| cluster.call("snapshot verify", json!({ "file": directory })).unwrap();
+    assert_eq!((&verify(&old)["ok"], &verify(&new)["ok"]), (&json!(true), &json!(true)));
+    std::fs::copy(new.join("member/snap/db"), old.join("member/snap/db")).unwrap();
+    let mixed = verify(&old);
+    assert_eq!(
+        (&mixed["verdict"], &mixed["findings"][0]["code"]),
+        (&json!("damaged"), &json!("log_foreign")),
+        "{mixed}"
+    );
+}

@@ -493,6 +493,7 @@ fn check_wal_and_snap(
         });
     }
     found.extend(check_positions(records, &summary, snap.as_ref(), &member.join("snap")));
+    found.extend(check_same_cluster(records, &summary, &wal_dir)?);
     found.extend(find_unapplied_entries(&wal_dir, records));
     if records
         .applied
@@ -567,6 +568,34 @@ fn check_positions(
         found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
     }
     found
+}
+
+/// Checks that the database knows the member that wrote the WAL.
+fn check_same_cluster(
+    records: &ClusterRecords,
+    log: &WalSummary,
+    wal_dir: &Path,
+) -> Result<Option<SnapshotFinding>, StorageError> {
+    let is_known = |id: MemberId| records.members.iter().any(|member| member.id == id) || records.removed.contains(&id);
+    // A restore by etcd 3.4 leaves the old members in the database until the new ones have run.
+    let has_run = log.last > log.find_valid_snapshot().map(|snapshot| snapshot.index);
+    let Some(own) = log.metadata.map(|metadata| metadata.member).filter(|own| !is_known(*own)) else { return Ok(None) };
+    if records.members.is_empty() || !has_run {
+        return Ok(None);
+    }
+    // A member that joins applies the additions of earlier members before its own.
+    let changes = wal::collect_entries(wal_dir, 0, |entry| entry.decode_change().ok().flatten())?;
+    if changes.first().is_some_and(|(index, change)| *index == 1 && is_known(change.member)) {
+        return Ok(None);
+    }
+    let members: Vec<_> = records.members.iter().map(|member| member.id.to_string()).collect();
+    let message = format!(
+        "the WAL belongs to member {own}, but the database belongs to another cluster, with the members {}",
+        members.join(", ")
+    );
+    let remedy = "the database and the WAL do not match, for example because only member/snap/db was copied: use the \
+                  whole data directory of a restore, or replace the member with `member replace`";
+    Ok(Some(new_finding(VerifySeverity::Error, "log_foreign", message, remedy)))
 }
 
 /// Checks that the WAL has the entry at which an etcd with `.snap` files starts to read.
