@@ -24,6 +24,8 @@ fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
     for (name, url) in [("infra2", infra2["peer_url"].clone()), ("infra4", json!(format!("https://127.0.0.1:{free}")))]
     {
         let added = call("member add", json!({"name": name, "peer_urls": [url], "wait": "1min"}));
+        let summary = added["summary"].as_str().unwrap();
+        assert!(summary.contains("learner") && summary.contains(&format!("`member promote {name}`")), "{summary}");
         let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
         let joined = call("sandbox join", json!({"member": name, "initial_cluster": start}));
         assert_eq!((&joined["state"], &joined["peer_url"]), (&json!("running"), &url), "{joined}");

@@ -136,7 +136,14 @@ impl Action for AddMember {
         let format_line =
             |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
         let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
-        Some(format!("{}\nStart the new member with these settings:\n{lines}", report.describe_voters()))
+        let mut text = format!("{}\nStart the new member with these settings:\n{lines}", report.describe_voters());
+        if self.learner {
+            let name = crate::units::quote_argument(&self.name);
+            text.push_str(&format!(
+                "\nThe member joins as a learner, which does not vote. Once it runs, run `member promote {name}`."
+            ));
+        }
+        Some(text)
     }
 }
 
