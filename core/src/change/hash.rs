@@ -1,6 +1,7 @@
 //! Comparison of the members' data by hash. The members hash the newest revision one at a time. Only hashes of the same revision and the
 //! same compacted revision are compared. A member that applied every committed entry and still lacks the revision has different data.
 
+pub(crate) mod keys;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,8 @@ record! {
         /// Reason for the verdict.
         #[serde(serialize_with = "crate::value::serialize_message")]
         reason: String,
+        /// Keys that differ, with one row for each member; null without `--keys`.
+        keys: Option<Vec<keys::DifferingKey>>,
         /// Hashes of all members.
         members: Vec<HashRow>,
     }
@@ -324,7 +327,7 @@ fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[Ha
     };
     let compared = |id| alike.len() > 1 && alike.iter().any(|one| one.voter.member.id == id);
     let rows = view.members.iter().map(|member| build_hash_row(member, answers, compared(member.member.id)));
-    HashReport { verdict, revision, minority, reason, members: rows.collect() }
+    HashReport { verdict, revision, minority, reason, members: rows.collect(), keys: None }
 }
 
 fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashResult]) -> Vec<HashedVoter<'v>> {
@@ -383,7 +386,14 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
         None => build_hash_row(member, answers, compared(member.member.id)),
     });
     let rows = rows.collect();
-    HashReport { verdict: DataConsistency::Divergent, revision: Some(point.revision), minority, reason, members: rows }
+    HashReport {
+        verdict: DataConsistency::Divergent,
+        revision: Some(point.revision),
+        minority,
+        reason,
+        members: rows,
+        keys: None,
+    }
 }
 
 fn describe_late_members(view: &ClusterView, point: &CommonPoint) -> String {

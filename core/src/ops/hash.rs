@@ -1,5 +1,6 @@
 //! The operation `hash`.
 
+use crate::change::hash::keys::compare_keys;
 use crate::change::hash::{DataConsistency, HashReport, HashRow, compare_members};
 use crate::format::hashkv::compute_hashkv;
 use crate::ops::keys::check_revision;
@@ -14,6 +15,8 @@ args! {
         /// Hash the data as of this time; a duration such as 10min means that long ago. The time is resolved with the
         /// change log of `backup follow`, or else with the revisions recorded on this host.
         at: Option<UtcTimestamp>,
+        /// Also list the keys that differ between the members.
+        keys: bool,
     }
 }
 
@@ -30,6 +33,9 @@ impl Operation for HashOperation {
                   the members are queried again while a compaction is running or a member is slightly behind. A \
                   member that has applied every committed Raft entry but has not reached the revision has lost \
                   writes, and the verdict is divergent.\n\n\
+                  With `--keys`, all keys and values are read from each voter that responds, at the newest revision \
+                  that they all have. For each key that differs, the report shows what each member has. This works \
+                  without a quorum and during a CORRUPT alarm.\n\n\
                   With `--db`, the command computes the hash that a member with that database would report. The two \
                   hashes can differ at the compacted revision itself, for which a member reports an earlier result \
                   unless it has restarted since the compaction.",
@@ -39,6 +45,7 @@ impl Operation for HashOperation {
         examples: &[
             example!("Compare the data of all members"),
             example!("Compare the data at a specific revision", revision = 1200, wait = "5min"),
+            example!("List the keys that differ between members", keys = true),
             example!("Hash a snapshot", db = "backup.db"),
         ],
         ..READS
@@ -46,16 +53,21 @@ impl Operation for HashOperation {
     type Args = Args;
     type Report = HashReport;
 
-    async fn run(ctx: &CallContext<'_>, Args { revision, wait, at }: Args) -> Result<HashReport> {
+    async fn run(ctx: &CallContext<'_>, Args { revision, wait, at, keys }: Args) -> Result<HashReport> {
         let revision = Some(check_revision(resolve_revision(ctx, revision, at).await?)?)
             .filter(|revision| *revision > 0)
             .map(Revision);
         let cluster = match ctx.read_source()? {
             ReadSource::Cluster(cluster) => cluster,
+            ReadSource::File(_) if keys => {
+                let help = "compare the keys of two files with `snapshot diff`";
+                return Err(BadArgument::invalid("keys", "needs a cluster, not a file", help).into());
+            }
             ReadSource::File(path) => return hash_file(ctx, path, revision).await,
         };
         let view = observe_cluster(cluster, ObserveDepth::Status).await?;
-        compare_members(ctx, cluster, &view, revision, wait.to_duration()).await
+        let report = compare_members(ctx, cluster, &view, revision, wait.to_duration()).await?;
+        if keys { compare_keys(ctx, cluster, &view, revision, report).await } else { Ok(report) }
     }
 }
 
@@ -81,5 +93,6 @@ async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision
         minority: Vec::new(),
         reason: "a single file cannot be compared with other members".to_owned(),
         members: vec![row],
+        keys: None,
     })
 }

@@ -174,6 +174,40 @@ fn the_member_with_different_data_is_named(#[values("3.4", "3.5", "3.6", "3.7")]
     assert!([&victim[..], others[1]].iter().all(|name| verdict_reason(&report).contains(name)), "{report}");
 }
 
+#[rstest]
+fn keys_that_differ_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
+    let Some(cluster) = start_plain_cluster(version, 5) else { return };
+    let compare = || cluster.call("hash", json!({ "keys": true, "wait": "5s" })).unwrap();
+    // More keys than fit into the first page.
+    for batch in 0..7 {
+        let puts: String = (0..100).map(|number| format!("put k/{batch}/{number} v\n")).collect();
+        cluster.run_etcdctl_with_input(&["txn"], &format!("\n{puts}\n\n")).unwrap();
+    }
+    cluster.run_etcdctl(&["put", "z", VALUE]);
+    let report = compare();
+    assert_eq!((&report["verdict"], &report["keys"]), (&json!("consistent"), &json!([])), "{report}");
+    corrupt_value(&cluster, "infra2", VALUE.as_bytes());
+    cluster.raise_alarm(etcd_client::AlarmType::Corrupt, "infra2");
+    let check = |members: &[&str]| {
+        let report = compare();
+        let column = |name| get_column(&report["keys"], name);
+        assert_eq!(report["verdict"], "divergent", "{report}");
+        assert_eq!(column("member"), members, "{report}");
+        assert!(
+            column("key").iter().all(|key| *key == "z") && column("mod_revision").iter().all(|at| **at == 9),
+            "{report}"
+        );
+        let hashes = column("value_hash");
+        assert!(hashes[0] != hashes[1] && hashes[2..].iter().all(|hash| *hash == hashes[0]), "{report}");
+    };
+    check(&["infra1", "infra2", "infra3", "infra4", "infra5"]);
+    cluster.kill(&["infra3", "infra4", "infra5"]);
+    check(&["infra1", "infra2"]);
+    cluster.kill(&["infra1"]);
+    let alone = compare();
+    assert_eq!((&alone["verdict"], &alone["keys"]), (&json!("not_comparable"), &json!(null)), "{alone}");
+}
+
 /// `health` and `quorum` do not compare data, so `member replace` does.
 #[test]
 fn a_member_with_different_data_can_be_replaced() {

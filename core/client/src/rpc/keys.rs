@@ -368,7 +368,24 @@ pub async fn read_keys(
     sink: &mut impl KeySink,
 ) -> Result<Revision> {
     let (cluster, node) = (Arc::clone(cluster), find_reader(cluster, query.consistency).await?);
-    let read = KeyReader { cluster, node, query, remaining: limit, page_size: FIRST_PAGE, streams: true };
+    let read =
+        KeyReader { cluster, node, query, remaining: limit, page_size: FIRST_PAGE, streams: true, is_pinned: false };
+    read.read_all(sink).await
+}
+
+/// Reads keys like [`read_keys`], but only from one member.
+///
+/// # Errors
+/// The member does not serve the read.
+pub async fn read_member_keys(
+    cluster: &Arc<Cluster>,
+    node: Arc<Node>,
+    query: RangeQuery,
+    sink: &mut impl KeySink,
+) -> Result<Revision> {
+    let cluster = Arc::clone(cluster);
+    let read =
+        KeyReader { cluster, node, query, remaining: None, page_size: FIRST_PAGE, streams: true, is_pinned: true };
     read.read_all(sink).await
 }
 
@@ -380,6 +397,8 @@ struct KeyReader {
     page_size: i64,
     /// False if the server does not support streams.
     streams: bool,
+    /// True if no other member may continue the read.
+    is_pinned: bool,
 }
 
 impl KeyReader {
@@ -400,7 +419,9 @@ impl KeyReader {
                         return Err(error);
                     }
                     self.page_size = self.page_size.min(FIRST_PAGE);
-                    self.node = find_reader(&self.cluster, self.query.consistency).await?;
+                    if !self.is_pinned {
+                        self.node = find_reader(&self.cluster, self.query.consistency).await?;
+                    }
                 }
                 Err(error) => return Err(error),
             }

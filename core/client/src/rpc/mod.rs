@@ -55,7 +55,7 @@ pub use cluster_choice::StrayServer;
 pub use event_stream::{EncodedEvent, EventBatch, EventStream};
 pub use keys::{
     KeySink, KeyValue, NO_RANGE_END, RangePage, RangeQuery, find_reader, list_next_level, name_revision_argument,
-    prefix_end, read_keys,
+    prefix_end, read_keys, read_member_keys,
 };
 pub use node::{LiveLease, NO_QUOTA, Node, ReadConsistency, StatusResponse, StoreHash};
 pub use page::HttpPage;
