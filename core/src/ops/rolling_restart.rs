@@ -33,7 +33,7 @@ impl ClusterChange for RollingRestart {
                   transferred away from the member. The restarted member must stay healthy for the `--settle` time \
                   before the next one is restarted. `--wait` limits how long that may take; allow several minutes \
                   for a reboot. The run stops at the first failure.\n\n\
-                  Members whose process is stopped are simply started. If the cluster has no quorum, only the \
+                  Members whose process is stopped are started first. If the cluster has no quorum, only the \
                   stopped members are started, with their existing data. This works even if no member responds.\n\n\
                   Members are restarted as configured under `hosts` in the profile; a sandbox needs no such \
                   setting. Alternatively, pass a closure, which receives the member's record \
@@ -96,7 +96,8 @@ impl ClusterChange for RollingRestart {
     }
 }
 
-/// Returns the selected members in order: the member that an interrupted run took down, learners, followers, and the leader last.
+/// Returns the selected members in order: the member that an interrupted run took down, stopped members, learners, followers,
+/// and the leader last.
 pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRef]>) -> Result<Vec<&'v MemberView>> {
     let mut members: Vec<&MemberView> = view.members.iter().filter(|m| m.member.has_started()).collect();
     if let Some(wanted) = wanted {
@@ -119,7 +120,8 @@ pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRe
     let leader = view.find_leader().map(|m| m.member.id);
     members.sort_by_key(|m| {
         let id = Some(m.member.id);
-        (id == leader, id != view.inputs.taken_down, !m.member.is_learner)
+        let runs = !RestartMember::new(m.member.id, m.member.name.clone()).is_stopped(view);
+        (runs && id == leader, id != view.inputs.taken_down, runs, !m.member.is_learner)
     });
     if members.is_empty() {
         let help = "run `member list` to see which members have started";

@@ -214,12 +214,7 @@ fn interrupted_restart_is_finished_first() {
         let first = plan.steps[0].action.target_member().unwrap().0;
         approve_plan(plan, view, &[]).map(|_| first)
     };
-    // Without the journal the cause is unknown, so no other member is taken down.
-    let refused = restart(&down()).unwrap_err();
-    insta::assert_snapshot!(format_errors([refused.into()]), @"
-    others_unhealthy: rolling-restart was refused: another voter is unhealthy: infra2; the restart would leave 1 of 3 voters healthy, but a quorum requires 2
-      help: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra2` restarts them, and `member remove` removes voters that are permanently lost. To override, pass `--allow others_unhealthy,quorum_at_risk`
-    ");
+    assert_eq!(restart(&down()).unwrap(), 2);
     let mut view = down();
     view.inputs.taken_down = Some(MemberId(2));
     assert_eq!(restart(&view).unwrap(), 2);

@@ -98,8 +98,9 @@ fn a_resumed_restart_starts_the_stopped_member_first() {
         let shown = cluster.call("change show", json!({ "id": runs[0]["id"] })).unwrap();
         let name = shown["steps"][0]["action"]["name"].as_str().unwrap().to_owned();
         cluster.kill(&[&name]);
-        // A new restart stops no other member.
-        let error = cluster.call("rolling-restart", args).unwrap_err();
+        // A new restart that leaves this member out stops no other member.
+        let others: Vec<_> = before.keys().filter(|other| **other != name).collect();
+        let error = cluster.call("rolling-restart", json!({ "members": others })).unwrap_err();
         assert_eq!(error.code(), "others_unhealthy", "{}", error_text(&error));
         resume_newest_run(&cluster);
         wait_until_healthy(&cluster, 3);

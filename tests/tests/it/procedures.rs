@@ -319,6 +319,11 @@ fn every_version_can_be_restarted_and_defragmented(#[values("3.4", "3.5", "3.6",
         let error = cluster.call(operation, json!({ "members": ["infra1"] })).unwrap_err();
         assert_eq!(error.code(), "others_unhealthy", "{error:?}");
     }
+    // A restart of all members starts that one first.
+    let report = cluster.call("rolling-restart", json!({ "settle": "0s" })).unwrap();
+    assert!(report["ok"] == true && report["steps"][0]["target"].as_str().unwrap().starts_with("infra2"), "{report}");
+    let last = list_process_ids(&cluster);
+    assert!(after.iter().all(|(name, process)| last[name] != *process), "{after:?} {last:?}");
 }
 
 /// One call replaces a member, however its data was lost.

@@ -81,8 +81,8 @@ impl Action for RestartMember {
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        // This restart finishes one that was interrupted, so it brings the member back.
-        if view.inputs.taken_down == Some(self.id) {
+        // The step ends only when the member is back, and the next one checks the cluster again.
+        if view.inputs.taken_down == Some(self.id) || self.is_stopped(view) {
             view.mark_serving(self.id);
         }
     }
@@ -181,6 +181,12 @@ impl Action for RestartMember {
 impl RestartMember {
     pub fn new(id: MemberId, name: impl Into<String>) -> Self {
         RestartMember { id, name: name.into(), defragment: false }
+    }
+
+    /// Returns whether the member has no process. Without a driver, a closed port shows that.
+    pub(crate) fn is_stopped(&self, view: &ClusterView) -> bool {
+        let is_down = view.get(self.id).is_some_and(|m| view.assess_member(m) == MemberVerdict::Down);
+        self.only_starts(view) || (is_down && view.process_state(&self.name).is_none())
     }
 
     fn find_defragment_flag(&self, view: &ClusterView) -> Option<&'static str> {

@@ -81,7 +81,12 @@ fn dry_run_of_a_script_shows_all_refusals(#[case] name: &str) {
     let cluster = TestCluster::start_three("3.6").unwrap();
     // A follower is stopped, because the refusals change during an election.
     let followers = cluster.list_followers();
-    cluster.kill(&[&followers[0]]);
+    // A rolling restart would start a member that has exited.
+    if name == "rolling-restart" {
+        cluster.pause(&followers[0]);
+    } else {
+        cluster.kill(&[&followers[0]]);
+    }
     let words = if name == "recover-member" { vec![followers[1].as_str()] } else { vec![] };
     let operation = name.replace("nospace", "space recover").replace("recover-member", "member replace");
     let mut args = json!({ "dry_run": true, "wait": "10s" });
