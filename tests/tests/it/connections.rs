@@ -235,3 +235,15 @@ fn a_password_without_tls_causes_one_warning() {
     let warnings = warnings.into_inner();
     assert!(matches!(&warnings[..], [only] if only.contains("0.0.0.0") && !only.contains("canary")), "{warnings:?}");
 }
+
+#[test]
+fn request_without_time_left_is_not_sent() {
+    let options = etcdsh_core::sandbox::SandboxOptions { members: 1, ..Default::default() };
+    let cluster = etcdsh_tests::TestCluster::start("3.6", options).unwrap();
+    let (runner, profile) = (etcdsh_tests::shared_runner(), cluster.profile());
+    let client = runner.get_or_connect(profile.clone()).unwrap();
+    let status = async { client.node(&profile.endpoints[0])?.member_status(std::time::Instant::now()).await };
+    let error = runner.block_on(status).unwrap_err();
+    assert_eq!((error.code(), error.send_state()), ("timeout", Some(etcdsh_core::error::SendState::Never)));
+    assert!(error.to_string().contains("used up the time limit"), "{error}");
+}

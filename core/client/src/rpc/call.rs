@@ -104,6 +104,9 @@ impl Node {
         timeout: Duration,
         send: &SendOnce<'_>,
     ) -> Result<(BoxedResponse, Http2Connection), RpcError> {
+        if timeout.is_zero() {
+            return Err(RpcError::never_sent(self.endpoint(), RpcFailure::NoTimeLeft));
+        }
         let (mut repeated, mut renewed) = (false, 0);
         loop {
             let token = self.prepare_within(deadline, timeout, "a token", self.ensure_token(deadline)).await;

@@ -59,6 +59,10 @@ pub(super) enum RpcFailure {
     #[info(code = "timeout", retryable)]
     #[help("`health` shows which members respond; a slow one may need a longer `--timeout`")]
     Timeout { waiting_for: String, timeout: Duration },
+    #[error("the request was not sent, because earlier requests used up the time limit")]
+    #[info(code = "timeout", retryable)]
+    #[help("try again; a slow host or cluster may need a longer `--timeout`")]
+    NoTimeLeft,
     #[error("cannot authenticate the user: {why}")]
     #[info(code = "timeout", retryable)]
     #[help(
