@@ -5,7 +5,7 @@ use super::directory::BackupJob;
 use super::history_map::HistoryMap;
 use super::identity::HistoryId;
 use super::log::copy::LogCopy;
-use super::metadata::{BackupFile, file_name};
+use super::metadata::{BackupFile, file_name, has_backup_name};
 use super::point_in_time::repeat_if_moved;
 use super::prelude::*;
 use super::target::{BackupTarget, CheckedSnapshot};
@@ -21,10 +21,14 @@ pub(crate) struct BackupCopier<'c> {
 }
 
 impl BackupCatalog {
-    /// Lists the valid snapshots that another location lacks, the newest first.
+    /// Lists the valid snapshots that another location lacks, the newest first. Its name selects the history of a base snapshot, so two
+    /// histories with a common past each get their own.
     pub(crate) fn list_missing_in(&self, other: &BackupCatalog) -> Vec<BackupFile> {
-        let is_missing =
-            |it: &&BackupFile| it.metadata.verified && !other.snapshots.backups.iter().any(|copy| copy.is_copy_of(it));
+        let is_missing = |it: &&BackupFile| {
+            let is_base = self.find_log(it.history_id()).is_some_and(|log| log.has_base_named(&file_name(&it.path)));
+            let mut copies = other.snapshots.backups.iter().filter(|copy| copy.is_copy_of(it));
+            it.metadata.verified && !copies.any(|copy| !is_base || copy.history_id() == it.history_id())
+        };
         self.snapshots.backups.iter().filter(is_missing).cloned().collect()
     }
 }
@@ -46,7 +50,11 @@ impl BackupCopier<'_> {
                 BackupTarget::open(ctx, self.to, backup.metadata.cluster_id, self.recipients, BackupJob::Snapshot)?;
             let copy = async {
                 let fetched = fetch_file(ctx, &backup.path).await?;
-                target.add_snapshot(ctx, &CheckedSnapshot::from_backup(backup, fetched.data_path())).await
+                let mut snapshot = CheckedSnapshot::from_backup(backup, fetched.data_path());
+                if self.histories.is_renamed(backup.history_id()) && has_backup_name(&backup.path) {
+                    snapshot.drop_name();
+                }
+                target.add_snapshot(ctx, &snapshot).await
             };
             match copy.await {
                 Ok(copy) => copied.push(copy),

@@ -87,6 +87,11 @@ impl HistoryMap {
         self.0.get(&id).map_or(id, |(id, _)| *id)
     }
 
+    /// Returns true if a history of the target has another ID in the source.
+    pub(super) fn is_renamed(&self, id: HistoryId) -> bool {
+        self.0.iter().any(|(source, (target, _))| *target == id && *source != id)
+    }
+
     /// Gives a backup of the source the history that it has in the target.
     pub(crate) fn apply_to_backup(&self, metadata: &mut BackupMetadata) {
         let (history_id, since) = (HistoryId(metadata.cluster_id), metadata.timestamp());

@@ -182,6 +182,11 @@ impl CheckedSnapshot {
         CheckedSnapshot { metadata, path: path.to_owned(), origin, _work: None }
     }
 
+    /// Lets its copy get a name of its own, because another copy may have the original one.
+    pub(super) fn drop_name(&mut self) {
+        self.origin = None;
+    }
+
     /// Returns the path of the local file, which is valid as long as this value.
     pub(crate) fn path(&self) -> &Path {
         &self.path

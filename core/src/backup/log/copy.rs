@@ -214,7 +214,11 @@ pub(crate) async fn expire_copy(
 /// Finds the copy of a base snapshot, which has another name if it was encrypted on the way.
 fn find_base_copy(base: &BaseSnapshot, from: &BackupCatalog, to: &BackupCatalog) -> Option<BaseSnapshot> {
     let original = from.snapshots.backups.iter().find(|backup| file_name(&backup.path) == base.file)?;
-    let copy: &BackupFile = to.snapshots.backups.iter().find(|copy| copy.is_copy_of(original))?;
+    let copy: &BackupFile = to
+        .snapshots
+        .backups
+        .iter()
+        .find(|copy| copy.is_copy_of(original) && copy.history_id() == original.history_id())?;
     Some(BaseSnapshot { time: base.time, ..BaseSnapshot::new(copy, BaseState::default()) })
 }
 
