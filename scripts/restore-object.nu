@@ -3,8 +3,8 @@
 #   nu scripts/restore-object.nu BACKUP deployment web --namespace prod | kubectl create -f -
 #
 # When to use: an object was deleted or overwritten, and there is no other manifest for it. In a backup location, the
-#   newest backup that contains the object is used, including the end of a change log. To choose another state, pass a
-#   file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
+#   last version in the newest backup that contains the object is used, or a later one in the change log. To choose another
+#   state, pass a file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
 # Requires: the plugin, and a backup or snapshot. No cluster is contacted.
 # Create namespaces and custom resource definitions first, then owners such as deployments, and then the remaining
 # objects. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller is
@@ -12,8 +12,8 @@
 
 # Distinguishes a snapshot file from a backup location, including in object storage.
 def is-file [location: string]: nothing -> bool {
-    # BASE@TIME and BASE@rREVISION name one state, like a file.
-    if $location =~ '\.(db|age)@[^/]*$' { return true }
+    # PATH@TIME and PATH@rREVISION name one state, like a file.
+    if $location =~ '@[r12]\d[^/]*$' { return true }
     if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
     try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
 }
@@ -24,7 +24,7 @@ def list-states [location: string]: nothing -> table {
     let ends = $backups | where {|row| ($row.restorable_revision | default 0) > $row.revision } | each {|row|
         $row | merge {path: $"($row.path)@r($row.restorable_revision)", time: $row.restorable_to, revision: $row.restorable_revision}
     }
-    $ends | uniq-by cluster_id time | append $backups | sort-by --custom {|a, b| $a.time > $b.time }
+    $ends | uniq-by history_id time | append $backups | sort-by --custom {|a, b| $a.time > $b.time }
 }
 
 def main [
@@ -34,25 +34,31 @@ def main [
     --namespace: string # Namespace of the object. The default is `default`.
     --at: datetime # Read the object as of this time, from the change log of a continuous backup.
     --revision: int # Read the object as of this revision.
-]: nothing -> nothing {
-    let files = if $at != null or $revision != null or (is-file $backup) {
-        [$backup]
-    } else {
-        list-states $backup | get path
-    }
-    mut object: any = null
-    for file in $files {
+]: nothing -> any {
+    let states = if $at != null or $revision != null or (is-file $backup) { [] } else { list-states $backup }
+    let has_log = $states | any {|state| $state.restorable_revision != null }
+    # The location itself comes first: it is refused if it has several histories.
+    for file in ($states | get path | prepend $backup) {
         # If a backup lacks the definition of a custom resource, continue: an older backup may have it.
-        $object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file --at $at --revision $revision } catch {|error|
+        mut object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file --at $at --revision $revision } catch {|error|
+            if ($states | is-empty) or ($error.details.code? | default '') ends-with history_ambiguous { $error.raw }
             print --stderr $"error: ($file): ($error.rendered)"
         }
-        if $object != null {
-            print --stderr $"found in ($file)"
-            break
+        if $object == null { continue }
+        mut found = $file
+        # The object may have changed between that backup and its deletion.
+        if $has_log and $file != $backup {
+            let row = etcd kube list $kind --name $name --db $file | collect | where namespace in [null ($namespace | default default)] | first
+            let last = etcd history $row.key --limit 2 --db $backup | collect | where change == put | get 0?
+            if $last != null and $last.revision > $row.mod_revision {
+                $found = $"($backup)@r($last.revision)"
+                $object = etcd kube get $kind $name --namespace $namespace --manifest --db $found
+            }
         }
+        print --stderr $"found in ($found)"
+        print ($object | to json)
+        return
     }
-    if $object == null {
-        error make {msg: $"no ($kind) named ($name) in ($files | length) backups"}
-    }
-    print ($object | to json)
+    let advice = if $has_log { '. If it existed only between two snapshots, find its deletion with `etcd history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision' } else { '' }
+    error make {msg: $"no ($kind) named ($name) in ([($states | length) 1] | math max) backups($advice)"}
 }

@@ -3,18 +3,18 @@
 //!   etcdsh run scripts/restore-object.rhai BACKUP deployment web --namespace prod | kubectl create -f -
 //!
 //! When to use: an object was deleted or overwritten, and there is no other manifest for it. In a backup location, the
-//!   newest backup that contains the object is used, including the end of a change log. To choose another state, pass a
-//!   file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
+//!   last version in the newest backup that contains the object is used, or a later one in the change log. To choose another
+//!   state, pass a file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
 //! Command: etcdsh run scripts/restore-object.rhai BACKUP KIND NAME [--namespace NAMESPACE] [--at TIME] [--revision N]
 //! BACKUP is a directory or s3:// URL that scripts/backup.rhai writes to, or a snapshot file. No cluster is contacted.
 //! Create namespaces and custom resource definitions first, then owners such as deployments, and then the remaining
 //! objects. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller
 //! is no longer running.
 
-// BASE@TIME and BASE@rREVISION name one state, like a file.
+// PATH@TIME and PATH@rREVISION name one state, like a file.
 fn names_state(path) {
-    let name = path.split("/").pop();
-    name.contains(".db@") || name.contains(".age@")
+    let parts = path.split("/").pop().split("@");
+    parts.len() > 1 && ["r", "1", "2"].some(|start| parts[-1].starts_with(start)) && "0123456789".contains(parts[-1].sub_string(1, 1))
 }
 
 // Lists the states that valid backups restore, newest first. A base snapshot also restores the end of its change log.
@@ -22,7 +22,7 @@ fn list_states(backups) {
     let states = [];
     let ends = #{};
     for row in backups.filter(|row| row.verified && row.error == ()) {
-        let end = `${row.cluster_id} ${row.restorable_revision}`;
+        let end = `${row.history_id} ${row.restorable_revision}`;
         if (row.restorable_revision ?? 0) > row.revision && !ends.contains(end) {
             ends[end] = true;
             states.push(#{ path: `${row.path}@r${row.restorable_revision}`, time: row.restorable_to });
@@ -35,28 +35,48 @@ fn list_states(backups) {
 
 let params = options(["backup", "kind", "name"], #{ namespace: (), at: (), revision: () });
 let revision = if params.revision == () { () } else { params.revision.parse_int() };
-let files = [params.backup];
+let files = [];
+let has_log = false;
 if params.at == () && revision == () && !names_state(params.backup) {
     try {
-        files = list_states(etcd.backup_list(params.backup));
+        let backups = etcd.backup_list(params.backup);
+        files = list_states(backups);
+        has_log = backups.some(|row| row.restorable_revision != ());
     } catch (error) {
         if error.code != "not_a_folder" {
             throw error;
         }
     }
 }
-for file in files {
+let wanted = #{ namespace: params.namespace, manifest: true };
+// The location itself comes first: it is refused if it has several histories.
+for file in [params.backup] + files {
     let object = ();
     // If a backup lacks the definition of a custom resource, continue: an older backup may have it.
     try {
-        object = open_db(file).kube_get(params.kind, params.name, #{ namespace: params.namespace, manifest: true, at: params.at, revision: revision });
+        object = open_db(file).kube_get(params.kind, params.name, wanted + #{ at: params.at, revision: revision });
     } catch (error) {
+        if files.is_empty() || error.code == "history_ambiguous" {
+            throw error;
+        }
         debug(`error: ${file}: ${error.message}; ${error.hint}`);
     }
-    if object != () {
-        debug(`found in ${file}`);
-        print(object.to_json());
-        exit(0);
+    if object == () {
+        continue;
     }
+    let found = file;
+    // The object may have changed between that backup and its deletion.
+    if has_log && file != params.backup {
+        let row = open_db(file).kube_list(params.kind, #{ name: params.name }).find(|row| row.namespace in [(), params.namespace ?? "default"]);
+        let last = open_db(params.backup).history(row.key, #{ limit: 2 }).find(|event| event.change == "put");
+        if last != () && last.revision > row.mod_revision {
+            found = `${params.backup}@r${last.revision}`;
+            object = open_db(found).kube_get(params.kind, params.name, wanted);
+        }
+    }
+    debug(`found in ${found}`);
+    print(object.to_json());
+    exit(0);
 }
-throw `no ${params.kind} named ${params.name} in ${files.len} backups`;
+let advice = if has_log { ". If it existed only between two snapshots, find its deletion with `history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision" } else { "" };
+throw `no ${params.kind} named ${params.name} in ${max(files.len, 1)} backups${advice}`;

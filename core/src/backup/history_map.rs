@@ -4,10 +4,10 @@
 use super::catalog::{BackupCatalog, BackupHistory};
 use super::identity::{
     BackupLineage, ClusterOrigin, HistoryId, LiveHistory, compare_with_backup, find_restore_sources, is_same_history,
-    match_log,
+    match_history,
 };
 use super::log::manifest::LogChain;
-use super::log::recent::{MAX_RECENT_REVISIONS, TipMatch};
+use super::log::recent::TipMatch;
 use super::metadata::{BackupFile, BackupMetadata};
 use super::prelude::*;
 use crate::format::history_digest::HistoryMatch;
@@ -47,11 +47,8 @@ impl HistoryMap {
             let mut found = None;
             for (at, target) in targets.iter().enumerate().filter(|(_, it)| it.cluster_id == source.cluster_id) {
                 let is_match = match is_compared {
-                    _ if source.id == target.id && source.is_legacy() && source.find_last_shared(target).is_none() => {
-                        true
-                    }
                     true => is_one_history(ctx, (source, target), new).await,
-                    false => source.find_last_shared(target).is_some(),
+                    false => source.has_common_past(target),
                 };
                 if is_match {
                     found = Some(at);
@@ -114,9 +111,10 @@ impl HistoryMap {
 }
 
 impl BackupHistory<'_> {
-    /// Returns true if it may have backups of earlier versions, which always belong to the history with the ID of their cluster.
-    fn is_legacy(&self) -> bool {
-        self.id.0 == self.cluster_id
+    /// Backups of earlier versions have no origin, and always belong to the history with the ID of their cluster.
+    fn has_common_past(&self, other: &BackupHistory<'_>) -> bool {
+        let is_legacy = self.id == other.id && [self, other].iter().any(|it| it.find_origin().urls.is_empty());
+        is_legacy || self.find_last_shared(other).is_some()
     }
 
     /// Lists the valid snapshots that the other history lacks, the newest first.
@@ -134,7 +132,7 @@ impl BackupHistory<'_> {
     }
 
     /// Returns true if the other history had a lower revision after this one had reached a higher one, which the other does not know.
-    fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
+    pub(super) fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
         let chains = self.list_longer_chains(other).map(|chain| (chain.time, chain.revision));
         let later: Vec<_> = other.list_missing_in(self).collect();
         self.list_missing_in(other).map(BackupMetadata::to_point).chain(chains).any(|(time, revision)| {
@@ -169,34 +167,34 @@ async fn is_one_history(
     (source, target): (&BackupHistory<'_>, &BackupHistory<'_>),
     new: Option<NewBackup<'_>>,
 ) -> bool {
-    if source.is_ahead_of(target) || target.is_ahead_of(source) {
-        return false;
-    }
+    let has_gone_back = source.is_ahead_of(target) || target.is_ahead_of(source);
     if let Some((own, other)) = source.log.zip(target.log)
         && own.has_forked_from(ctx, other).await
     {
         return false;
     }
-    // The cluster may have gone back to a snapshot, and have made other writes since.
-    if let Some((new, log)) = new.zip(target.log).filter(|_| target.list_longer_chains(source).next().is_some())
-        && matches!(match_log(new.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)))
-    {
+    if let Some(NewBackup { backup, content, live }) = new {
+        let found = match_history(ctx, target, live, (content, backup.metadata.revision)).await;
+        // The cluster itself tells more than the clocks of two hosts.
+        let is_continued = found == TipMatch::Verified || found == TipMatch::Unknown && !has_gone_back;
+        return is_continued && !target.is_bumped_to(backup.metadata.to_point());
+    }
+    if has_gone_back {
         return false;
     }
-    let (is_shared, mut both) = (source.find_last_shared(target).is_some(), [source, target]);
+    let (is_shared, mut both) = (source.has_common_past(target), [source, target]);
     both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
     let [earlier, later] = both;
     let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return is_shared };
     if later.backups.iter().any(|backup| backup.metadata.time == old.metadata.time) && is_shared {
         return true;
     }
-    let has_unchecked_end = new.is_none()
-        && earlier.list_longer_chains(later).any(|chain| chain.revision > old.metadata.revision)
+    let has_unchecked_end = earlier.list_longer_chains(later).any(|chain| chain.revision > old.metadata.revision)
         && earlier.find_last_time() < Some(later.find_first_time());
     if !is_shared && has_unchecked_end || earlier.is_bumped_to(newest.metadata.to_point()) {
         return false;
     }
-    let comparison = compare_with_backup(ctx, find_content(newest, new), old).await.unwrap_or_else(|_| {
+    let comparison = compare_with_backup(ctx, &newest.path, old).await.unwrap_or_else(|_| {
         // Without the private key, only the two digests can be compared.
         let mut digests = old.metadata.history.iter().zip(&newest.metadata.history);
         digests.any(|(old, new)| old.is_contradicted_by(new)).then_some(HistoryMatch::Differs)

@@ -281,7 +281,7 @@ impl HistoryFinder<'_> {
                     (Some(recorded), Some(log)) if recorded == history.id => {
                         !matches!(match_log(self.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)))
                     }
-                    _ => self.is_continued(ctx, history, (snapshot, revision)).await,
+                    _ => match_history(ctx, history, self.live, (snapshot, revision)).await != TipMatch::Differs,
                 };
             if is_continued {
                 let restored_from = history.list_restore_sources();
@@ -300,31 +300,36 @@ impl HistoryFinder<'_> {
         let history_id = HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"));
         BackupLineage { history_id, since: time, restored_from, origin }
     }
+}
 
-    async fn is_continued(
-        &self,
-        ctx: &CallContext<'_>,
-        history: &BackupHistory<'_>,
-        (snapshot, revision): (&Path, Revision),
-    ) -> bool {
-        let tip = match history.log {
-            Some(log) => match_log(self.live, log, MAX_RECENT_REVISIONS).await.map_or(TipMatch::Unknown, |(it, _)| it),
-            None => TipMatch::Unknown,
-        };
-        if tip == TipMatch::Differs {
-            return false;
-        }
-        // A snapshot from a lagging member has a lower revision than an earlier one, and its cluster does not.
-        let highest = history.backups.iter().map(|backup| backup.metadata.revision).max();
-        if highest > Some(revision) && self.live.read_revision().await.is_ok_and(|live| Some(live) < highest) {
-            return false;
-        }
-        let comparison = match history.backups.iter().find(|backup| backup.metadata.revision <= revision) {
-            Some(old) => compare_with_backup(ctx, snapshot, old).await.ok().flatten(),
-            None => None,
-        };
-        tip == TipMatch::Verified && comparison != Some(HistoryMatch::Differs)
-            || is_same_history(comparison, self.live.origin(), &history.find_origin())
+/// Compares a running cluster, of which a snapshot was just saved, with a history. Unless it differs, it counts as continuing that.
+pub(super) async fn match_history(
+    ctx: &CallContext<'_>,
+    history: &BackupHistory<'_>,
+    live: &dyn LiveHistory,
+    (snapshot, revision): (&Path, Revision),
+) -> TipMatch {
+    let tip = match history.log {
+        Some(log) => match_log(live, log, MAX_RECENT_REVISIONS).await.map_or(TipMatch::Unknown, |(it, _)| it),
+        None => TipMatch::Unknown,
+    };
+    if tip == TipMatch::Differs {
+        return TipMatch::Differs;
+    }
+    // A snapshot from a lagging member has a lower revision than an earlier one, and its cluster does not.
+    let highest = history.backups.iter().map(|backup| backup.metadata.revision).max();
+    if highest > Some(revision) && live.read_revision().await.is_ok_and(|live| Some(live) < highest) {
+        return TipMatch::Differs;
+    }
+    let comparison = match history.backups.iter().find(|backup| backup.metadata.revision <= revision) {
+        Some(old) => compare_with_backup(ctx, snapshot, old).await.ok().flatten(),
+        None => None,
+    };
+    match (tip, comparison) {
+        (TipMatch::Verified, found) if found != Some(HistoryMatch::Differs) => TipMatch::Verified,
+        (_, Some(HistoryMatch::SameRows)) if history.log.is_none() && highest <= Some(revision) => TipMatch::Verified,
+        _ if is_same_history(comparison, live.origin(), &history.find_origin()) => TipMatch::Unknown,
+        _ => TipMatch::Differs,
     }
 }
 

@@ -9,7 +9,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::bucket::{self, REQUESTS_AT_ONCE};
 use super::catalog::{BackupCatalog, BackupHistory};
-use super::identity::compare_with_backup;
+use super::identity::{HistoryId, LiveHistory, compare_with_backup, match_history};
+use super::log::recent::TipMatch;
 use super::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
 use super::prelude::*;
 use super::target::{BackupTarget, BackupTargetError, CheckedSnapshot};
@@ -22,6 +23,7 @@ const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 
 const OTHER_HISTORY: &str = "its history differs from that of the new backup. It is from this cluster before it lost data, or from \
                              another cluster with the same ID, which should have its own backup location";
+const EARLIER_HISTORY: &str = "it belongs to an earlier history of this cluster in this location";
 const NO_EVIDENCE: &str =
     "it has no data in common with the new backup, so it may be from another cluster with the same ID";
 const UNREADABLE: &str = "it cannot be compared with the new backup. Run `snapshot verify` for details";
@@ -55,6 +57,7 @@ pub(crate) async fn apply_rules(
     ctx: &CallContext<'_>,
     target: &BackupTarget<'_>,
     (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    live: &dyn LiveHistory,
     rules: RetentionRules,
 ) -> Result<RetentionOutcome> {
     let repository = target.repository;
@@ -63,6 +66,11 @@ pub(crate) async fn apply_rules(
         None => ctx.run_cancellable(repository.read_catalog()).await?,
     };
     let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
+    let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot), live).await;
+    if !outcome.has_lost && !lost.is_empty() {
+        ctx.warn(describe_lost_histories(&catalog, &lost));
+        outcome.has_lost = true;
+    }
     if outcome.kept.len() == 1 {
         ctx.warn(describe_first_backup(&repository.location));
     }
@@ -70,7 +78,7 @@ pub(crate) async fn apply_rules(
     // A corrupt backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
     outcome.removed.retain(|backup| can_delete && (newest.metadata.verified || !backup.metadata.verified));
     let (expired, has_other_history) =
-        filter_continued(ctx, repository, (newest, snapshot), std::mem::take(&mut outcome.removed)).await;
+        filter_continued(ctx, repository, (newest, snapshot), &intact, std::mem::take(&mut outcome.removed)).await;
     outcome.has_lost |= has_other_history;
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
@@ -148,8 +156,7 @@ fn select_for_deletion(
     if first_past > 0 {
         ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
     }
-    let lost =
-        describe_lost_revisions(kept.iter().skip(first_past)).or_else(|| describe_lost_history(ctx, catalog, newest));
+    let lost = describe_lost_revisions(kept.iter().skip(first_past));
     let has_lost = lost.map(|message| ctx.warn(message)).is_some();
     let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
         let counted: Vec<_> =
@@ -242,26 +249,47 @@ pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b Back
     ))
 }
 
-/// Returns a warning if the cluster had another history before that of its newest backup, and no restore connects the two.
-fn describe_lost_history(ctx: &CallContext<'_>, catalog: &BackupCatalog, newest: &BackupFile) -> Option<String> {
+/// Lists the earlier histories of the cluster that no restore has replaced: those that it does not continue, and those that it does.
+async fn check_earlier_histories(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    live: &dyn LiveHistory,
+) -> (Vec<HistoryId>, Vec<HistoryId>) {
     let (histories, replaced) =
         (catalog.list_histories(), catalog.list_replaced_by(ctx.caller_dirs(), newest.history_id()));
-    // A dry run only guesses the history.
-    let own =
-        histories.iter().find(|history| history.id == newest.history_id() && !newest.path.as_os_str().is_empty())?;
-    let is_lost = |old: &&BackupHistory<'_>| {
+    let (mut lost, mut intact) = (Vec::new(), Vec::new());
+    let Some(own) = histories.iter().find(|history| history.id == newest.history_id()) else { return (lost, intact) };
+    let is_earlier = |old: &&BackupHistory<'_>| {
         let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_known_same(&own.find_origin());
-        is_own && old.id != own.id && old.has_ended_before(own) && !replaced.contains_key(&old.id)
+        let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
+        is_own && old.id != own.id && has_ended && !replaced.contains_key(&old.id)
     };
-    let last = catalog.find_newest_of(histories.iter().find(is_lost)?.id)?;
-    Some(format!(
-        "the cluster does not continue its earlier backups, which end with revision {}: it has lost data, or was restored without a \
-         revision bump. If it lacks data, restore {}. Otherwise delete the backups of history {}, which `backup list --columns \
-         path,history_id` shows",
-        last.revision,
-        quote_argument(&last.to_name().to_string_lossy()),
-        last.history_id
-    ))
+    for old in histories.iter().filter(is_earlier) {
+        let revision = newest.metadata.revision;
+        let is_intact = match match_history(ctx, old, live, (snapshot.path(), revision)).await {
+            TipMatch::Verified => true,
+            TipMatch::Unknown => !old.is_ahead_of(own),
+            TipMatch::Differs => false,
+        };
+        if is_intact { &mut intact } else { &mut lost }.push(old.id);
+    }
+    (lost, intact)
+}
+
+fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> String {
+    let mut ends: Vec<_> = lost.iter().filter_map(|id| catalog.find_newest_of(*id)).collect();
+    ends.sort_by_key(|end| end.time);
+    let describe = |end: &super::log::RecoveryRoute| {
+        let name = end.to_name();
+        format!("{} (revision {}, history {})", quote_argument(&name.to_string_lossy()), end.revision, end.history_id)
+    };
+    format!(
+        "the cluster does not continue its earlier backups: it has lost data, or was restored without a revision bump. If it lacks data, \
+         restore {}. Otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory \
+         below `changes`",
+        ends.iter().map(describe).collect::<Vec<_>>().join(" or ")
+    )
 }
 
 /// Warns that a location had no backup of the cluster: its disk or share may not be mounted.
@@ -280,6 +308,7 @@ async fn filter_continued(
     ctx: &CallContext<'_>,
     repository: &BackupRepository,
     (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    intact: &[HistoryId],
     older: Vec<BackupFile>,
 ) -> (Vec<BackupFile>, bool) {
     let (mut continued, mut has_other) = (Vec::new(), false);
@@ -290,8 +319,10 @@ async fn filter_continued(
             () if !may_have_same_history(&old, newest) => Ok(Some(HistoryMatch::Differs)),
             () => compare_unchanged(ctx, snapshot, &old).await,
         };
-        has_other |= matches!(found, Ok(Some(HistoryMatch::Differs)));
+        let is_intact = intact.contains(&old.history_id());
+        has_other |= !is_intact && matches!(found, Ok(Some(HistoryMatch::Differs)));
         let reason = match found {
+            Ok(Some(HistoryMatch::Differs)) if is_intact => EARLIER_HISTORY,
             Ok(Some(HistoryMatch::Differs)) => OTHER_HISTORY,
             Ok(Some(HistoryMatch::NoEvidence) | None)
                 if old.metadata.lineage.as_ref().is_none_or(|it| it.origin.urls.is_empty())

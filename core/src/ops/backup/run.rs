@@ -328,7 +328,7 @@ impl SnapshotJob<'_> {
             }
         };
         saved.backups.push(backup.clone());
-        let outcome = apply_rules(ctx, &target, (&backup, snapshot), self.rules).await;
+        let outcome = apply_rules(ctx, &target, (&backup, snapshot), &live, self.rules).await;
         if !backup.metadata.verified {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
         }

@@ -432,7 +432,8 @@ fn host_that_was_rolled_back_does_not_continue_the_history_of_the_copy(
     copy_dir(&old_home, host.home.path());
     let (new, _) = record(&member, &["/new1", "/new2", "/new3"]);
     for _ in 0..2 {
-        host.run(&copy_line);
+        let output = host.run(&copy_line);
+        assert!(output.status.code() == Some(3) || !copy_line.contains("--also"), "{output:?}");
         check_choices(&copy, [&lost, &new]);
     }
     let old = BackupHost::without_profile(&copy).run(&format!("keys --db {copy} --at {time} -o json"));
@@ -452,4 +453,37 @@ fn cluster_that_restarted_empty_and_passed_its_old_revision_is_reported() {
     let script = etcdsh_tests::pages::work_tree_root().join("scripts/restore-cluster.rhai");
     let output = host.run(&format!("run --allow restore {} {} --dry-run", script.display(), host.location));
     assert!(output.stderr.contains("several histories") && output.stderr.contains(&old), "{output:?}");
+}
+
+#[test]
+fn twins_whose_locations_an_earlier_version_began_stay_apart_in_one_copy() {
+    let (first, twin) = start_twins();
+    let copy = first.shared_dir("copy");
+    let states = [(&first, "/first", 1), (&twin, "/twin", 3)].map(|(member, key, writes)| {
+        let host = BackupHost::for_dir(member);
+        let state = (0..writes).map(|_| member.put(key, "v")).collect::<Vec<_>>().pop().unwrap();
+        let path = Path::new(&host.save_backup("")).with_extension("json");
+        let mut metadata: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        metadata.as_object_mut().unwrap().remove("lineage").unwrap();
+        std::fs::write(path, metadata.to_string()).unwrap();
+        host.save_backup(&format!("--also {copy}"));
+        state
+    });
+    check_choices(&copy, [&states[0], &states[1]]);
+}
+
+#[test]
+fn healthy_cluster_with_a_new_backup_host_has_lost_nothing() {
+    let member = SingleMember::start();
+    let copy = member.shared_dir("copy");
+    for value in ["1", "2"] {
+        let host = BackupHost::for_dir(&member);
+        let process = host.start_follow("");
+        host.wait_until_stored(&member.put("/k", value));
+        process.stop();
+        host.run_json(&format!("backup copy {} {copy}", host.location));
+        std::fs::remove_dir_all(&host.location).unwrap();
+    }
+    let output = BackupHost::for_dir(&member).run(&format!("backup run {copy} --keep-last 1"));
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
 }

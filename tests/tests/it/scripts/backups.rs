@@ -296,3 +296,23 @@ fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai"
         check_script(&cluster, &object, &[&["configmap", "app"], args].concat(), value);
     }
 }
+
+#[rstest]
+fn restore_object_finds_the_last_version_and_refuses_two_clusters(#[values("nu", "rhai")] language: &str) {
+    let (cluster, _, _) = record_change_log();
+    let (user, name) = (PastUser { cluster: &cluster, variables: Vec::new() }, format!("restore-object.{language}"));
+    let (directory, key) = (cluster.home().join("backups"), "/registry/configmaps/default/app");
+    run_backup(&cluster, &directory, json!({}));
+    let follow = user.follow("backups", "");
+    let object = cluster.run_etcdctl(&["get", key, "--print-value-only"]).replace("second", "third");
+    cluster.run_etcdctl(&["put", key, object.trim()]);
+    cluster.run_etcdctl(&["del", key]);
+    user.stop_follower("backups", follow);
+    check_script(&cluster, &name, &["configmap", "app"], "third");
+
+    let other = start_plain_member("3.6");
+    other.run_etcdctl(&["put", key, object.trim()]);
+    run_backup(&other, &directory, json!({}));
+    let refused = run_script(&cluster, &name, false, &[directory.to_str().unwrap(), "configmap", "app"]);
+    assert!(refused.stdout.is_empty() && output_text(&refused).contains("histories"), "{}", output_text(&refused));
+}

@@ -277,7 +277,14 @@ impl ModelWorld {
         let run = async {
             let (target, backup, snapshot) = host.save_snapshot(&self.sites[site], &settings, None).await?;
             self.location.accept_retention(&backup, count);
-            apply_rules(&host.build_context(), &target, (&backup, &snapshot), keep_last(count)).await
+            apply_rules(
+                &host.build_context(),
+                &target,
+                (&backup, &snapshot),
+                &self.sites[site].connect(),
+                keep_last(count),
+            )
+            .await
         };
         if let Err(error) = run.await {
             let is_refused = fault.is_some() && error.code() == codes::STORE_DENIED;
