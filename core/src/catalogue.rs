@@ -77,6 +77,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::member::MemberRemove>>(),
     make_entry::<ChangeOperation<ops::member::MemberUpdate>>(),
     make_entry::<ChangeOperation<ops::member::replace::MemberReplace>>(),
+    make_entry::<ops::recover::ClusterRecover>(),
     make_entry::<ChangeOperation<ops::leader::LeaderMove>>(),
     make_entry::<ChangeOperation<ops::rolling_restart::RollingRestart>>(),
     make_entry::<ChangeOperation<ops::compact::CompactOperation>>(),

@@ -469,6 +469,51 @@ pub fn io_error_code(source: &io::Error) -> &'static str {
 #[help("the output is not a complete snapshot; check the process or disk that receives it")]
 pub(super) struct OutputFailed(#[source] pub(super) io::Error);
 
+/// A new private file in which runs of zeros take no space.
+#[derive(Debug)]
+pub struct SparseFile {
+    file: File,
+    length: u64,
+}
+
+impl SparseFile {
+    /// Creates the file, or empties it.
+    ///
+    /// # Errors
+    /// The file cannot be created.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        Ok(SparseFile { file, length: 0 })
+    }
+
+    /// Appends bytes.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        static ZEROS: [u8; 16 * 1024] = [0; _];
+        for part in bytes.chunks(ZEROS.len()) {
+            if !ZEROS.starts_with(part) {
+                std::os::unix::fs::FileExt::write_all_at(&self.file, part, self.length)?;
+            }
+            self.length += part.len() as u64;
+        }
+        Ok(())
+    }
+
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Gives the file its full length.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn finish(self) -> io::Result<()> {
+        self.file.set_len(self.length)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

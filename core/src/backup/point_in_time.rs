@@ -193,6 +193,15 @@ pub(crate) async fn open_points_in_time(
     Ok(file)
 }
 
+/// Opens a snapshot, a point in time or the newest state of a location, and returns a name that always means that state.
+///
+/// # Errors
+/// The location cannot restore it.
+pub(crate) async fn open_newest(ctx: &CallContext<'_>, path: &Path) -> Result<PathBuf> {
+    let (location, limit) = split_point_in_time(path).unwrap_or((path.to_owned(), PastLimit::End));
+    Ok(open_path(ctx, &location, limit, false).await?.unwrap_or(location))
+}
+
 /// Opens a state of a location or base snapshot, and returns its name. Returns none if the path means itself.
 async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_later: bool) -> Result<Option<PathBuf>> {
     if (limit == PastLimit::End || takes_later) && !is_backup_location(ctx, path).await? {

@@ -135,6 +135,7 @@ pub(crate) fn build_voters(count: u64) -> Vec<MemberView> {
 /// Builds the view of a cluster with these members. A quorum confirmed the list, and there are neither alarms nor hosts.
 pub(crate) fn build_view(members: Vec<MemberView>) -> ClusterView {
     ClusterView {
+        diagnosis: None,
         cluster_id: ClusterId(1),
         confirmed: true,
         members,

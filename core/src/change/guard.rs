@@ -5,10 +5,10 @@ use crate::change::actions::add_member::{depends_on_settings, suggest_fewer_lear
 use crate::change::actions::{ActionTraits, ChangeAction, MemberDowntime};
 use crate::change::diagnosis::checks::REACH_ALL;
 use crate::change::diagnosis::finding::add_conditions;
+use crate::change::recovery::RECOVER_ADVICE;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::change::{ChangePlan, PlanStep};
 use crate::error::{ErrorInfo, Result};
-use crate::host::{DataOwner, HostProcessState};
 use crate::id::MemberId;
 use crate::rpc::AlarmKind;
 use crate::units::escape_word;
@@ -133,6 +133,17 @@ crate::choice! {
         OtherCluster = "other_cluster",
         /// Members that do not respond have newer data on disk than the snapshot.
         NewerData = "newer_data",
+        /// Members differ at one revision, and no majority agrees. This code and the next four are decided by options of
+        /// `cluster recover`, not by `--allow`.
+        DataDiffers = "data_differs",
+        /// Members have different histories, or belong to different clusters.
+        HistoriesDiffer = "histories_differ",
+        /// The members that would go on lack writes that another disk has.
+        WritesMissing = "writes_missing",
+        /// A member that cannot be read or started may still serve, or have newer data.
+        MemberUnknown = "member_unknown",
+        /// No disk has a valid database, and no backup is known.
+        NoCopy = "no_copy",
         /// A check of `cluster upgrade-check` fails for the expected version.
         UpgradeBlocked = "upgrade_blocked",
         /// The voters that remain are not connected to each other.
@@ -141,6 +152,12 @@ crate::choice! {
 }
 
 impl RefusalCode {
+    /// Returns whether the remedy of such a refusal names its override, if it has one.
+    fn is_of_recovery(self) -> bool {
+        use RefusalCode::{ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown, NoCopy, NoHost, WritesMissing};
+        matches!(self, DataDiffers | HistoriesDiffer | WritesMissing | MemberUnknown | NoCopy | NoHost | ClusterServes)
+    }
+
     /// Returns whether too few voters respond, so that other refusals would only follow from this one.
     fn hides_others(self) -> bool {
         matches!(self, RefusalCode::NoQuorum | RefusalCode::MemberNotReached)
@@ -409,39 +426,13 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
         );
         return refusal(RefusalCode::NoQuorum, message, remedy);
     }
-    let (up, down): (Vec<_>, Vec<_>) =
-        view.voters().filter(|m| m.member.has_started()).partition(|m| m.known_status().is_some());
-    let newest = up.into_iter().max_by_key(|m| m.known_status().map(|status| status.raft_applied_index));
-    let Some(newest) = newest.filter(|_| !down.is_empty()).map(|m| m.member.display_name()) else {
-        return refusal(RefusalCode::NoQuorum, message, "make the voters healthy first; `health` shows the cause");
-    };
-    // A process that runs would be stopped, which needs the user's consent.
-    let runs = |m: &&&MemberView| {
-        view.process_state(&m.member.name)
-            .map_or(view.assess_member(m) != MemberVerdict::Down, |process| process == HostProcessState::Running)
-    };
-    let (running, stopped): (Vec<&&MemberView>, Vec<&&MemberView>) =
-        down.iter().filter(|m| view.host_data(&m.member.name) != Some(&DataOwner::None)).partition(runs);
-    let (first, consent) = if stopped.is_empty() { (running, " --allow no_quorum") } else { (stopped, "") };
-    let members = first.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
-    let restart = format!(
-        "`rolling-restart --members {members}{consent}` starts the voters with their existing data, using the \
-         profile's hosts or a command that you supply"
-    );
-    let restart = if first.is_empty() { "restore the voters' data directories".to_owned() } else { restart };
-    let down = down.into_iter().map(|m| m.member.display_name()).collect::<Vec<_>>();
-    let remedy = if healthy > 0 {
+    let down = view.join_names(|m| !m.member.is_learner && m.member.has_started() && m.known_status().is_none());
+    let remedy = match healthy > 0 && !down.is_empty() {
         // A linearizable read needs a quorum, so a healthy voter proves that the cluster is not lost.
-        format!(
-            "if {} can be reached through other endpoints, pass those with `--endpoints`; otherwise {restart}",
-            down.join(", ")
-        )
-    } else {
-        format!(
-            "restart the voters first: {restart}; if the voters are permanently lost, save the remaining data with \
-             `snapshot save FILE --member {newest}`, and recreate the cluster with \
-             `snapshot restore plan FILE --hosts`"
-        )
+        true => format!(
+            "if {down} can be reached through other endpoints, pass those with `--endpoints`; otherwise {RECOVER_ADVICE}"
+        ),
+        false => view.suggest_recovery(None),
     };
     refusal(RefusalCode::NoQuorum, message, remedy)
 }
@@ -458,18 +449,8 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
 /// error has it once.
 fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
     let unhealthy: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
-    // A restart does not fix a certificate or network problem.
-    let stopped = unhealthy.iter().filter(|m| view.assess_member(m) == MemberVerdict::Down);
-    let (empty, stopped): (Vec<&MemberView>, Vec<_>) =
-        stopped.partition(|m| view.host_data(&m.member.name) == Some(&DataOwner::None));
-    let names = stopped.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
-    if !names.is_empty() {
-        format!(
-            "make the other voters healthy first: `health` shows the cause, `rolling-restart --members {names}` restarts them, and \
-             `member remove` removes voters that are permanently lost"
-        )
-    } else if let Some(empty) = empty.first() {
-        format!("first replace the voter that has lost its data, with `member replace {}`", empty.member.command_name())
+    if let Some(down) = unhealthy.iter().find(|m| view.assess_member(m) == MemberVerdict::Down) {
+        format!("make the other voters healthy first: {}", view.suggest_recovery(Some(down.member.id)))
     } else if unhealthy.iter().any(|m| view.is_not_reached(m)) {
         REACH_ALL.to_owned()
     } else if unhealthy.iter().any(|m| m.member.has_started()) {
@@ -505,15 +486,14 @@ pub(super) fn check_others_available(view: &ClusterView, id: MemberId, refusals:
 /// Refuses to take a member down while members have different data, because the correct data is not known yet.
 fn check_no_corrupt_alarm(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt) else { return };
-    let known = view.get(alarm.member_id);
-    let label = known.map_or_else(|| "an unknown member".to_owned(), |m| m.member.display_name_with_id());
+    let label =
+        view.get(alarm.member_id).map_or_else(|| "an unknown member".to_owned(), |m| m.member.display_name_with_id());
     let message = format!("{label} has a CORRUPT alarm, so members have different data");
-    let remedy = match known {
-        Some(member) => format!("check `hash`, then run `member replace {}` first", member.member.command_name()),
-        None => "`hash` shows which member differs; replace that member first".to_owned(),
-    };
-    refusals.push(refusal(RefusalCode::CorruptAlarm, message, remedy));
+    refusals.push(refusal(RefusalCode::CorruptAlarm, message, CORRUPT_ADVICE));
 }
+
+/// etcd raises the alarm for the members that differ from the leader, also if the leader is the corrupt one.
+pub(crate) const CORRUPT_ADVICE: &str = "run `cluster recover`, which finds the member that differs from the majority by its hash; the alarm may name another one";
 
 pub(super) fn check_version_skew(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let minors = || view.members.iter().filter_map(MemberView::etcd_version).map(|v| (v.major, v.minor));
@@ -545,7 +525,7 @@ pub(super) fn check_quorum_not_corrupt(view: &ClusterView, id: MemberId, refusal
     if let Some(corrupt) = corrupt {
         let label = view.member_label(corrupt.member.id);
         let message = format!("{label} has a CORRUPT alarm, and the cluster would need that member for its quorum");
-        refusals.push(refusal(RefusalCode::CorruptAlarm, message, format!("replace {label} first")));
+        refusals.push(refusal(RefusalCode::CorruptAlarm, message, CORRUPT_ADVICE));
     }
 }
 
@@ -577,6 +557,9 @@ impl PlanRefused {
     fn suggest_remedies(&self) -> Option<String> {
         let remedies = remove_duplicates(self.refusals.iter().map(|r| r.remedy.as_str()), |a, b| a == b);
         let codes = remove_duplicates(self.refusals.iter().map(|r| r.code.word()), |a, b| a == b);
+        if self.refusals.iter().all(|refusal| refusal.code.is_of_recovery()) {
+            return Some(remedies.join("; "));
+        }
         // Only etcdsh's own check is skipped, not that of the server.
         let is_predicted = self.refusals.iter().any(|r| r.code == RefusalCode::ServerWouldRefuse);
         let purpose = if is_predicted { "To send the request anyway" } else { "To override" };

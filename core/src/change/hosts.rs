@@ -137,7 +137,11 @@ pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<Ho
 }
 
 /// Like [`observe_hosts`], but leaves the state of the `unresponsive` hosts unknown.
-async fn observe_hosts_except(ctx: &CallContext<'_>, names: &[String], unresponsive: &[&str]) -> Result<HostAccess> {
+pub(super) async fn observe_hosts_except(
+    ctx: &CallContext<'_>,
+    names: &[String],
+    unresponsive: &[&str],
+) -> Result<HostAccess> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.observe_hosts(names));
     }
@@ -277,10 +281,8 @@ pub(super) fn check_data_present(
         let label = member.member.display_name();
         let message =
             format!("{label} has started before, but its data directory contains no etcd data, so it cannot rejoin");
-        let remedy = format!(
-            "run `member replace {}`; if the member's data is in another directory, correct `data_dir` in the profile",
-            member.member.command_name()
-        );
+        let remedy = "run `cluster recover`, which gives it new data; if the member's data is in another directory, correct \
+                      `data_dir` in the profile";
         refusals.push(refusal(RefusalCode::DataMissing, message, remedy));
     }
 }

@@ -13,6 +13,7 @@ pub mod hosts;
 pub(crate) mod keys;
 pub mod observe;
 pub(crate) mod observe_keys;
+pub mod recovery;
 pub(crate) mod replay;
 pub mod report;
 pub(crate) mod revision_samples;
@@ -364,7 +365,7 @@ async fn wait_until_members_healthy(
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.
-fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
+pub(crate) fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
     let report = ChangeReport::new(&plan, view, None);
     let after = plan.steps.iter().fold(view.clone(), |predicted, step| predicted.predict_after(&step.action));
     let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
@@ -391,7 +392,7 @@ pub(crate) fn plan_change<C: ClusterChange>(
 }
 
 /// Removes the steps that the user waives, and stores the arguments for a resumed run.
-fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions) {
+pub(crate) fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions) {
     plan.steps.retain(|step| !step.action.is_waived(view, &options.allow));
     // A number without a unit would be read as seconds.
     plan.resume_args.insert("wait", format!("{}ns", options.wait.0));

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join, join_all};
 
 use crate::change::diagnosis::evidence::add_peer_evidence;
+use crate::change::diagnosis::metrics::MemberMetrics;
 use crate::change::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView, PeerEvidence};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::{Result, SendState};
+use crate::error::{ErrorInfo, Result, SendState};
 use crate::id::{MemberId, Revision};
 use crate::member::{ClusterMembership, Member};
 use crate::rpc::{Alarm, AlarmKind, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
@@ -129,13 +130,14 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     let quick = async {
         if remembered.is_empty() {
             let list = cluster.list_members(ReadConsistency::Serializable, deadline).await?;
-            let answers = ask_all(cluster, &list.members, depth, deadline).await;
+            // A slow list must not use up the time of the members.
+            let answers = ask_all(cluster, &list.members, depth, cluster.call_deadline()).await;
             return Ok::<_, crate::Error>((list, answers));
         }
         let list = cluster.list_members(ReadConsistency::Serializable, deadline);
         let (list, mut answers) = join(list, ask_all(cluster, &remembered, depth, deadline)).await;
         let list = list?;
-        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, deadline).await;
+        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, cluster.call_deadline()).await;
         Ok((list, answers))
     };
     let (quick, confirmed) = join(quick, cluster.list_members(ReadConsistency::Linearizable, deadline)).await;
@@ -156,10 +158,56 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         ask_changed_members(cluster, &list.members, &newer, &mut answers, depth, cluster.call_deadline()).await;
         list = newer;
     }
+    check_one_process_per_id(cluster, &answers).await?;
     let members = select_responses(cluster, &list.members, &answers);
     let mut view = ClusterView { confirmed: is_confirmed, ..ClusterView::unconfirmed(list.cluster_id, members) };
     add_peer_evidence(cluster, &mut view).await;
     Ok((view, answers))
+}
+
+/// Checks that the given endpoints that respond as one member are one process. Members that have each bootstrapped a cluster with the same
+/// settings have the same IDs.
+async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), SharedMemberId> {
+    let given = answers.iter().filter(|answer| cluster.seed_endpoints().contains(&answer.endpoint));
+    let given: Vec<_> = given.filter_map(|it| Some((it.status.as_ref().ok()?.member_id, &it.endpoint))).collect();
+    let shared = given.iter().filter(|(id, _)| given.iter().filter(|(other, _)| id == other).count() > 1);
+    let identify = shared.map(async |(id, endpoint)| {
+        let (node, pages, deadline) =
+            (cluster.node(endpoint).ok()?, cluster.page_node(endpoint).ok()?, cluster.call_deadline());
+        let (list, page) = join(
+            node.list_members(ReadConsistency::Serializable, deadline),
+            pages.read_http_page("/metrics", deadline),
+        )
+        .await;
+        // A load balancer may send each request to another member.
+        let metrics = MemberMetrics::parse(&page.ok()?.text);
+        metrics.samples("etcd_server_id").first().filter(|it| it.label("server_id").parse() == Ok(*id))?;
+        let own = list.ok().and_then(|list| list.members.into_iter().find(|member| member.id == *id));
+        Some((*id, *endpoint, metrics.value("process_start_time_seconds")?, own.map(|member| member.client_urls)))
+    });
+    let found: Vec<_> = join_all(identify).await.into_iter().flatten().collect();
+    for (id, _, start, urls) in &found {
+        let same_id = || found.iter().filter(|(other, ..)| other == id);
+        // Linux derives the start time from the boot time in whole seconds, which moves with the clock.
+        let is_same_start = |other: f64| [0.0, 1.0].iter().any(|step| ((other - start).abs() - step).abs() < 0.005);
+        if same_id().any(|(.., other, own)| !is_same_start(*other) || own.iter().zip(urls).any(|(a, b)| a != b)) {
+            let endpoints = same_id().map(|(_, endpoint, ..)| endpoint.to_string()).collect::<Vec<_>>().join(", ");
+            return Err(SharedMemberId { id: *id, endpoints });
+        }
+    }
+    Ok(())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("separate etcd processes have the same member ID, {id}, so they are not one cluster: {endpoints}")]
+#[info(code = "cluster_mismatch")]
+#[help(
+    "each one was probably first started on its own, with the same settings, and has its own data. With `hosts` in the profile, \
+     `cluster recover --dry-run` shows what each one holds, and how to join them"
+)]
+struct SharedMemberId {
+    id: MemberId,
+    endpoints: String,
 }
 
 /// Asks the members that are new or changed in the newer list.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::change::guard::{RefusalCode, StepRefusal};
+use crate::change::recovery::MemberState;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView};
 use crate::change::{ChangePlan, PlanStep};
 use crate::error::{CallInterrupted, Error, ErrorInfo, SendState};
@@ -58,6 +59,9 @@ record! {
         not_reached: Vec<String>,
         /// The cluster's ID, in hex.
         cluster_id: ClusterId,
+        /// The state of each member that is not healthy, by its name.
+        #[role(Detail)]
+        states: Value,
         /// True if every member is healthy and no alarm is active.
         #[role(Detail)]
         healthy: bool,
@@ -74,6 +78,7 @@ impl QuorumReport {
         let has_failed = |m: &&MemberView| {
             !matches!(view.assess_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
                 || view.has_different_data(m.member.id)
+                || view.member_state(m) == MemberState::Diverged
                 || !view.list_member_alarms(m).is_empty()
         };
         let (waiting, down): (Vec<_>, Vec<_>) =
@@ -111,7 +116,11 @@ impl QuorumReport {
             .iter()
             .filter(|(_, names)| !names.is_empty())
             .map(|(state, names)| format!("{state}: {}", names.join(", ")));
+        let states = view.members.iter().map(|m| (m.member.display_name(), view.member_state(m), m));
+        let states = states
+            .filter(|(_, state, m)| *state != MemberState::Healthy && (view.diagnosis.is_some() || has_failed(m)));
         QuorumReport {
+            states: Value::Record(states.map(|(name, state, _)| (name, Value::from(state.word()))).collect()),
             reason: named.reduce(|all, next| format!("{all}; {next}")),
             cluster_id: view.cluster_id,
             healthy: verdict == QuorumVerdict::Healthy,
@@ -276,7 +285,7 @@ impl ChangeReport {
         self.steps.iter().find(|step| step.step == word)
     }
 
-    pub(super) fn describe_voters(&self) -> String {
+    pub(crate) fn describe_voters(&self) -> String {
         format!("{} of {} voters are healthy", self.after.healthy_voters, self.after.voters)
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
     let has_hosts = ctx.cluster.as_ref().is_some_and(|cluster| cluster.profile().hosts.is_some());
     let has_advice = error.help().is_some_and(|help| help.contains("`health`"));
     if has_hosts && !has_advice && is_no_response(&error) {
-        error.with_help("`health` shows which members are stopped, and `rolling-restart` starts them")
+        error.with_help("`health` shows the state of each member, and `cluster recover` brings them back")
     } else {
         error
     }
@@ -184,15 +184,13 @@ fn name_members(stored: StoredState, hosts: &[HostObservation]) -> Vec<Member> {
     members.map(|m| if m.has_started() { m } else { Member { name: find_name(&m), ..m } }).collect()
 }
 
-fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) -> MemberView {
+pub(super) fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) -> MemberView {
     let host = hosts.iter().find(|host| host.view.name == member.name);
     let (code, message) = match host.map(|host| (host.view.process, &host.view.data, &host.about)) {
         Some((HostProcessState::Stopped, DataOwner::None, about)) => {
             ("unreachable", format!("its process is stopped, and it has no data ({about})"))
         }
-        Some((HostProcessState::Stopped, _, about)) => {
-            ("unreachable", format!("its process is stopped ({about}); `rolling-restart` starts it"))
-        }
+        Some((HostProcessState::Stopped, _, about)) => ("unreachable", format!("its process is stopped ({about})")),
         Some((HostProcessState::Running, _, about)) => {
             ("timeout", format!("its process is running ({about}) but does not respond"))
         }

@@ -8,6 +8,7 @@ use crate::change::actions::ChangeAction;
 use crate::change::actions::revoke_lease::LeaseView;
 use crate::change::keys::{NewValue, ObservedKeys};
 use crate::change::observe::collect_alarms;
+use crate::change::recovery::ClusterAdvice;
 use crate::codes;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
@@ -202,6 +203,9 @@ pub struct ClusterView {
     pub alarms: Vec<Alarm>,
     /// The access to the members' hosts, and their observed state.
     pub hosting: HostAccess,
+    /// The state of each member and the way back to health, if the members were diagnosed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diagnosis: Option<ClusterAdvice>,
     /// Further inputs for the plan of one change.
     #[serde(skip)]
     pub inputs: PlanInputs,
@@ -249,14 +253,14 @@ impl ClusterView {
     /// Returns the view of a cluster of which nothing is known.
     pub(crate) fn without_members(cluster_id: ClusterId) -> Self {
         let (members, alarms, hosting, inputs) = Default::default();
-        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, inputs }
+        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, diagnosis: None, inputs }
     }
 
     /// Returns the view of members without hosts, whose list no quorum has confirmed.
     pub(crate) fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
         members.sort_by(|a, b| a.member.compare_by_name(&b.member));
         let (alarms, hosting, inputs) = (collect_alarms(&members), HostAccess::None, PlanInputs::default());
-        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, inputs }
+        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, diagnosis: None, inputs }
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &MemberView> {

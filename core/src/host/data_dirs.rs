@@ -478,7 +478,7 @@ fn is_copy_of(name: &str, directory: &str) -> bool {
 }
 
 /// Passes on the first call, and then at most one per interval.
-fn throttle(every: Duration, report: impl Fn(u64)) -> impl Fn(u64) {
+pub(super) fn throttle(every: Duration, report: impl Fn(u64)) -> impl Fn(u64) {
     let last = Cell::new(None::<Instant>);
     move |bytes| {
         if last.get().is_none_or(|last| last.elapsed() >= every) {

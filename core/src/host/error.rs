@@ -37,6 +37,16 @@ pub enum HostError {
         "the WAL in {wal} on {place} has {files} files since the last Raft snapshot, but etcdsh copies at most {most}"
     )]
     WalTooLarge { wal: String, place: String, files: usize, most: usize },
+    #[error("{path} on {place} has {size}, and only `cluster recover` reads that much")]
+    TooLargeToCheck { path: String, place: String, size: ByteSize },
+    #[error("the database in {path} on {place} was written while it was read")]
+    #[info(code = "disk_changed", retryable)]
+    #[help("run the command again")]
+    ChangedWhileRead { path: String, place: String },
+    #[error("the last writes of {member} are only in a WAL, and no etcd {version} was found that could apply them")]
+    #[info(code = "program_not_found")]
+    #[help("pass the path of etcd on the member's host with `--etcd`, or install that version on this host")]
+    NoProgram { member: String, version: String },
     #[error("cannot run {program}")]
     Io { program: String, source: std::io::Error },
     #[error("{what} was not found on {place}")]

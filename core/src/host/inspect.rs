@@ -13,7 +13,7 @@ use crate::event::OperationEvent;
 use crate::format::wal::parse_name;
 use crate::releases::SettingOrigin;
 use crate::sandbox::{end_of_log, find_last_error};
-use crate::units::{ByteSize, escape_text, quote_argument};
+use crate::units::{ByteSize, escape_text};
 
 /// The number of bytes of a file that one command reads.
 const PIECE: usize = 1024 * 1024;
@@ -106,7 +106,7 @@ impl MemberDriver {
     /// omitted.
     pub(crate) async fn explain_outage(&self, ctx: &CallContext<'_>, is_responding: bool) -> Result<Option<String>> {
         let log = self.read_log(ctx).await?;
-        let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES), self.member_name());
+        let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES));
         if known.is_some() || is_responding {
             return Ok(known);
         }
@@ -165,7 +165,7 @@ impl MemberDriver {
 }
 
 /// Lists the files of etcd with this suffix in their order, each with the two numbers in its name.
-async fn list_numbered_files(
+pub(super) async fn list_numbered_files(
     ctx: &CallContext<'_>,
     machine: &HostMachine,
     directory: &str,
@@ -209,8 +209,8 @@ fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
     line.split_whitespace().next()?.parse::<i64>().ok()?.checked_mul(1024)
 }
 
-/// Explains why the member is unhealthy and what to do, if the log shows one of these reasons.
-fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
+/// Explains why the member is unhealthy, if the log shows one of these reasons.
+fn find_exit_reason(lines: &[String]) -> Option<String> {
     if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
         return Some(format!(
             "peer certificates are rejected ({}); give each member a certificate for its own addresses, signed by a CA that all members \
@@ -219,9 +219,8 @@ fn find_exit_reason(lines: &[String], member: &str) -> Option<String> {
         ));
     }
     let (quote, meaning) = lines.iter().rev().find_map(|line| find_cause(line))?;
-    // The log and the name are untrusted and may contain control characters.
-    let (quote, member) = (escape_text(quote), quote_argument(member));
-    Some(format!("{meaning} ({quote}); replace the member with `member replace {member}`"))
+    // The log is untrusted and may contain control characters.
+    Some(format!("{meaning} ({})", escape_text(quote)))
 }
 
 /// Returns whether a log line is about a rejected peer certificate. A rejected client certificate does not keep a
@@ -278,7 +277,7 @@ mod tests {
 
     #[test]
     fn rejected_peer_certificate_is_reported() {
-        let reason = |line: &str| find_exit_reason(&[line.to_owned(), "after".to_owned()], "infra2");
+        let reason = |line: &str| find_exit_reason(&[line.to_owned(), "after".to_owned()]);
         for line in [
             "rejected connection on peer endpoint: remote error: tls: bad certificate",
             "rejected connection: remote error: tls: bad certificate",
@@ -298,17 +297,17 @@ mod tests {
             "serving client traffic insecurely",
         ];
         let reasons: Vec<_> =
-            logs.iter().map(|line| find_exit_reason(&["before".to_owned(), (*line).to_owned()], "infra2")).collect();
+            logs.iter().map(|line| find_exit_reason(&["before".to_owned(), (*line).to_owned()])).collect();
         insta::assert_debug_snapshot!(reasons, @r#"
         [
             Some(
-                "the data directory is an outdated copy (tocommit(155) is out of range [lastIndex(31)]); replace the member with `member replace infra2`",
+                "the data directory is an outdated copy (tocommit(155) is out of range [lastIndex(31)])",
             ),
             Some(
-                "the data directory was lost after the member joined (tocommit(74) is out of range [lastIndex(0)]); replace the member with `member replace infra2`",
+                "the data directory was lost after the member joined (tocommit(74) is out of range [lastIndex(0)])",
             ),
             Some(
-                "the data directory was lost, and the member was started with --initial-cluster-state=new (member 8e9e05c52164694d has already been bootstrapped); replace the member with `member replace infra2`",
+                "the data directory was lost, and the member was started with --initial-cluster-state=new (member 8e9e05c52164694d has already been bootstrapped)",
             ),
             None,
         ]

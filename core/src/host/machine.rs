@@ -21,6 +21,7 @@ use super::settings::{CONFIG_FILE, EtcdSettings};
 use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::file::SparseFile;
 use crate::wait::sleep;
 
 /// The time limit of a command.
@@ -33,6 +34,9 @@ const CONNECT: u32 = 10;
 const PERSIST: u32 = 60;
 /// The most bytes that a command may print: a MiB, plus some space for login messages.
 const MAX_OUTPUT_BYTES: usize = (1024 + 256) * 1024;
+/// The most bytes that a login may print before and after a command whose output is a file.
+const MAX_LOGIN_BYTES: usize = 256 * 1024;
+const HELD_BYTES: usize = 16 * 1024;
 /// The time to wait for more output after a program has ended. A background process of it may keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest path for a control socket: the system's limit, less the suffix that ssh adds while it creates one.
@@ -191,6 +195,45 @@ impl HostMachine {
             machine.require_success(words, machine.extract_output(words, done)?)?;
         }
         Ok(())
+    }
+
+    /// Copies a file to this host, and reports the number of bytes. Runs of zeros take no space. There is no time limit while data moves.
+    pub(super) async fn download(&self, path: &str, to: &Path, moved: &dyn Fn(u64)) -> Result<(), HostError> {
+        let words = ["cat", "--", path];
+        let mut child = self.build_command(&words)?.spawn().map_err(io_error(&words))?;
+        drop(child.stdin.take());
+        let (begin, end) = (format!("{}<\n", self.mark), format!("{}>", self.mark));
+        let find = |bytes: &[u8], mark: &str| bytes.windows(mark.len()).position(|part| part == mark.as_bytes());
+        let mut file = SparseFile::create(to).map_err(io_error(&["write"]))?;
+        // `head` ends with the first mark, and `held` may have the second one.
+        let (mut head, mut held, mut part) = (Vec::new(), Vec::new(), vec![0; 256 * 1024]);
+        let mut stdout = child.stdout.take();
+        while let Some(stdout) = &mut stdout {
+            let read = time::timeout(self.timeout, stdout.read(&mut part)).await;
+            let length = read.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
+            held.extend_from_slice(part.get(..length).unwrap_or_default());
+            if !self.is_direct()
+                && head.is_empty()
+                && let Some(at) = find(held.get(..MAX_LOGIN_BYTES).unwrap_or(&held), &begin)
+            {
+                head = held.drain(..at + begin.len()).collect();
+            }
+            if self.is_direct() || !head.is_empty() {
+                let ready = held.len().saturating_sub(HELD_BYTES);
+                file.append(held.get(..ready).unwrap_or_default()).map_err(io_error(&["write"]))?;
+                held.drain(..ready);
+                moved(file.length());
+            }
+            let last = held.get(held.len().saturating_sub(end.len() + 4)..).unwrap_or_default();
+            if length == 0 || held.len() > MAX_OUTPUT_BYTES || last.ends_with(b"\n") && find(last, &end).is_some() {
+                break;
+            }
+        }
+        let ended = time::timeout(self.timeout, exchange_io(&mut child, async {})).await;
+        let done = ended.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
+        let done = CommandOutput { stdout: [head, held].concat(), ..CommandOutput::from_process(done) };
+        let rest = self.require_success(&words, self.extract_output(&words, done)?)?.stdout;
+        file.append(&rest).and_then(|()| file.finish()).map_err(io_error(&["write"]))
     }
 
     /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they allow everything.

@@ -6,14 +6,17 @@
 
 mod command;
 mod data_dirs;
+mod disk_copy;
 mod error;
 mod inspect;
 mod machine;
+mod process;
 mod sandbox;
 mod settings;
 mod static_pod;
 mod stored_state;
 mod systemd;
+mod wal_tail;
 
 use std::fmt::Debug;
 use std::ops::Deref;
@@ -25,10 +28,13 @@ use async_trait::async_trait;
 pub use data_dirs::ArchivedData;
 pub use data_dirs::StagedData;
 pub(crate) use data_dirs::read_wal_owner;
+pub(crate) use disk_copy::{CopiedPart, DiskCopy};
 pub use error::HostError;
 pub(crate) use inspect::{DiskFacts, MachineFacts};
+pub(crate) use process::ExitCause;
 pub(crate) use settings::{StartSetting, defragment_flag, parse_command_line};
 pub use stored_state::StoredState;
+pub(crate) use wal_tail::EtcdProgram;
 
 use crate::caller_dirs::CallerDirs;
 use crate::codes;
@@ -139,6 +145,13 @@ pub trait HostDriver: Debug + Send + Sync {
     /// Returns the member's etcd version, if the host can tell without starting the member.
     async fn etcd_version(&self, _: &CallContext<'_>) -> Result<Option<String>> {
         Ok(None)
+    }
+
+    /// Lists the paths on the host that may be the member's etcd binary.
+    async fn list_programs(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+        let Some(pid) = self.process_id(ctx).await? else { return Ok(Vec::new()) };
+        let done = self.site().machine.run_query(ctx, &["readlink", "-e", "--", &format!("/proc/{pid}/exe")]).await?;
+        Ok(done.stdout_text().lines().map(str::to_owned).collect())
     }
 
     /// Returns the end of the member's log.
@@ -367,6 +380,12 @@ impl MemberDriver {
     /// Returns the `--name` that the member's process has, or will start with, if it is known.
     pub(crate) async fn configured_name(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
         Ok(self.read_settings(ctx).await?.literal_value("name").map(str::to_owned))
+    }
+
+    /// Returns the peer URLs that the member's process has, or will start with, if they are known.
+    pub(crate) async fn read_peer_urls(&self, ctx: &CallContext<'_>) -> Option<Vec<String>> {
+        let settings = self.read_settings(ctx).await.ok()?;
+        Some(settings.literal_value("initial-advertise-peer-urls")?.split(',').map(str::to_owned).collect())
     }
 
     /// Returns the last lines of the member's log, up to the one that names why it exited.

@@ -125,6 +125,10 @@ impl HostDriver for SandboxDriver {
         Ok(self.member_row()?.map(|row| row.version))
     }
 
+    async fn list_programs(&self, _: &CallContext<'_>) -> Result<Vec<String>> {
+        Ok(self.find_member()?.iter().map(|member| member.etcd_path().to_string_lossy().into_owned()).collect())
+    }
+
     async fn read_log(&self, _: &CallContext<'_>) -> Result<Vec<String>> {
         Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
     }

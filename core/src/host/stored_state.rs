@@ -58,11 +58,17 @@ impl MemberDriver {
         copy.read_database(ctx, read_state).await
     }
 
-    /// Counts the writes in the member's WAL that its database lacks. After a kill, the last writes are only in the WAL.
+    /// Lists the writes in the member's WAL that its database lacks, as [`wal::list_unapplied_writes`] does. After a kill, the last writes
+    /// are only in the WAL.
     ///
     /// # Errors
     /// The host cannot be queried, or the WAL is missing.
-    pub(crate) async fn count_pending_writes(&self, ctx: &CallContext<'_>, applied_index: u64) -> Result<usize> {
+    pub(crate) async fn list_pending_writes(
+        &self,
+        ctx: &CallContext<'_>,
+        applied_index: u64,
+        keys: &[&str],
+    ) -> Result<Vec<bool>> {
         let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let directory = dirs.wal_dir();
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
@@ -70,7 +76,7 @@ impl MemberDriver {
             let from = format!("{directory}/{name}");
             PartialCopy::new(ctx, machine, from, staged.path().join(name)).await?.load_until_zeros(ctx).await?;
         }
-        Ok(wal::count_unapplied_writes(staged.path(), applied_index)?)
+        Ok(wal::list_unapplied_writes(staged.path(), applied_index, keys)?)
     }
 }
 

@@ -179,6 +179,19 @@ impl HostDriver for SystemdDriver {
 
     /// Runs `etcd --version`, but only if the unit starts etcd itself. A script named etcd might start a member instead of printing the
     /// version.
+    async fn list_programs(&self, ctx: &CallContext<'_>) -> Result<Vec<String>> {
+        // A script that starts etcd would ignore the flags.
+        let is_binary = self.etcd_version(ctx).await?.is_some();
+        let state = self.read_unit_state(ctx).await?;
+        Ok(state
+            .command_line()
+            .first()
+            .filter(|_| is_binary)
+            .map(|program| (*program).to_owned())
+            .into_iter()
+            .collect())
+    }
+
     async fn etcd_version(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
         let state = self.read_unit_state(ctx).await?;
         let Some(program) = state.command_line().first().copied().filter(|program| program.ends_with("/etcd")) else {
@@ -674,7 +687,7 @@ fn find_hidden_flag(text: &str) -> Option<&str> {
 }
 
 /// Parses the output of `etcd --version`.
-fn parse_version(text: &str) -> Option<String> {
+pub(super) fn parse_version(text: &str) -> Option<String> {
     text.lines().find_map(|line| line.strip_prefix("etcd Version: ")).map(|version| version.trim().to_owned())
 }
 

@@ -7,6 +7,7 @@ use crate::change::diagnosis::refusals::add_refusals;
 use crate::change::guard::{StepRefusal, approve_plan};
 use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
 use crate::change::observe::compare_statuses;
+use crate::change::recovery::gather::add_diagnosis;
 use crate::change::report::{PlannedStep, build_plan_table, to_i64};
 use crate::ops::defrag;
 use crate::ops::leader::{Args as MoveArgs, LeaderMove};
@@ -95,6 +96,7 @@ impl Operation for CanOperation {
         let mut view = observe_members(ctx, ObserveDepth::Reads).await?.require_access()?;
         let comparison = compare_statuses(ctx, &view).await;
         view.inputs.comparison = comparison.filter(|found| found.differing.len() * 2 < view.voters().count());
+        add_diagnosis(ctx, &mut view).await?;
         if matches!(args.action, CheckedChange::Replace | CheckedChange::Restart) {
             let names = [args.member.0.clone()];
             view.hosting = observe_member_hosts(ctx, &view, HostClosures::default(), &names).await?;

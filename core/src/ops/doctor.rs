@@ -143,7 +143,7 @@ pub(super) async fn examine_cluster(
         }
         Err(error) if is_no_response(&error) => {
             is_unreachable = true;
-            vec![checks::diagnose_no_response(&error.to_single_line(), has_queried_all_members(cluster))]
+            vec![checks::diagnose_no_response(&error, has_queried_all_members(cluster))]
         }
         Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
             refused if refused.is_empty() => return Err(error),

@@ -22,6 +22,7 @@ mod prelude;
 pub(crate) mod profile;
 pub(crate) mod put;
 pub(crate) mod record;
+pub(crate) mod recover;
 pub(crate) mod report;
 pub mod role;
 pub(crate) mod rolling_restart;

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 
 use super::prelude::*;
 use crate::change::diagnosis::checks::run_checks;
+use crate::change::diagnosis::facts::links::BrokenLinks;
 use crate::change::diagnosis::facts::{
     ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
 };
@@ -11,6 +12,8 @@ use crate::change::diagnosis::finding::ClusterFinding;
 use crate::change::diagnosis::{assess_with_findings, describe_failure, describe_problem};
 use crate::change::observe::compare_statuses;
 use crate::change::observe_servers;
+use crate::change::recovery::MemberState;
+use crate::change::recovery::gather::add_diagnosis;
 use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::change::unreachable_cluster::{
     add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
@@ -130,6 +133,10 @@ record! {
         /// Verdict: healthy, degraded, unresponsive, down, unstarted or not_reached.
         #[role(Verdict)]
         verdict: MemberVerdict,
+        /// State from all evidence, including the member's process, log and disk: healthy, lagging, waiting, frozen, stopped,
+        /// unstarted, no_data, stale_data, corrupt_database, corrupt_wal, diverged, other_cluster, removed, cannot_start,
+        /// disk_full or unknown.
+        state: MemberState,
         /// Problem that was found; null if there is none.
         #[serde(serialize_with = "crate::value::serialize_message")]
         error: Option<String>,
@@ -186,6 +193,7 @@ impl Operation for HealthOperation {
         })?;
         ask_hosts_of_unreached(ctx, &mut view).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
+        add_diagnosis(ctx, &mut view).await?;
         // Causes are only investigated if something is wrong. An unresponsive member would cost another timeout.
         let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.assess_member(m) == verdict);
         let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
@@ -214,7 +222,17 @@ fn build_health_row(
     findings: &[ClusterFinding],
     why: Option<String>,
 ) -> HealthRow {
+    let diagnosed =
+        view.find_diagnosis(member).filter(|found| !found.state.is_serving() && !view.is_not_reached(member));
+    let why =
+        why.filter(|_| diagnosed.is_none_or(|found| found.state.can_run() || found.state == MemberState::Unknown));
+    let problem = describe_problem(view, member, findings).map(|why| shorten_failure(member, &why));
+    // A finding has its own remedy, and the manual steps are too long for a cell.
+    let advice = diagnosed
+        .filter(|found| found.state != MemberState::Unknown && problem.as_ref().is_none_or(|it| !it.contains('`')));
+    let (reason, remedy) = advice.map(|found| (found.reason.clone(), found.remedy.clone())).unzip();
     HealthRow {
+        state: view.member_state(member),
         member_id: member.member.id,
         name: member.member.has_started().then(|| member.member.display_name()),
         role: view.member_role(member),
@@ -225,10 +243,7 @@ fn build_health_row(
         linearizable: matches!(member.linearizable, Some(Ok(()))),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: match (describe_problem(view, member, findings).map(|why| shorten_failure(member, &why)), why) {
-            (Some(problem), Some(why)) => Some(format!("{problem}; {why}")),
-            (problem, why) => problem.or(why),
-        },
+        error: [problem, reason, why, remedy].into_iter().flatten().reduce(|all, next| format!("{all}; {next}")),
     }
 }
 
@@ -261,7 +276,11 @@ impl Operation for QuorumOperation {
         };
         ask_hosts_of_unreached(ctx, &mut view).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
-        Ok(correct_verdict(QuorumReport::from_view(&view.require_access()?)))
+        add_diagnosis(ctx, &mut view).await?;
+        let view = view.require_access()?;
+        let report = correct_verdict(QuorumReport::from_view(&view));
+        let tolerance = BrokenLinks::read(ctx, &view).await?.limit_tolerance(&view, report.tolerance);
+        Ok(QuorumReport { tolerance, ..report })
     }
 }
 

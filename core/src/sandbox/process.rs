@@ -201,6 +201,11 @@ pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdB
     }
 }
 
+/// Finds the binary of a version on this host.
+pub(crate) fn find_etcd_path(version: Option<&str>, dirs: &CallerDirs) -> Option<PathBuf> {
+    find_etcd(version, dirs).ok().map(|etcd| etcd.path)
+}
+
 fn find_in_dir(directory: &Path) -> Vec<EtcdBinary> {
     let mut found = Vec::new();
     let own = directory.join("etcd");

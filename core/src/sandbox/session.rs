@@ -260,6 +260,7 @@ pub struct MemberHandle {
     name: String,
     client_url: String,
     peer_url: String,
+    etcd: PathBuf,
 }
 
 impl MemberHandle {
@@ -269,7 +270,12 @@ impl MemberHandle {
             name: member.name.clone(),
             client_url: state.client_url(member),
             peer_url: state.peer_url(member),
+            etcd: member.etcd.path.clone(),
         }
+    }
+
+    pub(crate) fn etcd_path(&self) -> &std::path::Path {
+        &self.etcd
     }
 
     pub fn name(&self) -> &str {

@@ -134,7 +134,8 @@ fn new_member_without_data_is_removed_and_added_again() {
     let all = format!("save_snapshot stop_member remove_member add_member start_member promote_member {FINISH}");
     assert_eq!(plan_words(&lost, args("infra2")), all);
     // The data of a current member is never archived.
-    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(7)) });
+    let archive =
+        ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(7)), other_cluster: None });
     let codes =
         |view: &ClusterView| check_action(&archive, view).into_iter().map(|refusal| refusal.code).collect::<Vec<_>>();
     let started = with_second_member(
@@ -272,7 +273,7 @@ fn guards_refuse_to_take_members_down() {
     let hosts = |data: DataOwner, process: HostProcessState| vec![host(2, process, data)];
     let restart = ChangeAction::from(RestartMember::new(MemberId(2), "infra2"));
     let defragment = ChangeAction::from(DefragmentMember::new(MemberId(2)));
-    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
+    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None, other_cluster: None });
     let start = ChangeAction::from(StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] });
     let stale = |lag: i64| {
         let mut members = healthy();

@@ -44,7 +44,7 @@ fn process_and_data_must_belong_to_the_member() {
     let swapped = view(healthy(), vec![host(2, HostProcessState::Running, data_of(3))]);
     let stop = ChangeAction::from(StopMember { id: MemberId(2), name: "infra2".to_owned() });
     let stray = ChangeAction::from(StopMember { id: MemberId(0), name: "infra2".to_owned() });
-    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None });
+    let archive = ChangeAction::from(ArchiveData { name: "infra2".to_owned(), id: None, other_cluster: None });
     let unknown = || DataOwner::Unknown("there are files, and none of them is a WAL file".to_owned());
     let calling = |called: Option<&str>, data| {
         let mut seen = host(2, HostProcessState::Running, data);

@@ -67,7 +67,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("compact", "Discard old revisions of keys"),
             ("defrag", "Release the unused space of the members' databases"),
             ("space", "Recover from an exceeded space quota (NOSPACE)"),
-            ("cluster", "Check whether the cluster is ready for an upgrade"),
+            ("cluster", "Recover a broken cluster; check readiness for an upgrade"),
             ("downgrade", "Validate, enable, monitor and cancel a downgrade"),
             ("change", "List, show, resume and undo the changes that etcdsh made"),
         ],

@@ -203,6 +203,7 @@ fn the_member_that_connects_the_others_is_not_taken_down() {
         let refusals = check["refusals"].as_array().unwrap();
         assert!(refusals.iter().any(|refusal| refusal["code"] == "peer_link_down"), "{check}");
     }
+    assert_eq!(cluster.call("quorum", json!({})).unwrap()["tolerance"], 0);
     let check = ask("restart", "infra1");
     assert_eq!((&check["allowed"], &check["tolerance_after"]), (&json!(true), &json!(0)), "{check}");
 }

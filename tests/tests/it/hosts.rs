@@ -11,6 +11,7 @@ mod machine_faults;
 mod machine_interruptions;
 mod member_damage;
 mod operations;
+mod recovery;
 mod restore_on_hosts;
 mod ssh_failures;
 mod standins;

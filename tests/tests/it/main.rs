@@ -72,6 +72,7 @@ mod progress;
 mod proxied_cluster;
 mod read_only_inputs;
 mod read_operations;
+mod recover;
 mod releases;
 mod remedies;
 mod remembered_members;

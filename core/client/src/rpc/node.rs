@@ -81,6 +81,27 @@ pub struct StatusResponse {
 }
 
 impl StatusResponse {
+    /// Returns a status of which only the cluster is known.
+    pub fn bare(cluster_id: ClusterId) -> Self {
+        StatusResponse {
+            cluster_id,
+            member_id: MemberId(0),
+            leader: None,
+            raft_term: 0,
+            revision: Revision(0),
+            version: String::new(),
+            storage_version: None,
+            db_size: 0,
+            db_in_use: 0,
+            db_quota: None,
+            raft_index: 0,
+            raft_applied_index: 0,
+            is_learner: false,
+            errors: Vec::new(),
+            downgrade_target: None,
+        }
+    }
+
     /// Returns whether only the IDs, the term and the revision are known, because the user may not see the status.
     pub fn is_bare(&self) -> bool {
         self.version.is_empty()

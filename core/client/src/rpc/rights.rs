@@ -101,22 +101,12 @@ impl Node {
     async fn read_bare_status(&self, deadline: Instant) -> Result<StatusResponse> {
         let header = self.check_header(self.ask_lease(LeaseId(0), false, deadline).await?.header)?;
         Ok(StatusResponse {
-            cluster_id: ClusterId(header.cluster_id),
             member_id: MemberId(header.member_id),
             // A leader has responded, but the header does not name it. No member has this ID.
             leader: Some(MemberId(0)),
             raft_term: self.to_signed("raft term", header.raft_term)?,
             revision: Revision(self.check_not_negative("revision", header.revision)?),
-            version: String::new(),
-            storage_version: None,
-            db_size: 0,
-            db_in_use: 0,
-            db_quota: None,
-            raft_index: 0,
-            raft_applied_index: 0,
-            is_learner: false,
-            errors: Vec::new(),
-            downgrade_target: None,
+            ..StatusResponse::bare(ClusterId(header.cluster_id))
         })
     }
 

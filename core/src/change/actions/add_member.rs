@@ -56,8 +56,9 @@ impl Action for AddMember {
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        // No real ID is zero; the server assigns one.
-        view.members.push(self.build_member(MemberId(0)));
+        // No real ID is so small; the server assigns one. A plan may add several members.
+        let id = (0..).map(MemberId).find(|id| view.get(*id).is_none()).unwrap_or(MemberId(0));
+        view.members.push(self.build_member(id));
     }
 
     fn simulate(&self, view: &mut ClusterView) {

@@ -10,7 +10,7 @@ use crate::change::hosts::{call_host_closure, find_foreign_data, require_driver}
 use crate::change::view::ClusterView;
 use crate::error::Result;
 use crate::host::{DataOwner, HostProcessState};
-use crate::id::MemberId;
+use crate::id::{ClusterId, MemberId};
 use crate::units::escape_word;
 use crate::value::Value;
 
@@ -19,6 +19,9 @@ pub struct ArchiveData {
     pub name: String,
     /// The expected owner of the data.
     pub id: Option<MemberId>,
+    /// The other cluster that the data is expected to belong to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_cluster: Option<ClusterId>,
 }
 
 #[async_trait(?Send)]
@@ -53,7 +56,9 @@ impl Action for ArchiveData {
             refusals.push(refusal(RefusalCode::ProcessRuns, message, "stop the member first"));
         }
         if let Some(foreign) = find_foreign_data(view, host) {
-            refusals.push(foreign);
+            let is_expected =
+                matches!(host.data, DataOwner::Member { cluster, .. } if Some(cluster) == self.other_cluster);
+            refusals.extend((!is_expected).then_some(foreign));
             return;
         }
         let (message, remedy) = match &host.data {
@@ -114,7 +119,7 @@ mod tests {
 
     impl ActionSamples for ArchiveData {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {
-            vec![ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(2)) }]
+            vec![ArchiveData { name: "infra2".to_owned(), id: Some(MemberId(2)), other_cluster: None }]
         }
 
         fn assert_harmless(&self, view: &ClusterView) {

@@ -22,7 +22,7 @@ use crate::value::to_value;
 use crate::wait::{WaitStatus, poll_until};
 
 /// The key that is written and deleted to test whether the cluster accepts writes.
-const PROBE_KEY: &str = "etcdsh/probe";
+pub(crate) const PROBE_KEY: &str = "etcdsh/probe";
 
 /// Writes and deletes a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ pub(crate) mod disarm_alarm;
 pub(crate) mod downgrade;
 pub(crate) mod move_leader;
 pub(crate) mod promote_member;
+pub(crate) mod recover_cluster;
 pub(crate) mod remove_member;
 pub(crate) mod restart_member;
 pub(crate) mod restore_cluster;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
+use self::recover_cluster::RecoveryStep;
 use self::restore_cluster::RestoreStep;
 use self::start_without_quorum::StartWithoutQuorum;
 #[cfg(test)]
@@ -119,6 +121,7 @@ list_actions! {
     ;
     Access(AccessChange),
     Restore(RestoreStep),
+    Recovery(RecoveryStep),
     WithoutQuorum(StartWithoutQuorum),
 }
 

@@ -32,13 +32,15 @@ use crate::format::storage_error::{StorageError, StorageFileError};
 use crate::host::{ArchivedData, HostProcessState, MemberDriver, StagedData};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::profile::Profile;
-use crate::restore::{RestoreSpec, restore_data_dir};
+use crate::restore::{RestoreSpec, raise_revision, restore_data_dir};
 use crate::rpc::Cluster;
 use crate::units::{escape_word, quote_argument};
 use crate::value::to_value;
 use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
 use crate::{codes, file_source, record};
 
+/// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
+pub(crate) const RECOVERY_TOKEN: &str = "etcdsh.recovered-";
 /// The timeout of a connection to a peer URL.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -57,11 +59,12 @@ pub enum RestoreStep {
 /// The new cluster, which all steps share.
 pub(crate) struct ClusterRestore {
     pub(crate) file: PathBuf,
-    /// The SHA-256 of the snapshot's data when it was checked, in hex.
-    pub(crate) sha256: String,
+    /// The SHA-256 of the snapshot's data when it was checked, in hex; none if the file is not saved yet.
+    pub(crate) sha256: Option<String>,
     pub(crate) token: String,
     pub(crate) cluster_id: ClusterId,
-    pub(crate) revision: Revision,
+    /// The first revision of the new cluster.
+    pub(crate) revision: Cell<Revision>,
     pub(crate) members: Vec<RestoreMember>,
     /// The names under which the snapshot's origin is recorded.
     pub(crate) origins: Vec<String>,
@@ -160,6 +163,9 @@ impl Action for RestoreStep {
         let title = self.split().2;
         // The token is reported first: a killed process cannot report it later.
         let Self::CreateDataDirs { token, .. } = self else { return Some(title.to_owned()) };
+        if token.starts_with(RECOVERY_TOKEN) {
+            return Some(title.to_owned());
+        }
         Some(format!("{title}; the restore can be resumed with `--initial-cluster-token {}`", quote_argument(token)))
     }
 
@@ -221,6 +227,13 @@ impl ClusterRestore {
         steps.into_iter().fold(plan, |plan, (action, reason)| plan.with_step(action, reason))
     }
 
+    /// Sets the first revision from that of the snapshot.
+    pub(crate) fn set_snapshot_revision(&self, snapshot: Revision) -> Result<()> {
+        let bump = self.members.first().and_then(|member| member.spec.bump_revision).unwrap_or(0);
+        self.revision.set(Revision(raise_revision(snapshot.0, bump)?));
+        Ok(())
+    }
+
     /// Returns the members that get new data.
     pub(crate) fn list_pending(&self) -> impl Iterator<Item = &RestoreMember> {
         self.members.iter().filter(|member| !member.is_restored)
@@ -250,9 +263,9 @@ impl ClusterRestore {
         let create = async |member: &RestoreMember| {
             let spec = RestoreSpec { data_dir: member.data_dir_in(directory), ..member.spec.clone() };
             let checked = self.sha256.clone();
-            let write = move |image: &BoltFile| match restore_data_dir(image, &spec)?.sha256 == checked {
-                true => Ok(()),
-                false => Err(StorageError::new(image.file_location(), StorageFileError::Changed).into()),
+            let write = move |image: &BoltFile| match restore_data_dir(image, &spec)?.sha256 {
+                found if checked.is_none_or(|checked| checked == found) => Ok(()),
+                _ => Err(StorageError::new(image.file_location(), StorageFileError::Changed).into()),
             };
             file_source::create_from_file(ctx, "file", &self.file, write).await
         };
@@ -262,7 +275,7 @@ impl ClusterRestore {
     /// Records the origin of the new cluster, before it serves clients.
     pub(crate) fn record_origins(&self, ctx: &CallContext<'_>) -> Result<()> {
         let origins = self.origins.iter().cloned().chain(self.replaces.iter().map(ClusterId::to_string));
-        revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision)
+        revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision.get())
     }
 
     async fn copy_data_dirs(&self, step: &RunningStep<'_>) -> Result<()> {
@@ -327,7 +340,7 @@ impl ClusterRestore {
             members.found =
                 format!("{}, of which {} can be reached from this host", members.found, view.healthy_voters());
         }
-        let (least, newest) = (self.revision, view.newest_revision());
+        let (least, newest) = (self.revision.get(), view.newest_revision());
         let found = newest.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string());
         let alarms: Vec<_> = view.alarms.iter().map(|alarm| format!("{} of {}", alarm.kind, alarm.member_id)).collect();
         let alarms = if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") };
@@ -388,8 +401,11 @@ impl ClusterRestore {
     }
 
     /// Deletes the copies that a failed run has not installed. Once members may be stopped, the error says how to resume.
-    pub(in crate::change) async fn abort(&self, source: Error) -> Error {
+    pub(in crate::change) async fn abort(&self, source: Error, explain_stop: impl FnOnce(Error) -> Error) -> Error {
         join_all(self.members.iter().filter_map(|member| member.copy.get()).map(StagedData::delete_staged)).await;
+        if self.token.starts_with(RECOVERY_TOKEN) {
+            return explain_stop(source);
+        }
         if !self.progress.may_have_stopped.get() {
             return source;
         }

@@ -338,7 +338,7 @@ fn snapshot_dir(state: &Path) -> PathBuf {
 }
 
 /// Returns the path of a new snapshot. The random part separates runs that start within the same second.
-fn new_snapshot_path(state: &Path, cluster: ClusterId) -> PathBuf {
+pub(crate) fn new_snapshot_path(state: &Path, cluster: ClusterId) -> PathBuf {
     snapshot_dir(state).join(format!("{cluster}-{}-{:04x}.db", format_file_time(), random_number() & 0xffff))
 }
 

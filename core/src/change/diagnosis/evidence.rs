@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::metrics::MemberMetrics;
+use crate::change::recovery::MemberState;
 use crate::change::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::codes;
@@ -77,9 +78,10 @@ impl ClusterView {
 
     /// Returns whether a member is running with its data, and is only waiting for the others to form a quorum.
     pub(crate) fn is_waiting_for_quorum(&self, member: &MemberView) -> bool {
-        member.known_status().is_some()
+        let is_waiting = |m: &MemberView| m.known_status().is_some() || self.member_state(m) == MemberState::Waiting;
+        is_waiting(member)
             && self.healthy_voters() == 0
-            && self.voters().filter_map(MemberView::known_status).count() < self.quorum_size()
+            && self.voters().filter(|m| is_waiting(m)).count() < self.quorum_size()
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::metrics::MemberMetrics;
 use super::samples::{DoctorSample, read_doctor_samples};
 use crate::change::engine::journal::{StepRecord, list_runs};
+use crate::change::recovery::gather::add_diagnosis;
 use crate::change::revision_samples::{find_last_sample, list_terms};
 use crate::change::unreachable_cluster::{NO_RESPONSE_CODES, observe_with_hosts};
 use crate::change::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
@@ -474,7 +475,10 @@ pub(crate) async fn gather_facts(
         (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
     let first_metrics = Instant::now();
     let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member)));
-    let (mut samplings, is_auth_enabled) = join(firsts, ask_auth(cluster, &view)).await;
+    let mut diagnosed = view.clone();
+    let ((mut samplings, is_auth_enabled), added) =
+        join(join(firsts, ask_auth(cluster, &view)), add_diagnosis(ctx, &mut diagnosed)).await;
+    view.diagnosis = added.map(|()| diagnosed.diagnosis)?;
     let (what, status) =
         ("the second sample is due".to_owned(), "members are sampled twice to rule out transient problems".to_owned());
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
@@ -686,7 +690,7 @@ async fn read_port(cluster: &Arc<Cluster>, endpoint: Option<Endpoint>) -> Option
 }
 
 /// Connects to a peer URL once.
-pub(super) async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_unresponsive: bool) -> PeerPort {
+pub(crate) async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_unresponsive: bool) -> PeerPort {
     let limit = if is_unresponsive { UNRESPONSIVE_PORT_TIMEOUT } else { PORT_TIMEOUT };
     match timeout(limit, cluster.read_certificates(url)).await {
         Err(_) => {

@@ -6,7 +6,7 @@ pub(crate) mod checks;
 pub(crate) mod evidence;
 pub(crate) mod facts;
 pub(crate) mod finding;
-mod metrics;
+pub(crate) mod metrics;
 pub(crate) mod refusals;
 pub(crate) mod samples;
 #[cfg(test)]
@@ -14,6 +14,7 @@ mod tests;
 
 pub use finding::{DoctorRow, FindingCode};
 
+use crate::change::recovery::MemberState;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use finding::ClusterFinding;
 
@@ -22,6 +23,7 @@ fn assess_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
     // An alarm of a removed member blocks the whole cluster.
     let is_affected = view.orphaned_alarms().next().is_some()
         || view.has_different_data(member.member.id)
+        || view.member_state(member) == MemberState::Diverged
         || !view.list_member_alarms(member).is_empty();
     match view.assess_member(member) {
         MemberVerdict::Healthy | MemberVerdict::NotReached if is_affected => MemberVerdict::Degraded,

@@ -132,7 +132,7 @@ pub(crate) async fn execute_plan(
     plan.actions().for_each(|action| action.finish(&run, &after, &mut report));
     if let Err(error) = done {
         return Err(match restore {
-            Some(restore) => restore.abort(error).await,
+            Some(restore) => restore.abort(error, |error| run.explain_stop(report, &after, error)).await,
             None => run.explain_stop(report, &after, error),
         });
     }

@@ -5,6 +5,7 @@ pub(crate) mod undo;
 use std::marker::PhantomData;
 
 use super::prelude::*;
+use super::recover::ClusterRecover;
 use crate::args::Kind;
 use crate::backup::point_in_time::open_points_in_time;
 use crate::caller_dirs::CallerDirs;
@@ -221,7 +222,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
     /// Resuming a restore needs the same capability as starting one.
     fn find_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
         let run = find_last_resume(&dirs.state, find_run(&dirs.state, args.get("id")?.as_text()?).ok()?);
-        is_restore(&run).then_some(Capability::Restore)
+        (is_restore(&run) || run.operation == ClusterRecover::SPEC.name).then_some(Capability::Restore)
     }
 
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, options, .. }: Self::Args) -> Result<Self::Report> {

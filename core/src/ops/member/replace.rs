@@ -7,7 +7,7 @@ use crate::change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
     StartMember, StopMember,
 };
-use crate::change::guard::{RefusalCode, StepRefusal};
+use crate::change::guard::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use crate::change::hash::compare_for_plan;
 use crate::change::hosts::{NoHostDriver, observe_member_hosts};
 use crate::change::view::{MemberVerdict, same_urls};
@@ -16,6 +16,7 @@ use crate::endpoint::parse_peer_urls;
 use crate::host::{DataOwner, HostProcessState, MemberDriver};
 use crate::member::{NoSuchMember, check_member_name};
 use crate::ops::prelude::*;
+use crate::rpc::AlarmKind;
 use crate::units::ClosureId;
 use crate::wait::{MAX_PAUSE, sleep_cancellable};
 
@@ -99,8 +100,8 @@ impl ClusterChange for MemberReplace {
         }
         // A member can respond to all requests and still have different data. Only hashes prove that.
         let by_status = view.inputs.comparison.take();
-        let needs_hashes =
-            MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
+        let needs_hashes = has_corrupt_alarm(view)
+            || MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
         view.inputs.comparison = if needs_hashes { Some(compare_for_plan(ctx, view).await?) } else { by_status };
         Ok(args)
     }
@@ -116,6 +117,10 @@ impl ClusterChange for MemberReplace {
             .with_resume_argument("name", case.name)
             .with_resume_argument("peer_urls", Value::List(urls)))
     }
+}
+
+fn has_corrupt_alarm(view: &ClusterView) -> bool {
+    view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
 }
 
 /// Time for a started process to write its member ID to its data directory.
@@ -285,7 +290,7 @@ impl<'v> MemberReplacement<'v> {
                 _ => self.old.map(|old| old.member.id),
             };
             add_step(
-                ArchiveData { name: name.clone(), id }.into(),
+                ArchiveData { name: name.clone(), id, other_cluster: None }.into(),
                 "a new member needs an empty data directory; the old one is archived",
             );
         }
@@ -348,12 +353,10 @@ async fn find_host_of_unstarted(
     let Some(target) = view.select_member(wanted).ok().filter(|m| !m.member.has_started()) else { return Ok(None) };
     let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
     for host in hosts.iter().filter(|host| view.members.iter().all(|m| m.member.name != host.member_name())) {
-        let mut urls = host.peer_urls();
-        if urls.is_none() {
-            let settings = host.start_settings(ctx).await.unwrap_or_default();
-            let setting = settings.iter().find(|setting| setting.name == "initial-advertise-peer-urls");
-            urls = setting.map(|setting| setting.value.split(',').map(str::to_owned).collect());
-        }
+        let urls = match host.peer_urls() {
+            None => host.read_peer_urls(ctx).await,
+            urls => urls,
+        };
         if urls.is_some_and(|urls| same_urls(&urls, &target.member.peer_urls)) {
             return Ok(Some(host.member_name().to_owned()));
         }
@@ -380,7 +383,12 @@ impl MemberReplacement<'_> {
     fn refuse_healthy_member(&self, view: &ClusterView) -> Option<StepRefusal> {
         let old = self.old.filter(|old| same_urls(&old.member.peer_urls, &self.peer_urls))?;
         let id = old.member.id;
-        let healthy = view.assess_member(old) == MemberVerdict::Healthy && !view.has_different_data(id);
+        // The alarm names the members that differ from the leader, also if the leader is the corrupt one.
+        let is_outvoting = has_corrupt_alarm(view)
+            && old.is_serving()
+            && view.members.iter().any(|m| view.has_different_data(m.member.id));
+        let healthy =
+            (view.assess_member(old) == MemberVerdict::Healthy || is_outvoting) && !view.has_different_data(id);
         let data = match &view.inputs.comparison {
             Some(comparison) => comparison.reason.as_str(),
             None => "its data was not compared with the other members; run `hash` to compare it",
@@ -388,7 +396,8 @@ impl MemberReplacement<'_> {
         healthy.then(|| StepRefusal {
             code: RefusalCode::MemberHealthy,
             message: format!("{} is healthy: {data}", view.member_label(id)),
-            remedy: "run `health` and `hash` to find the member to replace".to_owned(),
+            remedy: if is_outvoting { CORRUPT_ADVICE } else { "run `health` and `hash` to find the member to replace" }
+                .to_owned(),
         })
     }
 

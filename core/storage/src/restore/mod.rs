@@ -272,11 +272,21 @@ fn write_database(
     Ok(sum)
 }
 
+/// Adds requests to the WAL of a restored data directory as committed entries, so that etcd applies them at its start.
+///
+/// # Errors
+/// The settings are invalid, or the WAL cannot be written.
+pub fn append_requests(spec: &RestoreSpec, restored: &RestoredMember, requests: &[Vec<u8>]) -> Result<()> {
+    let (cluster, path) = (plan_cluster(spec)?, restored.wal_dir.join(FIRST_WAL_NAME));
+    let write = || File::options().write(true).open(&path)?.write_all(&encode_wal(&cluster, requests));
+    write().map_err(io_error("write", &path, "data_dir"))
+}
+
 fn write_wal(mut file: &File, cluster: &NewCluster) -> std::io::Result<()> {
     // A file system without this call allocates the space on use.
     let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, WAL_SIZE);
     file.set_len(WAL_SIZE)?;
-    file.write_all(&encode_wal(cluster))
+    file.write_all(&encode_wal(cluster, &[]))
 }
 
 // The changes to the database of a restored member. All other buckets are unchanged: keys, leases, users and roles.
@@ -431,7 +441,7 @@ const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
 pub const WAL_SIZE: u64 = 64_000_000;
 
 /// Encodes the WAL records.
-fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
+fn encode_wal(cluster: &NewCluster, requests: &[Vec<u8>]) -> Vec<u8> {
     let last = cluster.members.len() as u64;
     let mut writer = WalWriter::default();
     writer.push_record(&RecordContent::Checksum(0));
@@ -454,6 +464,18 @@ fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
         term: RESTORED_TERM,
         conf_state: Some(conf_state(cluster)),
     }));
+    for (index, data) in (last + 1..).zip(requests) {
+        writer.push_record(&RecordContent::Entry(WalEntry {
+            kind: EntryKind::Normal,
+            term: RESTORED_TERM,
+            index,
+            data,
+        }));
+    }
+    if !requests.is_empty() {
+        let commit = last + requests.len() as u64;
+        writer.push_record(&RecordContent::HardState(HardState { term: RESTORED_TERM, vote, commit }));
+    }
     writer.take_bytes()
 }
 

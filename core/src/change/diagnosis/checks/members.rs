@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
 use crate::change::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::change::guard::MAX_LAG;
+use crate::change::recovery::MemberState;
 use crate::change::unreachable_cluster::has_running_quorum;
 use crate::change::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::codes;
@@ -74,23 +75,14 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message = format!(
             "{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes"
         );
-        let stopped: Vec<_> =
-            facts.view.voters().filter(|m| facts.view.assess_member(m) == MemberVerdict::Down).collect();
-        let remedy = if stopped.is_empty() {
-            "check the logs of the voters, and the network between their peer ports".to_owned()
-        } else {
-            format!(
-                "{}; if a majority is permanently lost, plan a restore with `snapshot restore plan FILE`",
-                suggest_start(&stopped, facts.has_hosts)
-            )
-        };
+        let remedy = facts.view.suggest_recovery(None);
         found.push(add_numbers(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy)));
     } else if voters > 1 && healthy == quorum && facts.view.voters().all(|m| m.evidence != PeerEvidence::Possible) {
         let message = format!(
             "{healthy} of {voters} voters are healthy, and a quorum needs {quorum}; one more failure would stop all writes"
         );
         let remedy = if healthy < voters {
-            "repair the unhealthy voters; `health` shows the cause"
+            "repair the unhealthy voters; `cluster recover --dry-run` shows how"
         } else {
             "add a voter with `member add`; three voters tolerate one failure"
         };
@@ -100,7 +92,10 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Returns whether no member responds to this host, although enough processes run for a quorum.
 fn may_serve_others(facts: &ClusterFacts) -> bool {
-    facts.view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(&facts.view)
+    let view = &facts.view;
+    // Members that are frozen, have lost their data or cannot reach each other serve nobody.
+    let is_explained = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
+    view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(view) && !is_explained
 }
 
 fn check_health(
@@ -112,12 +107,18 @@ fn check_health(
     let (id, name) = (member.member.id, member.member.command_name());
     let later = facts.find_later(id).unwrap_or(member);
     let (first, verdict) = (facts.view.assess_member(member), facts.newest_view().assess_member(later));
+    let severity = if member.member.is_learner { Warning } else { Error };
+    let diagnosed = facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown);
+    if let Some(found) = diagnosed.filter(|found| found.state.needs_new_data() && !later.is_serving()) {
+        let message = format!("the member is {first}: {}", found.reason);
+        let severity = if found.state == MemberState::OtherCluster { Error } else { severity };
+        return Some(ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, message, &found.remedy));
+    }
     if let Some(failure) = member.first_failure().filter(|failure| failure.code == codes::CLUSTER_MISMATCH) {
         let remedy = failure.help.clone().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, &failure.message, remedy));
     }
     if verdict == MemberVerdict::Unstarted {
-        let severity = if member.member.is_learner { Warning } else { Error };
         let vote = if member.member.is_learner { "" } else { ", and still counts toward the quorum size" };
         let message = format!("the member was added but has never started{vote}");
         let remedy = if facts.view.accepts_writes() {
@@ -136,14 +137,18 @@ fn check_health(
     }
     if facts.view.is_waiting_for_quorum(member) {
         let message = "the member has its data and is waiting for the other members to form a quorum";
-        let remedy = format!("leave the member running, and save its data with `snapshot save FILE --member {name}`");
+        let remedy = match member.known_status() {
+            Some(_) => format!("leave the member running, and save its data with `snapshot save FILE --member {name}`"),
+            None => facts.view.suggest_recovery(Some(id)),
+        };
         return Some(ClusterFinding::new(Warning, FindingCode::MEMBER_WAITING, message, remedy));
     }
-    let severity = if member.member.is_learner { Warning } else { Error };
     // The first sample has the longer time limit, so its failure says more.
     let failure = member.first_failure().or_else(|| later.first_failure());
     let why = failure.map_or("no leader is known", |failure| failure.message.as_str());
-    let why = known.outage.as_ref().map_or_else(|| why.to_owned(), |outage| format!("{why}; {outage}"));
+    let causes_in_log = known.outage.as_ref().filter(|_| diagnosed.is_none_or(|found| found.state.can_run()));
+    let details = diagnosed.map(|found| &found.reason).into_iter().chain(causes_in_log).filter(|it| !it.is_empty());
+    let why = details.fold(why.to_owned(), |why, detail| format!("{why}; {detail}"));
     let remedy = suggest_repair(facts, member, causes);
     Some(ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, format!("the member is {first}: {why}"), remedy))
 }
@@ -171,16 +176,6 @@ fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<Cluster
     })
 }
 
-/// Suggests how to start stopped members with their data.
-fn suggest_start(members: &[&MemberView], has_hosts: bool) -> String {
-    let names = members.iter().map(|m| m.member.command_name()).collect::<Vec<_>>().join(",");
-    if has_hosts {
-        format!("start etcd with `rolling-restart --members {names}`")
-    } else {
-        format!("start etcd on the host of {names}")
-    }
-}
-
 fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> String {
     if let Some(cause) = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks)))) {
         let (code, name) = (cause.code, cause.member.as_deref().unwrap_or_default());
@@ -188,32 +183,12 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
             "resolve the finding {code} on {name} first; until then, neither a restart nor a replacement will help"
         );
     }
-    let first = match (facts.view.assess_member(member), &member.status) {
-        (MemberVerdict::Down, _) => suggest_start(&[member], facts.has_hosts),
-        (MemberVerdict::Unresponsive, _) => {
-            "check the member's host and log: the process hangs or is cut off from the network".to_owned()
+    match (facts.view.assess_member(member), &member.status) {
+        // The member responds, and this host cannot use the response.
+        (MemberVerdict::Degraded, Some(Err(failure))) => {
+            failure.help.clone().unwrap_or_else(|| "check the member's log and its --advertise-client-urls".to_owned())
         }
-        (_, Some(Err(failure))) => {
-            return failure
-                .help
-                .clone()
-                .unwrap_or_else(|| "check the member's log and its --advertise-client-urls".to_owned());
-        }
-        _ => {
-            return "check the member's log, and its network connection to the peer ports of the other members"
-                .to_owned();
-        }
-    };
-    let name = member.member.command_name();
-    match (facts.view.has_quorum(), member.member.is_learner) {
-        (false, _) => first,
-        (true, true) => format!("{first}; if the member's data or host is lost, run `member remove {name}`"),
-        (true, false) if facts.has_hosts => {
-            format!("{first}; if the member's data or host is lost, run `member replace {name}`")
-        }
-        (true, false) => format!(
-            "{first}; if the member's data or host is lost, configure `hosts` in the profile and run `member replace {name}`"
-        ),
+        _ => facts.view.suggest_recovery(Some(member.member.id)),
     }
 }
 

@@ -49,9 +49,19 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 }
 
 /// Diagnoses a cluster in which no endpoint responds. That implies a lost quorum only if all members were queried.
-pub(crate) fn diagnose_no_response(why: &str, has_queried_all: bool) -> ClusterFinding {
+pub(crate) fn diagnose_no_response(error: &crate::Error, has_queried_all: bool) -> ClusterFinding {
+    let why = error.to_single_line();
     if has_queried_all {
-        let remedy = "start the members; `profile show` lists the endpoints that were tried";
+        let remedy = match error.code() {
+            codes::TIMEOUT => {
+                "the members may be running: etcd accepts connections and stays silent until it has a quorum. Read their logs, and check \
+                 that they reach each other at their peer URLs; with `hosts` in the profile, `cluster recover --dry-run` does that"
+            }
+            _ => {
+                "check the endpoints with `profile show`, and each disk with `snapshot verify DATA_DIR`, and start the members whose \
+                 data is usable; with `hosts` in the profile, `cluster recover` does that"
+            }
+        };
         return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
     }
     let message =

@@ -5,7 +5,9 @@ use crate::change::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::change::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::change::diagnosis::metrics::LatencyHistogram;
 use crate::change::diagnosis::samples::{COMMIT, DoctorSample, FSYNC};
+use crate::change::guard::CORRUPT_ADVICE;
 use crate::change::observe::{find_different_data, find_lasting_difference};
+use crate::change::recovery::MemberState;
 use crate::change::view::{ClusterView, MemberView};
 use crate::host::DiskFacts;
 use crate::id::MemberId;
@@ -39,7 +41,11 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 
 fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_revisions(facts));
-    for member in facts.view.members.iter().filter(|member| facts.view.has_different_data(member.member.id)) {
+    let is_diverged = |member: &MemberView| {
+        facts.view.has_different_data(member.member.id)
+            || member.is_serving() && facts.view.member_state(member) == MemberState::Diverged
+    };
+    for member in facts.view.members.iter().filter(|member| is_diverged(member)) {
         let message = "the member's data differs from that of the other members";
         found.push(ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY).for_member(member));
     }
@@ -47,7 +53,8 @@ fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_corruption_checks(facts));
 }
 
-const REPLACE_MINORITY: &str = "find the member that differs from the majority with `hash`, and replace it with `member replace MEMBER`; save a snapshot of each member first";
+const REPLACE_MINORITY: &str =
+    "run `cluster recover`, which finds the member that differs from the majority by its hash, and replaces it";
 
 fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;
@@ -150,6 +157,13 @@ fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
     let kind = alarm.kind.word();
     let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
         let (id, word) = (alarm.member_id, kind.to_uppercase());
+        if id == MemberId(0) && alarm.kind == AlarmKind::Corrupt {
+            let message = "a CORRUPT alarm blocks all writes: members have different data, and etcd has not named one";
+            return ClusterFinding {
+                member_id: Some(id),
+                ..ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, CORRUPT_ADVICE)
+            };
+        }
         let message = format!("a {word} alarm blocks all writes; it was raised by {id}, which is no longer a member");
         let mut sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
         let remedy = match sizes.find(|(size, quota)| alarm.kind == AlarmKind::NoSpace && is_nearly_full(*size, *quota))
@@ -179,16 +193,8 @@ fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
             ("a NOSPACE alarm blocks all writes".to_owned(), "free space with `space recover`".to_owned())
         }
         _ => (
-            format!(
-                "a {} alarm blocks all writes: the member's data differs from that of the other members",
-                kind.to_uppercase()
-            ),
-            if facts.view.voters().any(|other| other.member.id != alarm.member_id && other.known_status().is_some()) {
-                format!("confirm the difference with `hash`, then run `member replace {name}`")
-            } else {
-                "keep the member's data, because no other voter responds; `backup list` shows what can be restored"
-                    .to_owned()
-            },
+            format!("a {} alarm blocks all writes: members have different data", kind.to_uppercase()),
+            CORRUPT_ADVICE.to_owned(),
         ),
     };
     ClusterFinding::new(Error, FindingCode::ALARM_RAISED, message, remedy)

@@ -25,7 +25,7 @@ use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::file::StagingDir;
 use crate::file_source;
-use crate::host::{DataOwner, HostProcessState, HostView, HostWork, MemberDriver};
+use crate::host::{DataOwner, HostView, HostWork, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
 use crate::ops::snapshot::drill::{check_wait, find_target_version};
@@ -90,7 +90,7 @@ impl PlannedRestore {
         (ctx.resume_state().is_none() && run.state.is_resumable()).then(|| ResumeState::load(state, &run))
     }
 
-    fn is_resumed(&self) -> bool {
+    pub(super) fn is_resumed(&self) -> bool {
         self.args.initial_cluster_token.as_ref() == Some(&self.new.token)
     }
 
@@ -290,58 +290,6 @@ impl PlannedRestore {
         self.checked.records.members.iter().any(|member| member.id == id)
     }
 
-    /// Checks that no unreachable member has newer data on disk than the snapshot. Starting the members would recover
-    /// that data.
-    ///
-    /// Newer data on a running member is accepted if too few members have usable data for a quorum: that cluster cannot recover.
-    async fn check_newer_data(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let (mut usable, mut newer) = (0, Vec::new());
-        for host in list_hosts(ctx)? {
-            let name = host.member_name();
-            if self.old.as_ref().and_then(|old| find_by_name(old, name)?.known_status()).is_some() {
-                usable += 1;
-            } else if !self.new.find_member(name).is_some_and(|member| member.is_restored) {
-                let found = self.read_disk_data(ctx, &host).await.unwrap_or_else(|error| {
-                    let message =
-                        format!("cannot compare the data of {name} with the snapshot: {}", error.to_single_line());
-                    ctx.send_event(&OperationEvent::Warning { message });
-                    None
-                });
-                usable += usize::from(found.is_some());
-                newer.extend(found.filter(|data| data.revision > data.limit || data.pending > 0));
-            }
-        }
-        let voters = self.checked.records.members.iter().filter(|member| !member.is_learner).count();
-        let may_come_back = newer.iter().any(|data| data.is_stopped) || usable >= quorum_of(voters);
-        let Some(DiskData { revision, pending, member, limit, .. }) = newer.into_iter().max() else { return Ok(()) };
-        let refusal = RestoreRefusal::NewerData { member, revision, pending, snapshot: limit };
-        // A resumed restore was allowed to replace newer data when it began.
-        let is_allowed = self.allows(RestoreRefusalCode::NewerData) || self.allows(RestoreRefusalCode::ClusterServes);
-        if may_come_back && !is_allowed && !self.is_resumed() {
-            return Err(refusal.into());
-        }
-        ctx.send_event(&OperationEvent::Warning { message: refusal.to_string() });
-        Ok(())
-    }
-
-    /// Reads a member's data from its disk; none without data, or if its revisions are not comparable. The WAL is read only if it makes a
-    /// difference.
-    async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<DiskData>> {
-        let view = host.inspect_member(ctx).await?;
-        let DataOwner::Member { member, cluster } = view.data else { return Ok(None) };
-        let limit = if self.is_in_snapshot(member) || self.new.origins.contains(&cluster.to_string()) {
-            Some(Revision(self.checked.span.newest_revision()))
-        } else {
-            revision_samples::find_first_revision(ctx.caller_dirs(), self.new.origins.clone(), cluster)
-        };
-        let Some(limit) = limit else { return Ok(None) };
-        let stored = host.read_stored_state(ctx).await?;
-        let pending =
-            if stored.revision == limit { host.count_pending_writes(ctx, stored.applied_index).await? } else { 0 };
-        let (member, is_stopped) = (host.member_name().to_owned(), view.process == HostProcessState::Stopped);
-        Ok(Some(DiskData { revision: stored.revision, pending, member, limit, is_stopped }))
-    }
-
     /// Checks that a host can receive the data, and that its etcd version can read it.
     async fn check_can_restore(&self, ctx: &CallContext<'_>, new: &RestoreMember) -> Result<()> {
         let (host, member) = (new.require_host()?, new.spec.name.clone());
@@ -356,19 +304,6 @@ impl PlannedRestore {
         let Some(target) = find_target_version(&etcd, data) else { return Ok(()) };
         Err(RestoreRefusal::DataTooNew { member, etcd: escape_word(&etcd), data: escape_word(data), target }.into())
     }
-}
-
-/// Data on a member's disk.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct DiskData {
-    revision: Revision,
-    /// The number of writes that only the WAL has.
-    pending: usize,
-    member: String,
-    /// The revision above which data of this cluster is newer. For a cluster that was restored on this host, it is its
-    /// initial revision.
-    limit: Revision,
-    is_stopped: bool,
 }
 
 /// Returns the state of the cluster to replace, for `--live` and `--hosts`. It is none if no member responds. The error is set if too few
@@ -411,7 +346,7 @@ pub(super) fn list_hosts(ctx: &CallContext<'_>) -> Result<Vec<MemberDriver>> {
 }
 
 /// Creates the staging directory for the data directories, and checks that it has enough space for all members.
-fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
+pub(super) fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -> Result<StagingDir> {
     let directory = dirs.state.join("restore");
     let staging = StagingDir::create_beside(&directory.join("made"))?;
     let help = "all data directories are first created in this staging directory; free up space, or replace it with \
@@ -493,12 +428,10 @@ pub(super) enum RestoreRefusal {
          it, add `--allow other_cluster`, and set `--bump-revision` above the revisions that its clients have seen"
     )]
     OtherCluster { cluster_id: ClusterId },
-    /// Starting the members would recover more than the snapshot has.
     #[error("{}", describe_newer_data(member, *revision, *pending, *snapshot))]
     #[info(code = "newer_data", argument = "file", member)]
     #[help(
-        "start the members with `rolling-restart` to recover the cluster without data loss. To replace the newer \
-         data anyway, add `--allow newer_data`"
+        "`cluster recover` brings the cluster back with the newer data. To replace them anyway, add `--allow newer_data`"
     )]
     NewerData { member: String, revision: Revision, pending: usize, snapshot: Revision },
     #[error(
@@ -568,7 +501,7 @@ pub(super) enum RestoreRefusal {
 
 fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapshot: Revision) -> String {
     let pending = if pending > 0 { format!(" and {pending} later writes in its WAL") } else { String::new() };
-    format!("{member} has revision {revision}{pending} on disk, newer than revision {snapshot} of the snapshot")
+    format!("{member} has revision {revision}{pending}, newer than revision {snapshot} of the snapshot")
 }
 
 /// A host in the profile that does not belong to its member.
@@ -739,9 +672,9 @@ mod tests {
         other_cluster (file): c1
           help: `--allow other_cluster` `--bump-revision`
         newer_data (file): 7 9 infra1
-          help: `--allow newer_data` `rolling-restart`
+          help: `--allow newer_data` `cluster recover`
         newer_data (file): 2 7 infra1
-          help: `--allow newer_data` `rolling-restart`
+          help: `--allow newer_data` `cluster recover`
         cluster_has_run: c1 infra1 infra2
           help: `--allow data_in_use` `--initial-cluster-token` `member replace`
         cluster_serves: 2 3

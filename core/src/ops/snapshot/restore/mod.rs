@@ -1,7 +1,9 @@
 //! `snapshot restore`: creates one member's data directory from a snapshot.
 
 mod hosts;
+mod newer_data;
 pub mod plan;
+pub(crate) mod recovered;
 mod report;
 mod revision;
 #[cfg(test)]

@@ -358,10 +358,10 @@ impl PlannedRestore {
         let (cluster_id, members) = build_members(ctx, &args, &initial_cluster, &token, bump)?;
         let new = ClusterRestore {
             file: args.file.clone(),
-            sha256,
+            sha256: Some(sha256),
             token,
             cluster_id,
-            revision: Revision(if bump > 0 { restore::raise_revision(snapshot, bump)? } else { snapshot }),
+            revision: Revision(if bump > 0 { restore::raise_revision(snapshot, bump)? } else { snapshot }).into(),
             members,
             origins,
             replaces: old.iter().map(|view| view.cluster_id).collect(),
@@ -420,7 +420,7 @@ impl PlannedRestore {
 }
 
 /// Returns the ID of the new cluster, and its members.
-fn build_members(
+pub(super) fn build_members(
     ctx: &CallContext<'_>,
     args: &Args,
     initial: &[(String, String)],

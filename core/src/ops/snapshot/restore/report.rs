@@ -43,7 +43,7 @@ impl PlannedRestore {
             cluster_id: self.new.cluster_id,
             token: self.new.token,
             snapshot_revision: Revision(self.checked.span.newest_revision()),
-            revision: self.new.revision,
+            revision: self.new.revision.get(),
             bump_revision: i64::try_from(self.bump).unwrap_or(i64::MAX),
             recommended_bump: i64::try_from(self.recommended.by).unwrap_or(i64::MAX),
             advice,

@@ -482,7 +482,7 @@ impl MetaPage {
     }
 
     /// Returns the length of the data in bytes, at most `u64::MAX`.
-    pub(crate) fn data_length(&self) -> u64 {
+    pub fn data_length(&self) -> u64 {
         self.pages.saturating_mul(u64::from(self.page_size))
     }
 }

@@ -3,6 +3,7 @@
 //! In reading order: the files ([`WalSegment`]), one record in its frame, the content of records ([`RecordContent`]),
 //! all records in order ([`WalReader`]), the summary of a WAL ([`WalSummary`]), and a new WAL ([`WalWriter`]).
 
+mod raft_log;
 mod record_content;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -16,9 +17,10 @@ use super::proto::{MessageWriter, ProtobufError, read_fields};
 use super::schema;
 use super::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 use crate::error::ErrorInfo;
-use record_content::is_data_write;
+use record_content::{is_data_write, writes_only};
 
 pub use self::parse_file_name as parse_name;
+pub use raft_log::{LogEntry, RaftLog, read_store_requests};
 pub use record_content::{
     ConfChange, ConfChangeKind, EntryKind, HardState, RecordContent, WalEntry, WalMetadata, WalSnapshotRecord,
     find_metadata, is_v2_user_request, request_name,
@@ -531,8 +533,17 @@ pub fn collect_entries<T>(
 /// # Errors
 /// The errors of [`collect_entries`].
 pub fn count_unapplied_writes(directory: &Path, applied: u64) -> Result<usize> {
+    Ok(list_unapplied_writes(directory, applied, &[])?.len())
+}
+
+/// Returns for each of those write requests whether it can change more than some keys.
+///
+/// # Errors
+/// The errors of [`collect_entries`].
+pub fn list_unapplied_writes(directory: &Path, applied: u64, keys: &[&str]) -> Result<Vec<bool>> {
     let is_missing = |entry: &WalEntry<'_>| entry.kind == EntryKind::Normal && is_data_write(entry.data);
-    Ok(collect_entries(directory, applied, |entry| is_missing(entry).then_some(()))?.len())
+    let found = collect_entries(directory, applied, |it| is_missing(it).then(|| !writes_only(it.data, keys)))?;
+    Ok(found.into_iter().map(|(_, is_other)| is_other).collect())
 }
 
 // Writes the beginning of a WAL file like etcd. The rest of the file is zeros.

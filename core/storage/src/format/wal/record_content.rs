@@ -378,6 +378,28 @@ pub(super) fn is_data_write(data: &[u8]) -> bool {
     ["put", "delete_range", "txn"].contains(&name) || (name.starts_with("auth_") && !ONLY_READ.contains(&name))
 }
 
+/// Returns whether a request can change no other keys than these.
+pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
+    fn list_parts(message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
+        let parts = read_fields(message).flatten().filter(move |field| field.number == number);
+        parts.filter_map(|field| field.as_bytes().ok())
+    }
+    let has_key = |request: &[u8]| list_parts(request, 1).any(|key| keys.iter().any(|own| own.as_bytes() == key));
+    let deletes_key = |request: &[u8]| has_key(request) && list_parts(request, 2).all(<[u8]>::is_empty);
+    // An operation of a transaction is a range, a put, a deletion or another transaction.
+    let is_own = |operation: &[u8]| {
+        list_parts(operation, 2).all(has_key)
+            && list_parts(operation, 3).all(deletes_key)
+            && list_parts(operation, 4).next().is_none()
+    };
+    match request_name(data) {
+        "put" => list_parts(data, 4).all(has_key),
+        "delete_range" => list_parts(data, 5).all(deletes_key),
+        "txn" => list_parts(data, 6).all(|txn| list_parts(txn, 2).chain(list_parts(txn, 3)).all(is_own)),
+        _ => false,
+    }
+}
+
 /// Returns whether an entry is a user's request to the v2 API. Up to 3.5, etcd itself wrote member attributes and the cluster
 /// version with such requests. etcd 3.6 understands only those.
 pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
@@ -404,6 +426,18 @@ mod tests {
     use rstest::rstest;
 
     use super::*;
+
+    #[rstest]
+    #[case::put(b"\x22\x03\x0a\x01k", true)]
+    #[case::other_put(b"\x22\x03\x0a\x01x", false)]
+    #[case::deletion(b"\x2a\x03\x0a\x01k", true)]
+    #[case::deletion_of_range(b"\x2a\x06\x0a\x01k\x12\x01z", false)]
+    #[case::txn(b"\x32\x0e\x12\x05\x12\x03\x0a\x01k\x1a\x05\x0a\x03\x0a\x01x", true)]
+    #[case::txn_with_other_put(b"\x32\x07\x1a\x05\x12\x03\x0a\x01x", false)]
+    #[case::nested_txn(b"\x32\x04\x12\x02\x22\x00", false)]
+    fn request_for_one_key_is_recognized(#[case] data: &[u8], #[case] is_own: bool) {
+        assert_eq!(writes_only(data, &["k"]), is_own);
+    }
 
     #[rstest]
     #[case(b"", "empty")]

@@ -1,0 +1,339 @@
+//! The steps of a recovery that act on hosts while the cluster may have no quorum.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+
+use crate::change::actions::{Action, ActionTraits};
+use crate::change::engine::lock::write_while;
+use crate::change::engine::{RunningStep, StepEffect};
+use crate::change::guard::{PlanRefused, RefusalCode};
+use crate::change::hosts::{MemberExited, require_driver, run_on_all};
+use crate::change::recovery::evidence::ProcessFact;
+use crate::change::recovery::gather::{GatheredEvidence, gather_evidence, read_database};
+use crate::change::recovery::planner::{NewData, RecoveryRequest, ReplacedData, plan_recovery};
+use crate::change::recovery::states::{ClusterDiagnosis, DiagnosedMember};
+use crate::change::view::{ClusterView, MemberView};
+use crate::context::CallContext;
+use crate::error::{Error, ErrorInfo, Result};
+use crate::file::{FileWriteError, StagingDir, sync_dir};
+use crate::file_source;
+use crate::format::bolt::BoltFile;
+use crate::format::wal::read_store_requests;
+use crate::host::{DataOwner, EtcdProgram, HostProcessState};
+use crate::id::MemberId;
+use crate::restore::{KeptAlarms, RestoreSpec, append_requests, restore_data_dir};
+use crate::rpc::StatusResponse;
+use crate::units::escape_word;
+use crate::value::Value;
+use crate::version::Version;
+use crate::wait::{WaitStatus, poll_until};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum RecoveryStep {
+    /// Stops members, and kills the frozen ones.
+    FenceMembers { members: Vec<String>, frozen: Vec<String>, is_whole_cluster: bool },
+    /// Starts members with their own data, and waits until `serving` are a quorum.
+    StartWithData { members: Vec<String>, serving: Vec<MemberId> },
+    /// Reads the disks of the stopped members again. For a rebuild, it saves the best copy in `file`.
+    ChooseSource { source: String, request: RecoveryRequest, file: PathBuf, etcd: Option<String> },
+}
+
+impl RecoveryStep {
+    pub(crate) fn fence(members: &[&DiagnosedMember<'_>], is_whole_cluster: bool) -> Self {
+        let list = |is_wanted: fn(&DiagnosedMember<'_>) -> bool| {
+            members.iter().filter(|member| is_wanted(member)).map(|member| member.name.clone()).collect()
+        };
+        RecoveryStep::FenceMembers {
+            members: list(|_| true),
+            frozen: list(|it| it.process == ProcessFact::Frozen),
+            is_whole_cluster,
+        }
+    }
+
+    pub(super) fn word(&self) -> &'static str {
+        match self {
+            Self::FenceMembers { .. } => "fence_members",
+            Self::StartWithData { .. } => "start_with_data",
+            Self::ChooseSource { .. } => "choose_source",
+        }
+    }
+
+    pub(crate) fn members(&self) -> &[String] {
+        match self {
+            Self::FenceMembers { members, .. } | Self::StartWithData { members, .. } => members,
+            Self::ChooseSource { source, .. } => std::slice::from_ref(source),
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Action for RecoveryStep {
+    fn traits(&self) -> ActionTraits {
+        // The lock would be a write in a cluster that is about to be replaced.
+        let needs_lock =
+            matches!(self, Self::StartWithData { .. } | Self::FenceMembers { is_whole_cluster: false, .. });
+        ActionTraits { needs_lock, ..ActionTraits::ON_HOSTS }
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        self.members().iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ")
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, _: &ClusterView, _: &[RefusalCode]) -> Result<()> {
+        let check = async |name: &String| {
+            let host = require_driver(ctx, name)?;
+            match self {
+                Self::FenceMembers { .. } => host.check_stays_stopped(ctx).await?,
+                _ => host.check_unit_loaded(ctx).await?,
+            }
+            host.check_profile_dirs(ctx).await
+        };
+        if matches!(self, Self::ChooseSource { .. }) {
+            Ok(())
+        } else {
+            run_on_all(self.members(), check).await.map(drop)
+        }
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        let process = match self {
+            Self::FenceMembers { members, .. } => {
+                for id in members.iter().filter_map(|name| find_id(view, name)).collect::<Vec<_>>() {
+                    *view = view.predict_without(id);
+                }
+                HostProcessState::Stopped
+            }
+            Self::StartWithData { serving, .. } => {
+                predict_quorum(view, serving);
+                HostProcessState::Running
+            }
+            Self::ChooseSource { .. } => return,
+        };
+        view.hosts_mut().filter(|host| self.members().contains(&host.name)).for_each(|host| host.process = process);
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        match self {
+            Self::FenceMembers { members, frozen, .. } => {
+                let fence = async |name: &String| {
+                    require_driver(step.ctx, name)?.fence(step.ctx, frozen.contains(name), step.timeout).await
+                };
+                run_on_all(members, fence).await.map(|_| StepEffect::default())
+            }
+            Self::StartWithData { members, serving } => start_with_data(step, members, serving).await,
+            Self::ChooseSource { request, file, etcd, .. } => {
+                Box::pin(choose_source(step, request, file, etcd.as_deref())).await
+            }
+        }
+    }
+}
+
+fn find_id(view: &ClusterView, name: &str) -> Option<MemberId> {
+    let by_urls = || view.find_by_peer_urls(view.hosting.find_host(name)?.peer_urls.as_ref()?);
+    view.members
+        .iter()
+        .find(|it| it.member.name == name)
+        .or_else(by_urls)
+        .filter(|it| it.member.has_started())
+        .map(|it| it.member.id)
+}
+
+fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
+    let leader =
+        view.find_leader().map(|it| it.member.id).filter(|id| serving.contains(id)).or(serving.first().copied());
+    let known = view.statuses().max_by_key(|status| status.raft_index).cloned();
+    let known = known.unwrap_or_else(|| StatusResponse::bare(view.cluster_id));
+    for member in view.members.iter_mut().filter(|it| serving.contains(&it.member.id)) {
+        let (member_id, is_learner) = (member.member.id, member.member.is_learner);
+        let status =
+            StatusResponse { member_id, is_learner, leader, raft_applied_index: known.raft_index, ..known.clone() };
+        (member.status, member.serializable) = (Some(Ok(status)), Some(Ok(())));
+        member.linearizable = (!is_learner).then_some(Ok(()));
+    }
+    view.confirmed = true;
+}
+
+async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[MemberId]) -> Result<StepEffect> {
+    let (ctx, cluster_id) = (step.ctx, step.plan().cluster_id);
+    let start = async |name: &String| {
+        let host = require_driver(ctx, name)?;
+        // Without its data, it would bootstrap a cluster.
+        if !matches!(host.read_owner(ctx).await?, DataOwner::Member { cluster, .. } if cluster == cluster_id) {
+            return Err(DisksChanged.into());
+        }
+        host.start(ctx, None, step.timeout).await?;
+        Ok((host.process_id(ctx).await?, host))
+    };
+    let started = run_on_all(members, start).await?;
+    let served = poll_until(ctx, "the started members are healthy", step.copy_timeout(), async || {
+        for (pid, host) in &started {
+            // A process manager may have started it again.
+            if pid.is_none() || host.process_id(ctx).await? != *pid {
+                let (member, log) = (host.member_name().to_owned(), host.last_log(ctx).await.unwrap_or_default());
+                return Err(MemberExited { member, host: host.describe_driver(), log }.into());
+            }
+        }
+        Ok(match step.observe_members().await {
+            Ok(view)
+                if view.has_quorum() && serving.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving)) =>
+            {
+                WaitStatus::Ready(view)
+            }
+            Ok(view) => {
+                WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count()))
+            }
+            Err(error) => WaitStatus::NotYet(error.to_single_line()),
+        })
+    });
+    step.last_view.replace(write_while(ctx, step.view, served).await?);
+    Ok(StepEffect::default())
+}
+
+async fn choose_source(
+    step: &RunningStep<'_>,
+    request: &RecoveryRequest,
+    file: &Path,
+    etcd: Option<&str>,
+) -> Result<StepEffect> {
+    let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
+    let gathered = gather_evidence(ctx, request.source.as_deref()).await?;
+    let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.source.as_deref(), &request.lost);
+    let plan = plan_recovery(&diagnosis, request);
+    if !plan.refusals.is_empty() {
+        return Err(PlanRefused { operation: step.plan().operation, refusals: plan.refusals }.into());
+    }
+    let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
+    let detail = match plan.new_cluster {
+        Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
+        Some((NewData::Disk { database, log }, _)) if !is_backup => {
+            let (database, log) = diagnosis.get(Some(database)).zip(diagnosis.get(Some(log))).ok_or(DisksChanged)?;
+            let detail = save_best_copy(step, &gathered, (database, log), (file, etcd)).await?;
+            let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
+            restore.set_snapshot_revision(saved.revision)?;
+            format!("{detail}; revision {} is saved in {}", saved.revision, file.display())
+        }
+        _ => return Err(DisksChanged.into()),
+    };
+    let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
+    let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
+    let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);
+    let replaced = ReplacedData { clusters: restore.replaces.clone(), term };
+    let replaced = serde_json::to_string(&replaced).map_err(Error::internal)?;
+    Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(replaced))]))
+}
+
+/// The field in the result of [`RecoveryStep::ChooseSource`] that has a [`ReplacedData`] as JSON.
+pub(crate) const REPLACED_DATA: &str = "replaced_data";
+
+/// Finds the binaries that can apply a WAL to the database of a member.
+///
+/// # Errors
+/// There is none.
+pub(crate) async fn find_programs(
+    ctx: &CallContext<'_>,
+    source: &DiagnosedMember<'_>,
+    etcd: Option<&str>,
+) -> Result<Vec<EtcdProgram>> {
+    let version = source.copy.and_then(|copy| copy.database.as_ref().ok()?.version);
+    require_driver(ctx, &source.name)?.find_programs(ctx, etcd, version).await
+}
+
+/// Saves the database of one member as a snapshot, with the later writes in the WAL of the same or another one.
+async fn save_best_copy(
+    step: &RunningStep<'_>,
+    gathered: &GatheredEvidence,
+    (source, log): (&DiagnosedMember<'_>, &DiagnosedMember<'_>),
+    (file, etcd): (&Path, Option<&str>),
+) -> Result<String> {
+    let (ctx, files) = (step.ctx, |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged));
+    let (mut database, (own, tail)) =
+        (files(source)?.database.clone().ok_or(DisksChanged)?, source.copy.zip(log.copy).ok_or(DisksChanged)?);
+    let (count, start, staging) =
+        (tail.count_writes_after(own), own.find_replay_start(), StagingDir::create_beside(file)?);
+    let mut detail = format!("the database of {} is the best copy", source.name);
+    if count > 0 {
+        let wal = files(log)?.wal.clone().ok_or(DisksChanged)?;
+        let spec = build_lone_member(&staging.path().join("data"));
+        let create = move |image: &BoltFile| {
+            let requests = read_store_requests(&wal, start)?;
+            append_requests(&spec, &restore_data_dir(image, &spec)?, &requests).map(|()| requests.len() as u64)
+        };
+        let requests = file_source::create_from_file(ctx, "source", &database, create).await?;
+        let size = database.metadata().map_or(0, |file| file.len());
+        let (timeout, mut applied) = (step.timeout + Duration::from_secs(size >> 22), Err(DisksChanged.into()));
+        database = staging.path().join("db");
+        for program in find_programs(ctx, source, etcd).await? {
+            if applied.is_err() {
+                applied = program.apply_log(ctx, staging.path(), &database, timeout).await;
+            }
+        }
+        applied?;
+        // The copy has one entry of its own before the requests. etcd 3.4 stores its index only with the writes that succeed.
+        let result = read_database(ctx, &database).await?.map_err(Error::internal)?;
+        if result.applied <= requests && result.version.is_none_or(|version| version >= Version::new(3, 5, 0)) {
+            return Err(Error::internal("etcd has not applied all writes of the WAL"));
+        }
+        detail += &format!(", and etcd applied the later writes in the WAL of {}: {count}", log.name);
+    }
+    let length =
+        file_source::read_file(ctx, "source", &database, |image| Ok(image.active_meta().data_length())).await?;
+    let to = file.to_owned();
+    let saved =
+        tokio::task::spawn_blocking(move || keep_as_snapshot(&database, length, &to)).await.map_err(Error::internal)?;
+    saved.map_err(|source| FileWriteError::from_io("write to", file, source))?;
+    Ok(detail)
+}
+
+fn build_lone_member(data_dir: &Path) -> RestoreSpec {
+    // A member without peers never uses its peer URL.
+    let url = "http://127.0.0.1:1".to_owned();
+    RestoreSpec {
+        name: "copy".to_owned(),
+        initial_cluster: vec![("copy".to_owned(), url.clone())],
+        initial_cluster_token: "etcdsh".to_owned(),
+        initial_advertise_peer_urls: vec![url],
+        data_dir: data_dir.to_owned(),
+        wal_dir: None,
+        bump_revision: None,
+        mark_compacted: false,
+        target_version: None,
+        rewrite: false,
+        kept_alarms: KeptAlarms::All,
+        without_auth: false,
+        skip_hash_check: true,
+    }
+}
+
+/// Replaces the preallocated end of a database by its SHA-256, and gives it its final name.
+fn keep_as_snapshot(database: &Path, length: u64, to: &Path) -> std::io::Result<()> {
+    let mut file = std::fs::File::options().read(true).append(true).open(database)?;
+    file.set_len(length)?;
+    let (mut sum, mut buffer) = (aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256), vec![0; 1 << 20]);
+    while let length @ 1.. = std::io::Read::read(&mut file, &mut buffer)? {
+        sum.update(buffer.get(..length).unwrap_or_default());
+    }
+    file.write_all(sum.finish().as_ref())?;
+    file.sync_all()?;
+    std::fs::rename(database, to)
+        .or_else(|_| std::fs::copy(database, to).and_then(|_| std::fs::File::open(to)?.sync_all()))?;
+    to.parent().map_or(Ok(()), sync_dir)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the members' disks have changed since the plan was made")]
+#[info(code = "stale_plan")]
+#[help("run `cluster recover` again")]
+struct DisksChanged;
+
+#[cfg(test)]
+impl crate::change::exhaustive::ActionSamples for RecoveryStep {
+    /// The planner decides when these steps are safe, and its own model tests that.
+    fn list_samples(_view: &ClusterView) -> Vec<Self> {
+        vec![RecoveryStep::FenceMembers { members: Vec::new(), frozen: Vec::new(), is_whole_cluster: false }]
+    }
+}

@@ -1,0 +1,411 @@
+//! The words of the planner: why it refuses, and what to do about the members that it leaves alone.
+
+use serde::{Deserialize, Serialize};
+
+use super::evidence::ClusterEvidence;
+use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use super::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
+use crate::change::guard::{RefusalCode, StepRefusal, refusal};
+use crate::change::view::{ClusterView, MemberView};
+use crate::id::MemberId;
+use crate::units::quote_argument;
+
+/// Returns the command that repeats a request with one more option.
+fn format_command(request: &RecoveryRequest, more: &str) -> String {
+    let mut words = vec!["cluster recover".to_owned()];
+    let source = request.source.as_ref().filter(|_| !more.starts_with("--source"));
+    words.extend(source.map(|name| format!("--source {}", quote_argument(name))));
+    let has_lost = !request.lost.is_empty() && !more.starts_with("--lost");
+    words.extend(has_lost.then(|| format!("--lost {}", quote_argument(&request.lost.join(",")))));
+    words.extend((!more.is_empty()).then(|| more.to_owned()));
+    format!("`{}`", words.join(" "))
+}
+
+fn format_source(request: &RecoveryRequest, member: &DiagnosedMember<'_>) -> String {
+    format_command(request, &format!("--source {}", quote_argument(&member.name)))
+}
+
+/// The way back for a cluster of which no host is left.
+const RESTORE_ELSEWHERE: &str = "`restore cluster FILE --initial-cluster MEMBERS` for other hosts";
+
+fn format_lost(
+    diagnosis: &ClusterDiagnosis<'_>,
+    request: &RecoveryRequest,
+    members: &[&DiagnosedMember<'_>],
+) -> String {
+    let names: Vec<_> =
+        request.lost.iter().chain(members.iter().map(|member| &member.name)).map(String::as_str).collect();
+    if diagnosis.members.iter().all(|member| !member.is_voter() || names.contains(&&*member.name)) {
+        return RESTORE_ELSEWHERE.to_owned();
+    }
+    format_command(request, &format!("--lost {}", quote_argument(&names.join(","))))
+}
+
+fn describe_holdings<'d>(members: impl Iterator<Item = &'d DiagnosedMember<'d>>) -> String {
+    let describe = |member: &DiagnosedMember<'_>| {
+        let held = member.copy().map_or_else(|| "data that cannot be read".to_owned(), |copy| copy.describe());
+        let cluster = member.owner.filter(|_| member.state == MemberState::OtherCluster);
+        format!(
+            "{} has {held}{}",
+            member.name,
+            cluster.map(|it| format!(" of cluster {}", it.cluster)).unwrap_or_default()
+        )
+    };
+    members.map(describe).collect::<Vec<_>>().join("; ")
+}
+
+pub(super) fn refuse_conflict(
+    diagnosis: &ClusterDiagnosis<'_>,
+    conflict: &DataConflict,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let members = || conflict.members.iter().filter_map(|at| diagnosis.members.get(*at));
+    let choices: Vec<_> = members().filter(|it| it.copy().is_some()).map(|it| format_source(request, it)).collect();
+    let is_serving = members().filter(|member| member.is_serving).count() > 1;
+    let keys = if is_serving {
+        "`hash --keys` lists the keys that differ"
+    } else {
+        "`snapshot diff` compares two data directories"
+    };
+    let remedy = format!(
+        "choose the member whose data are kept: {}. The data that contradict them are archived, and their writes are not in the \
+         cluster afterwards; {keys}",
+        choices.join(" or ")
+    );
+    refusal(conflict.code, format!("{}: {}", conflict.problem, describe_holdings(members())), remedy)
+}
+
+pub(super) fn refuse_later_writes(
+    members: &[&DiagnosedMember<'_>],
+    backup: &BackupCopy,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let file = quote_argument(&backup.file.to_string_lossy());
+    let message = format!(
+        "an interrupted recovery was installing {file} (revision {}), and members have accepted writes since: {}",
+        backup.revision,
+        describe_holdings(members.iter().copied())
+    );
+    let choices: Vec<_> = members.iter().map(|member| format_source(request, member)).collect();
+    let remedy = format!(
+        "keep those writes with {}, or discard them with `restore cluster {file} --allow cluster_serves,other_cluster`",
+        choices.join(" or ")
+    );
+    refusal(RefusalCode::HistoriesDiffer, message, remedy)
+}
+
+pub(super) fn refuse_unknown(
+    diagnosis: &ClusterDiagnosis<'_>,
+    unknown: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
+    if diagnosis.members.iter().all(|member| !member.has_host) {
+        let message = format!("the cluster has no quorum, and the disks of {names} cannot be read without `hosts`");
+        return refusal(RefusalCode::NoHost, message, advise_without_hosts(diagnosis));
+    }
+    let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
+    let best = diagnosis
+        .get(diagnosis.best)
+        .map(|best| format!("; the best copy here: {}", describe_holdings([best].into_iter())));
+    let message =
+        format!("{names} may still serve or have newer data ({}){}", reasons.join("; "), best.unwrap_or_default());
+    let (responding, silent): (Vec<&DiagnosedMember<'_>>, Vec<_>) =
+        unknown.iter().partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
+    let remedy = match responding.first() {
+        Some(member) => format!(
+            "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
+            quote_argument(&member.name)
+        ),
+        None => format!(
+            "make the hosts readable, and run the command again. If they are gone for good, run {}; those members must then never \
+             start on their old data",
+            format_lost(diagnosis, request, &silent)
+        ),
+    };
+    refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+/// Describes a recovery of the quorum by hand.
+fn advise_without_hosts(diagnosis: &ClusterDiagnosis<'_>) -> String {
+    let waiting =
+        diagnosis.members.iter().find(|it| it.view.as_ref().is_some_and(|view| view.known_status().is_some()));
+    let keep = waiting.map(|it| {
+        format!(
+            "Leave {} running, and save its data with `snapshot save FILE --member {}`. ",
+            it.name,
+            quote_argument(&it.name)
+        )
+    });
+    format!(
+        "configure `hosts` in the profile, and run `cluster recover`. By hand: {}On each host without a running etcd, check the disk \
+         with `snapshot verify DATA_DIR`, and compare the last term and index that `wal list DATA_DIR` shows. If at least {} \
+         voters are running or usable, start the one with the newest log first, and then the others, each with `systemctl start etcd`; \
+         never start a member with an empty data directory. Otherwise stop all members, and follow \
+         `snapshot restore plan DATA_DIR --skip-hash-check` for the newest one",
+        keep.unwrap_or_default(),
+        diagnosis.evidence.view.quorum_size()
+    )
+}
+
+pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
+    let reasons: Vec<_> =
+        diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
+    let message = format!("no disk has a valid database, and no backup is known ({})", reasons.join("; "));
+    let remedy = "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, \
+                  `snapshot verify DATA_DIR` shows what is left of a corrupt database";
+    refusal(RefusalCode::NoCopy, message, remedy)
+}
+
+pub(super) fn refuse_serving(data: &NewData, request: &RecoveryRequest) -> StepRefusal {
+    let (what, option) = match data {
+        NewData::Disk { .. } => ("a rebuild".to_owned(), String::new()),
+        NewData::Backup(backup) => (
+            format!("the backup (revision {})", backup.revision),
+            format!("--backup {} ", quote_argument(&backup.file.to_string_lossy())),
+        ),
+    };
+    let message = format!("enough members are running for a quorum, and {what} would replace what they serve");
+    let command = format_command(request, &format!("{option}--allow cluster_serves"));
+    refusal(
+        RefusalCode::ClusterServes,
+        message,
+        format!("if their clients can do without their latest writes, run {command}"),
+    )
+}
+
+pub(super) fn refuse_all_lost() -> StepRefusal {
+    refusal(RefusalCode::NoHost, "all voters were declared lost", format!("run {RESTORE_ELSEWHERE}"))
+}
+
+pub(super) fn refuse_blocked(
+    diagnosis: &ClusterDiagnosis<'_>,
+    blocked: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let reasons: Vec<_> = blocked.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
+    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(member)).collect();
+    let remedy = format!(
+        "{}. To go on without these members and their data, run {}",
+        repairs.join("; "),
+        format_lost(diagnosis, request, blocked)
+    );
+    refusal(RefusalCode::MemberUnknown, format!("a new cluster could not start: {}", reasons.join("; ")), remedy)
+}
+
+pub(super) fn refuse_without_best(
+    best: &DiagnosedMember<'_>,
+    next: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let message = format!(
+        "{} has the newest writes, but {}: {}",
+        best.name,
+        best.reason,
+        describe_holdings([best, next].into_iter())
+    );
+    let remedy =
+        format!("{}. To go on without those writes, run {}", suggest_repair(best), format_source(request, next));
+    refusal(RefusalCode::WritesMissing, message, remedy)
+}
+
+/// Suggests the repair of a member that cannot start.
+fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
+    let (name, argument) = (&member.name, quote_argument(&member.name));
+    match member.state {
+        MemberState::DiskFull => format!("free space on the disk of {name}, and run `cluster recover` again"),
+        _ if member.copy.is_none() => format!(
+            "correct the settings of {name}, or install the etcd version that it ran before, and replace its data with \
+             `member replace {argument}`"
+        ),
+        _ => format!(
+            "correct the settings of {name}, or install the etcd version that it ran before, and start it with \
+             `rolling-restart --members {argument}`"
+        ),
+    }
+}
+
+/// Lists the commands that replace a member without a host driver.
+fn list_replacement(member: &DiagnosedMember<'_>) -> String {
+    let (name, urls) = (quote_argument(&member.name), quote_argument(&member.peer_urls.join(",")));
+    let readd = match member.view.as_ref().filter(|view| view.member.has_started()) {
+        Some(_) => format!("`member remove {name}` and `member add {name} --peer-urls {urls}`"),
+        None => format!("`member add NAME --peer-urls {urls}`"),
+    };
+    format!(
+        "on its host, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`; here, run {readd}; on its host, start \
+         etcd with the settings that this prints; here, run `member promote {name}`"
+    )
+}
+
+/// Says what to do about a member that a plan leaves alone.
+pub(crate) fn advise_on_member(
+    diagnosis: &ClusterDiagnosis<'_>,
+    member: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> String {
+    let (name, view) = (quote_argument(&member.name), &diagnosis.evidence.view);
+    let is_obstacle = |it: &&DiagnosedMember<'_>| {
+        it.is_voter() && it.at != member.at && !it.state.is_serving() && !it.state.can_start()
+    };
+    let obstacles =
+        diagnosis.members.iter().filter(is_obstacle).filter(|it| !it.state.needs_new_data() || !it.has_host);
+    let obstacles = obstacles.map(|it| &*it.name).collect::<Vec<_>>().join(", ");
+    let closed = diagnosis.members.iter().filter(|it| it.state == MemberState::Waiting);
+    let closed: Vec<_> =
+        closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
+    match member.state {
+        _ if member.view.is_none() => {
+            format!("it is not a member: stop it, or let it join with `member replace {name}`")
+        }
+        MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
+        MemberState::Waiting if !closed.is_empty() => format!(
+            "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
+             --listen-peer-urls, the firewall and the peer certificates",
+            closed.join("; ")
+        ),
+        MemberState::Waiting
+            if !obstacles.is_empty() && diagnosis.members.iter().any(|it| it.is_voter() && !it.state.can_run()) =>
+        {
+            format!("leave it running, and repair {obstacles}")
+        }
+        MemberState::Waiting => {
+            "check its log, the network between the peer ports, and the peer certificates. If no member responds, \
+                                 also check the endpoints and the login: the cluster may be serving other clients"
+                .to_owned()
+        }
+        MemberState::Unstarted => {
+            format!("start it with the settings that `member add` printed, or remove it with `member remove {name}`")
+        }
+        MemberState::Unknown if !member.has_host => format!(
+            "on its host, read its log and run `snapshot verify DATA_DIR`. If its data is usable, run `systemctl start etcd`. If it is \
+             missing, outdated or corrupt: {}. With `hosts` in the profile, `cluster recover` does all this",
+            list_replacement(member)
+        ),
+        MemberState::Unknown => format!(
+            "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
+            format_lost(diagnosis, request, &[member])
+        ),
+        _ if !member.has_host => {
+            format!("{}. With `hosts` in the profile, `cluster recover` does all this", list_replacement(member))
+        }
+        _ if !obstacles.is_empty() => format!("repair {obstacles} first, and then run `cluster recover`"),
+        _ if view.alarms.is_empty() => "repair the other members first, and then run `cluster recover`".to_owned(),
+        _ => {
+            "the members' data could not be compared; check them with `hash`, and then run `cluster recover`".to_owned()
+        }
+    }
+}
+
+/// The state of each member and what to do about it, as `health` and `doctor` show them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterAdvice {
+    pub(crate) members: Vec<MemberAdvice>,
+    /// What to do about the cluster as a whole.
+    pub(crate) remedy: String,
+    /// True if the evidence shows that it serves no client at all.
+    pub(crate) is_down: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberAdvice {
+    pub(crate) id: MemberId,
+    was_serving: bool,
+    pub(crate) state: MemberState,
+    pub(crate) reason: String,
+    pub(crate) remedy: String,
+}
+
+/// The remedy for a cluster whose members were not diagnosed.
+pub(crate) const RECOVER_ADVICE: &str =
+    "run `cluster recover --dry-run`, which diagnoses all members and shows the way back";
+
+impl ClusterView {
+    /// Returns the diagnosis of a member, unless a step has started or stopped it since.
+    pub(crate) fn find_diagnosis(&self, member: &MemberView) -> Option<&MemberAdvice> {
+        let found = self.diagnosis.as_ref()?.members.iter().find(|it| it.id == member.member.id)?;
+        (found.was_serving == member.is_serving()).then_some(found)
+    }
+
+    pub(crate) fn member_state(&self, member: &MemberView) -> MemberState {
+        let otherwise =
+            if self.diagnosis.is_some() && member.is_serving() { MemberState::Healthy } else { MemberState::Unknown };
+        self.find_diagnosis(member).map_or(otherwise, |found| found.state)
+    }
+
+    /// Returns the next step towards health for a member, or for the cluster.
+    pub(crate) fn suggest_recovery(&self, id: Option<MemberId>) -> String {
+        let remedy = match id {
+            Some(id) => self.get(id).and_then(|member| self.find_diagnosis(member)).map(|found| &found.remedy),
+            None => self.diagnosis.as_ref().map(|diagnosis| &diagnosis.remedy),
+        };
+        remedy.map_or(RECOVER_ADVICE, String::as_str).to_owned()
+    }
+}
+
+/// Describes what a plan does with a member, or with the cluster.
+fn describe_plan(
+    diagnosis: &ClusterDiagnosis<'_>,
+    plan: &RecoveryPlan,
+    member: Option<&DiagnosedMember<'_>>,
+) -> String {
+    let effect = match (&plan.new_cluster, member) {
+        (Some((NewData::Disk { database, .. }, _)), _) => {
+            format!(
+                "rebuilds the cluster from the data of {}",
+                diagnosis.get(Some(*database)).map_or("", |it| &it.name)
+            )
+        }
+        (_, Some(member)) if member.state.needs_new_data() => "replaces the member, and archives its data".to_owned(),
+        (_, Some(member)) if member.state == MemberState::Frozen => "restarts the member".to_owned(),
+        (_, Some(member)) if !member.state.can_run() || member.state.can_start() => "starts the member".to_owned(),
+        _ => "repairs the cluster".to_owned(),
+    };
+    format!("run `cluster recover`, which {effect}; `--dry-run` shows the steps")
+}
+
+/// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
+pub(super) fn advise_on_cluster(evidence: &ClusterEvidence) -> ClusterAdvice {
+    let (diagnosis, request) = (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest::default());
+    let plan = plan_recovery(&diagnosis, &request);
+    // A quick look leaves out large disks, and `cluster recover` reads them.
+    let is_unread = |member: &DiagnosedMember<'_>| member.has_host && member.state == MemberState::Unknown;
+    let whole = match plan.refusals.first() {
+        Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
+        Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
+            "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),
+        ),
+        Some(refused) => Some(format!("{}; {}", refused.message, refused.remedy)),
+        None => None,
+    };
+    let advise = |member: &DiagnosedMember<'_>| match &whole {
+        _ if member.state.is_blocked() => suggest_repair(member),
+        Some(_) if member.state == MemberState::Waiting => {
+            "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
+        }
+        Some(_) => RECOVER_ADVICE.to_owned(),
+        None if is_unread(member) => {
+            "run `cluster recover --dry-run`, which reads the member's disk if it can".to_owned()
+        }
+        None if plan.left_alone.contains(&member.at) => advise_on_member(&diagnosis, member, &request),
+        None => describe_plan(&diagnosis, &plan, Some(member)),
+    };
+    let first_left =
+        plan.left_alone.iter().filter_map(|at| diagnosis.members.get(*at)).min_by_key(|it| it.state.can_run());
+    let remedy = whole.clone().unwrap_or_else(|| match first_left.filter(|_| plan.steps.is_empty()) {
+        Some(member) => format!("{}: {}", member.name, advise(member)),
+        None => describe_plan(&diagnosis, &plan, None),
+    });
+    let build = |member: &DiagnosedMember<'_>| {
+        let (id, state, reason) = (member.view.as_ref()?.member.id, member.state, member.reason.clone());
+        let was_serving = member.view.as_ref()?.is_serving();
+        Some(MemberAdvice { id, was_serving, state, reason, remedy: advise(member) })
+    };
+    let may_vote = |it: &&DiagnosedMember<'_>| {
+        it.is_voter() && (it.is_serving || matches!(it.state, MemberState::Waiting | MemberState::Unknown))
+    };
+    let voters = || diagnosis.members.iter().filter(may_vote);
+    let is_down =
+        voters().count() < evidence.view.quorum_size() || voters().all(|it| matches!(it.peer_port, Some(Err(_))));
+    ClusterAdvice { members: diagnosis.members.iter().filter_map(build).collect(), remedy, is_down }
+}

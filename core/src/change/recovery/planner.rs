@@ -1,0 +1,418 @@
+//! Plans the least destructive way from a diagnosis back to health: start, replace, rebuild or restore. Everything here is pure.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::advice;
+use super::data_copy::DataCopy;
+use super::evidence::ProcessFact;
+use super::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use crate::change::actions::recover_cluster::RecoveryStep;
+use crate::change::actions::{
+    AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, PromoteMember, RemoveMember,
+    SaveSnapshot, StartMember,
+};
+use crate::change::guard::StepRefusal;
+use crate::change::{ChangeAction, PlanStep};
+use crate::id::{ClusterId, Revision};
+use crate::rpc::AlarmKind;
+
+/// What the operator has decided, and what an interrupted run has left.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryRequest {
+    /// The member whose data are kept if members contradict each other.
+    pub(crate) source: Option<String>,
+    /// The members that will never come back.
+    pub(crate) lost: Vec<String>,
+    /// True if a cluster may be replaced although it may be serving.
+    pub(crate) allows_serving: bool,
+    pub(crate) backup: Option<BackupCopy>,
+    /// The members that an interrupted run has begun to replace.
+    pub(crate) joining: Vec<JoiningMember>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JoiningMember {
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) is_voter: bool,
+}
+
+/// A snapshot that could be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupCopy {
+    pub(crate) file: PathBuf,
+    pub(crate) revision: Revision,
+    /// True if it is shown to have the data of the best copy.
+    pub(crate) continues_best: bool,
+    /// Set if an interrupted run had begun to install it.
+    pub(crate) installed_over: Option<ReplacedData>,
+}
+
+/// The data that a new cluster takes the place of.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplacedData {
+    pub(crate) clusters: Vec<ClusterId>,
+    /// The last term on any disk. A later one shows that the old members have formed a quorum again.
+    pub(crate) term: u64,
+}
+
+impl ReplacedData {
+    fn has_later_write(&self, copy: &DataCopy) -> bool {
+        let is_old = copy.log.owner.is_none_or(|owner| self.clusters.contains(&owner.cluster));
+        copy.log
+            .list_writes()
+            .next()
+            .and_then(|index| copy.log.get(index))
+            .is_some_and(|it| !is_old || it.term > self.term)
+    }
+}
+
+/// The data of a new cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum NewData {
+    /// The database of one member, and the later writes in the WAL of the same or another one, by their positions.
+    Disk {
+        database: usize,
+        log: usize,
+    },
+    Backup(BackupCopy),
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RecoveryPlan {
+    pub(crate) steps: Vec<PlanStep>,
+    /// Set if the cluster is built anew after these steps: its data, and the positions of its members.
+    pub(crate) new_cluster: Option<(NewData, Vec<usize>)>,
+    pub(crate) refusals: Vec<StepRefusal>,
+    /// The positions of the members that stay unhealthy.
+    pub(crate) left_alone: Vec<usize>,
+}
+
+impl RecoveryPlan {
+    fn add_step(&mut self, action: impl Into<ChangeAction>, reason: impl Into<String>) {
+        self.steps.push(PlanStep { action: action.into(), reason: reason.into() });
+    }
+
+    fn refused(refusal: StepRefusal) -> Self {
+        RecoveryPlan { refusals: vec![refusal], ..RecoveryPlan::default() }
+    }
+}
+
+type Members<'d> = Vec<&'d DiagnosedMember<'d>>;
+
+fn list_names(members: &[&DiagnosedMember<'_>]) -> Vec<String> {
+    members.iter().map(|member| member.name.clone()).collect()
+}
+
+fn list_reasons(members: &[&DiagnosedMember<'_>]) -> String {
+    members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect::<Vec<_>>().join("; ")
+}
+
+/// Plans the recovery of a cluster. A healthy one gets an empty plan.
+pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> RecoveryPlan {
+    let planner = Planner { diagnosis, request, quorum: diagnosis.evidence.view.quorum_size() };
+    if !request.lost.is_empty() && planner.count_voters(|_| true) == 0 {
+        return RecoveryPlan::refused(advice::refuse_all_lost());
+    }
+    if let Some(backup) = &request.backup
+        && let Some(replaced) = &backup.installed_over
+    {
+        let has_later = |member: &DiagnosedMember<'_>| member.copy().is_some_and(|copy| replaced.has_later_write(copy));
+        if !diagnosis.members.iter().any(has_later) {
+            return planner.plan_new_cluster(NewData::Backup(backup.clone()));
+        }
+        if request.source.is_none() {
+            return RecoveryPlan::refused(advice::refuse_later_writes(&planner.select(has_later), backup, request));
+        }
+    }
+    if let Some(conflict) = &diagnosis.conflict {
+        return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));
+    }
+    if let Some(backup) = request.backup.as_ref().filter(|backup| planner.is_better(backup)) {
+        return planner.plan_new_cluster(NewData::Backup(backup.clone()));
+    }
+    if !planner.needs_rebuild() {
+        return planner.plan_repair();
+    }
+    match diagnosis.best.zip(diagnosis.choose_log()) {
+        Some((database, log)) => planner.plan_new_cluster(NewData::Disk { database, log: log.at }),
+        None => RecoveryPlan::refused(planner.refuse_unknown().unwrap_or_else(|| advice::refuse_no_copy(diagnosis))),
+    }
+}
+
+struct Planner<'d> {
+    diagnosis: &'d ClusterDiagnosis<'d>,
+    request: &'d RecoveryRequest,
+    quorum: usize,
+}
+
+impl<'d> Planner<'d> {
+    fn is_lost(&self, member: &DiagnosedMember<'_>) -> bool {
+        self.request.lost.contains(&member.name)
+    }
+
+    /// Selects among the members and hosts that were not declared lost.
+    fn select(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> Members<'d> {
+        self.diagnosis.members.iter().filter(|member| !self.is_lost(member) && is_wanted(member)).collect()
+    }
+
+    fn count_voters(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> usize {
+        self.select(|member| member.is_voter() && is_wanted(member)).len()
+    }
+
+    /// Returns true if a member votes in the quorum that is serving, and stays there.
+    fn is_voting(&self, member: &DiagnosedMember<'_>) -> bool {
+        let view = &self.diagnosis.evidence.view;
+        member.state.is_serving()
+            || member.view.as_ref().is_some_and(|own| view.accepts_writes() && view.is_not_reached(own))
+    }
+
+    /// Returns true if a backup has more than any disk.
+    fn is_better(&self, backup: &BackupCopy) -> bool {
+        let best = self.diagnosis.get(self.diagnosis.best).and_then(|best| best.copy).filter(|it| !it.holds_nothing());
+        let Some((best, log)) = best.zip(self.diagnosis.choose_log().and_then(|it| it.copy)) else { return true };
+        let later = i64::try_from(log.count_writes_after(best)).unwrap_or(i64::MAX);
+        backup.continues_best
+            && best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later))
+    }
+
+    /// Lists the members that can run, and have every write that is known to be committed.
+    fn list_electable(&self) -> Members<'d> {
+        let copies = [self.diagnosis.get(self.diagnosis.best), self.diagnosis.choose_log()];
+        let has_all =
+            |own: &DataCopy| copies.iter().filter_map(|it| it.and_then(|it| it.copy)).all(|copy| own.covers(copy));
+        self.select(|member| member.is_voter() && member.state.can_run() && member.copy.is_some_and(has_all))
+    }
+
+    /// Returns true if too few voters have usable data, or the newest data are only on a disk that etcd cannot start with.
+    fn needs_rebuild(&self) -> bool {
+        if self.count_voters(|member| self.is_voting(member)) >= self.quorum {
+            return false;
+        }
+        let has_data = |it: &DiagnosedMember<'_>| it.state.can_run() || it.state.is_blocked();
+        let is_best_blocked = self.diagnosis.get(self.diagnosis.best).is_some_and(|best| best.state.is_blocked());
+        let has_disks = self.diagnosis.best.is_some();
+        self.count_voters(has_data) < self.quorum || has_disks && !is_best_blocked && self.list_electable().is_empty()
+    }
+
+    /// Refuses to go on without the members that may still serve, or have newer data.
+    fn refuse_unknown(&self) -> Option<StepRefusal> {
+        let unknown = self.select(|it| it.view.is_some() && (it.state == MemberState::Unknown || !it.has_host));
+        (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
+    }
+
+    fn plan_new_cluster(&self, data: NewData) -> RecoveryPlan {
+        let is_resumed = matches!(&data, NewData::Backup(backup) if backup.installed_over.is_some());
+        let blocked = self.select(|member| member.is_voter() && member.state.is_blocked());
+        // A quorum that holds nothing gives way to the members' own data, but not to a backup.
+        let is_backup = matches!(data, NewData::Backup(_));
+        let runs = |it: &DiagnosedMember<'_>| match is_backup {
+            true => it.is_serving || it.state == MemberState::Waiting,
+            false => it.process == ProcessFact::Running && it.copy.is_some() && !it.is_serving,
+        };
+        let is_chosen = self.request.allows_serving || is_resumed || !is_backup && self.request.source.is_some();
+        let refusal = match () {
+            () if self.count_voters(runs) >= self.quorum && !is_chosen => {
+                Some(advice::refuse_serving(&data, self.request))
+            }
+            () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
+            () => self.refuse_unknown(),
+        };
+        if let Some(refusal) = refusal {
+            return RecoveryPlan::refused(refusal);
+        }
+        // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
+        let stopped = self.select(|it| it.has_host && (it.view.is_some() || it.state == MemberState::Removed));
+        let is_joining = |name: &String| self.request.joining.iter().any(|it| it.name == *name && it.is_voter);
+        let members = self.select(|it| it.is_voter() || it.has_host && is_joining(&it.name));
+        let mut plan = RecoveryPlan::default();
+        let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());
+        let why = if unusable.is_empty() { String::new() } else { format!("; {}", list_reasons(&unusable)) };
+        let fence = RecoveryStep::fence(&stopped, true);
+        plan.add_step(fence, format!("no old member may run while the disks are read again{why}"));
+        RecoveryPlan { new_cluster: Some((data, members.iter().map(|member| member.at).collect())), ..plan }
+    }
+
+    /// Plans the steps that keep the cluster and its IDs.
+    fn plan_repair(&self) -> RecoveryPlan {
+        let is_kept = |it: &DiagnosedMember<'_>| self.is_voting(it) || it.state == MemberState::Waiting;
+        let has_quorum = self.count_voters(|member| self.is_voting(member)) >= self.quorum;
+        let (mut plan, stopped) =
+            (RecoveryPlan::default(), self.select(|it| it.view.is_some() && it.state.can_start()));
+        // Enough members run for a quorum, and still have none. Starting another one does not mend what keeps them apart.
+        let is_cut_off = !has_quorum && self.count_voters(|it| it.state == MemberState::Waiting) >= self.quorum;
+        let can_form =
+            has_quorum || !is_cut_off && self.count_voters(|it| is_kept(it) || it.state.can_start()) >= self.quorum;
+        if can_form
+            && !has_quorum
+            && let Some(refusal) = self.refuse_without_best()
+        {
+            return RecoveryPlan::refused(refusal);
+        }
+        let mut repaired = Vec::new();
+        if can_form {
+            let replaced = self.select(|member| self.is_replaced(member));
+            let is_harmful = |it: &&DiagnosedMember<'_>| {
+                it.may_run() && it.state.needs_new_data() || it.state == MemberState::Frozen
+            };
+            let fenced: Members<'_> = replaced.iter().chain(&stopped).copied().filter(is_harmful).collect();
+            if !fenced.is_empty() {
+                plan.add_step(RecoveryStep::fence(&fenced, false), list_reasons(&fenced));
+            }
+            // A member that waits beside a quorum is cut off from it.
+            let running = self.select(|it| self.is_voting(it) || !has_quorum && is_kept(it));
+            self.plan_starts(&mut plan, running.clone(), stopped.clone(), has_quorum);
+            repaired = [running, stopped].concat();
+            repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
+        }
+        let is_left = |it: &DiagnosedMember<'_>| {
+            let is_relevant = it.view.is_some() || it.process == ProcessFact::Running;
+            is_relevant && repaired.iter().all(|repaired| repaired.at != it.at)
+        };
+        RecoveryPlan { left_alone: self.select(is_left).iter().map(|member| member.at).collect(), ..plan }
+    }
+
+    /// Refuses to form a quorum that would discard the last writes of a member that cannot start.
+    fn refuse_without_best(&self) -> Option<StepRefusal> {
+        let best = self.diagnosis.get(self.diagnosis.best).filter(|best| best.state.is_blocked())?;
+        let others = self.select(|member| member.is_voter() && member.state.can_run());
+        let has_all =
+            |member: &&DiagnosedMember<'_>| member.copy.zip(best.copy).is_some_and(|(own, best)| own.covers_tail(best));
+        let next = others.iter().max_by_key(|member| member.copy.map(DataCopy::position))?;
+        (!has_all(next)).then(|| advice::refuse_without_best(best, next, self.request))
+    }
+
+    /// Returns true if a member gets an empty data directory, or has one and still has to join.
+    fn is_replaced(&self, member: &DiagnosedMember<'_>) -> bool {
+        let is_joining = self.request.joining.iter().any(|joining| joining.name == member.name);
+        let is_voter_missing = self.diagnosis.evidence.view.voters().count().is_multiple_of(2)
+            && self.select(|it| it.view.is_none() && it.process == ProcessFact::Running).len() == 1;
+        member.has_host
+            && match (&member.view, member.state) {
+                (Some(_), MemberState::Unstarted) => is_joining || member.is_voter(),
+                (Some(_), state) => state.needs_new_data(),
+                (None, MemberState::Removed) if is_voter_missing && member.process == ProcessFact::Running => true,
+                (None, state) => is_joining && state.needs_new_data(),
+            }
+    }
+
+    /// Starts the stopped members. Without a quorum, the first ones are just enough for one, so that it cannot form without the best copy.
+    fn plan_starts(
+        &self,
+        plan: &mut RecoveryPlan,
+        mut running: Members<'d>,
+        mut stopped: Members<'d>,
+        has_quorum: bool,
+    ) {
+        stopped.sort_by_key(|member| (!member.is_voter(), std::cmp::Reverse(member.copy.map(DataCopy::position))));
+        let position =
+            |member: &&DiagnosedMember<'_>| member.copy.filter(|_| member.is_voter()).map(DataCopy::position);
+        let best = running.iter().chain(&stopped).map(position).max().flatten();
+        let missing = self.quorum.saturating_sub(running.iter().filter(|member| member.is_voter()).count());
+        let behind = running.iter().chain(&stopped).filter(|it| it.is_voter() && position(it) < best).count();
+        let count = match has_quorum || behind < self.quorum {
+            true => stopped.len(),
+            false => missing.max(stopped.iter().filter(|member| position(member) == best).count()),
+        };
+        let later = stopped.split_off(count.min(stopped.len()));
+        for group in [stopped, later].into_iter().filter(|group| !group.is_empty()) {
+            running.extend(&group);
+            let serving =
+                running.iter().filter(|it| it.state.can_run()).filter_map(|it| Some(it.view.as_ref()?.member.id));
+            let start = RecoveryStep::StartWithData { members: list_names(&group), serving: serving.collect() };
+            plan.add_step(start, list_reasons(&group));
+        }
+    }
+
+    /// Removes the members with bad data and the lost ones, and lets the former join again. Returns those that do.
+    fn plan_replacements(
+        &self,
+        plan: &mut RecoveryPlan,
+        serving: &[&DiagnosedMember<'_>],
+        replaced: Members<'d>,
+    ) -> Members<'d> {
+        let view = &self.diagnosis.evidence.view;
+        let is_among =
+            |member: &DiagnosedMember<'_>, all: &[&DiagnosedMember<'_>]| all.iter().any(|it| it.at == member.at);
+        let corrupt: Vec<_> = view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::Corrupt).collect();
+        let agree = |a: &&DiagnosedMember<'_>| {
+            serving
+                .iter()
+                .all(|b| !a.is_voter() || !b.is_voter() || self.diagnosis.evidence.is_same(a.at, b.at) == Some(true))
+        };
+        let is_diverged_running = !self.select(|it| it.state == MemberState::Diverged && !it.has_host).is_empty();
+        if is_diverged_running || !corrupt.is_empty() && !serving.iter().all(agree) {
+            return Vec::new();
+        }
+        // etcd adds no member while a voter is down.
+        let can_add = self.count_voters(|it| !is_among(it, serving) && !is_among(it, &replaced)) == 0;
+        let replaced = if can_add { replaced } else { Vec::new() };
+        let lost = self.diagnosis.members.iter().filter(|member| self.is_lost(member));
+        let has_joined = |it: &&DiagnosedMember<'_>| {
+            !it.is_unstarted() || it.owner.map(|owner| owner.member) == it.view.as_ref().map(|view| view.member.id)
+        };
+        let removed = replaced.iter().copied().filter(has_joined).chain(lost);
+        let removed: Vec<_> = removed.filter_map(|member| Some((member, member.view.as_ref()?.member.id))).collect();
+        if !(replaced.is_empty() && corrupt.is_empty()) {
+            plan.add_step(
+                CompareHashes { all: false },
+                "new members copy the leader's data, so it must agree with the others",
+            );
+        }
+        for alarm in &corrupt {
+            plan.add_step(
+                DisarmAlarm { id: alarm.member_id, kind: alarm.kind },
+                "the members that are running have the same data",
+            );
+        }
+        if !removed.is_empty() {
+            plan.add_step(
+                SaveSnapshot { path: None, except: None },
+                "keep a copy of the data before anything is removed",
+            );
+        }
+        for (member, id) in &removed {
+            plan.add_step(RemoveMember { id: *id }, member.reason.clone());
+            for alarm in view.alarms.iter().filter(|alarm| alarm.member_id == *id && alarm.kind != AlarmKind::Corrupt) {
+                plan.add_step(DisarmAlarm { id: *id, kind: alarm.kind }, "etcd keeps the alarms of removed members");
+            }
+        }
+        // etcd admits one learner at a time, so one that has already joined is promoted first.
+        let is_promoted = |it: &&&DiagnosedMember<'_>| {
+            !it.is_voter() && self.request.joining.iter().any(|joining| joining.name == it.name && joining.is_voter)
+        };
+        serving.iter().filter(is_promoted).for_each(|member| self.plan_join(plan, member, false));
+        let mut joining = replaced.clone();
+        joining.sort_by_key(|member| (!member.is_unstarted(), member.view.is_some() && !member.is_voter()));
+        for member in joining {
+            self.plan_join(plan, member, member.view.is_none() || removed.iter().any(|(it, _)| it.at == member.at));
+        }
+        replaced
+    }
+
+    fn plan_join(&self, plan: &mut RecoveryPlan, member: &DiagnosedMember<'_>, is_added: bool) {
+        let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
+        let (name, peer_urls) = (member.name.clone(), joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone());
+        let who = MemberSelector::At { name: name.clone(), peer_urls: peer_urls.clone() };
+        if member.state.needs_new_data() && !matches!(member.disk, Ok(None)) {
+            let (id, cluster) =
+                (member.owner.map(|it| it.member), member.find_other_cluster(self.diagnosis.evidence.view.cluster_id));
+            let archive = ArchiveData { name: name.clone(), id, other_cluster: cluster };
+            plan.add_step(archive, "a new member needs an empty data directory; the old one is archived");
+        }
+        if is_added {
+            let add = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
+            plan.add_step(add, "a learner does not vote, so it cannot break quorum while it catches up");
+        }
+        if !member.state.can_run() {
+            plan.add_step(StartMember { name, peer_urls }, "the new member copies the data from the leader");
+        }
+        let is_voter = joining.map_or(member.is_voter() || member.view.is_none(), |joining| joining.is_voter);
+        if is_voter && (is_added || !member.is_voter()) {
+            plan.add_step(PromoteMember { who: who.clone() }, "make the new member a voter when it has caught up");
+        }
+        plan.add_step(AwaitHealthy { who }, "confirm that the new member is healthy");
+    }
+}

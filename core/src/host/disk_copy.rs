@@ -1,0 +1,84 @@
+//! Copies the database and the WAL of a member to this host, where they are checked and compared.
+
+use std::path::{Path, PathBuf};
+
+use super::data_dirs::throttle;
+use super::inspect::list_numbered_files;
+use super::machine::io_error;
+use super::{HostError, MemberDriver};
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::event::OperationEvent;
+use crate::file_source::PROGRESS_INTERVAL;
+use crate::units::ByteSize;
+
+/// What is copied of a member's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopiedPart {
+    /// The newest WAL files, which the member may be writing.
+    LogEnd,
+    /// Everything, unless it has more than this number of bytes.
+    All(u64),
+}
+
+/// The number of files in [`CopiedPart::LogEnd`]. The last one may have just been begun.
+const LAST_FILES: usize = 2;
+
+/// A local copy of a member's files.
+#[derive(Debug, Default)]
+pub(crate) struct DiskCopy {
+    pub(crate) database: Option<PathBuf>,
+    /// The directory with the WAL files.
+    pub(crate) wal: Option<PathBuf>,
+}
+
+impl MemberDriver {
+    /// Copies the member's files into a new directory.
+    ///
+    /// # Errors
+    /// A file cannot be read, is too large, or has changed meanwhile.
+    pub(crate) async fn copy_disk(&self, ctx: &CallContext<'_>, part: CopiedPart, into: &Path) -> Result<DiskCopy> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let (snap, wal, local_wal) = (format!("{}/snap", dirs.member_dir()), dirs.wal_dir(), into.join("wal"));
+        let mut segments = list_numbered_files(ctx, machine, &wal, ".wal").await?;
+        let mut database = None;
+        if part == CopiedPart::LogEnd {
+            segments.drain(..segments.len().saturating_sub(LAST_FILES));
+        } else {
+            // A database that the leader has sent replaces the member's own at its next start, if the WAL has its index.
+            let names = machine.list_dir(ctx, &snap).await??.unwrap_or_default();
+            let applied = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop().map(|((_, index), _)| index);
+            let received = applied.map(|index| format!("{index:016x}.snap.db"));
+            database = received.into_iter().chain(["db".to_owned()]).find(|name| names.contains(name));
+        }
+        let mut files: Vec<_> = database.iter().map(|name| (format!("{snap}/{name}"), into.join("db"))).collect();
+        files.extend(segments.iter().map(|(_, name)| (format!("{wal}/{name}"), local_wal.join(name))));
+        let copy = DiskCopy {
+            database: database.map(|_| into.join("db")),
+            wal: (!segments.is_empty()).then(|| local_wal.clone()),
+        };
+        let Some((first, _)) = files.first() else { return Ok(copy) };
+        let mut stat = vec!["stat", "-L", "-c", "%s %i %y", "--"];
+        stat.extend(files.iter().map(|(from, _)| from.as_str()));
+        let before = machine.read_output(ctx, &stat).await?;
+        let size: u64 = before.lines().filter_map(|line| line.split(' ').next()?.parse::<u64>().ok()).sum();
+        let (path, place) = (dirs.data.clone(), machine.machine_name());
+        if matches!(part, CopiedPart::All(limit) if size > limit) {
+            return Err(HostError::TooLargeToCheck { path, place, size: ByteSize::new(size) }.into());
+        }
+        std::fs::create_dir_all(&local_wal).map_err(io_error(&["mkdir", first]))?;
+        let what = format!("reading the disk of {}", self.member_name());
+        let moved = throttle(PROGRESS_INTERVAL, |bytes| {
+            ctx.send_event(&OperationEvent::Progress { what: what.clone(), done: ByteSize::new(bytes), total: None });
+        });
+        for (from, to) in &files {
+            ctx.run_cancellable(async { Ok(machine.download(from, to, &moved).await?) }).await?;
+        }
+        // A copy of a database that was written meanwhile looks corrupt. A WAL only grows.
+        let after = machine.read_output(ctx, &stat).await?;
+        if copy.database.is_some() && before.lines().next() != after.lines().next() {
+            return Err(HostError::ChangedWhileRead { path, place }.into());
+        }
+        Ok(copy)
+    }
+}

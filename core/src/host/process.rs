@@ -1,0 +1,128 @@
+//! What a member's process is doing, and why it last exited.
+
+use std::time::Duration;
+
+use super::{HostProcessState, MemberDriver, SHOWN_LOG_LINES};
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::sandbox::end_of_log;
+use crate::units::escape_text;
+
+/// The most characters of a log line that are quoted.
+const MAX_QUOTE: usize = 300;
+
+/// The state of a process in the kernel, and the CPU time that it has used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ProcessActivity {
+    state: String,
+    ticks: Vec<String>,
+}
+
+impl ProcessActivity {
+    pub(crate) fn is_suspended(&self) -> bool {
+        matches!(&*self.state, "T" | "t")
+    }
+
+    pub(crate) fn has_run_since(&self, earlier: &ProcessActivity) -> bool {
+        self.state == "R" || self.ticks != earlier.ticks
+    }
+}
+
+/// A reason for which etcd exits, and would exit again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExitCause {
+    /// The leader asked it to commit entries that it had confirmed, and its log ended at this index.
+    LostEntries(u64),
+    /// Its database is older than its Raft snapshot.
+    OldDatabase,
+    /// Its check at the start found other data than on the other members.
+    OtherData,
+    DiskFull,
+    /// Its version, its flags, its certificates or its ports.
+    Settings,
+}
+
+const EXIT_MESSAGES: [(&str, ExitCause); 17] = [
+    ("failed to find database snapshot file", ExitCause::OldDatabase),
+    ("failed to recover v3 backend from snapshot", ExitCause::OldDatabase),
+    ("found data inconsistency with peers", ExitCause::OtherData),
+    ("no space left on device", ExitCause::DiskFull),
+    ("flag provided but not defined", ExitCause::Settings),
+    ("failed to verify flags", ExitCause::Settings),
+    ("error verifying flags", ExitCause::Settings),
+    ("conflicting environment variable", ExitCause::Settings),
+    ("invalid downgrade", ExitCause::Settings),
+    ("cannot be downgraded", ExitCause::Settings),
+    ("is not supported", ExitCause::Settings),
+    ("detected disallowed custom content in v2store", ExitCause::Settings),
+    ("address already in use", ExitCause::Settings),
+    ("cannot assign requested address", ExitCause::Settings),
+    ("permission denied", ExitCause::Settings),
+    ("tls: ", ExitCause::Settings),
+    ("cannot listen on TLS", ExitCause::Settings),
+];
+
+fn find_exit_cause(line: &str) -> Option<ExitCause> {
+    // A running member logs rejected connections all the time.
+    if line.contains("rejected connection") || line.contains("prober") {
+        return None;
+    }
+    let lost =
+        line.split_once("is out of range [lastIndex(").and_then(|(_, rest)| rest.split_once(')')?.0.parse().ok());
+    let lacks_file =
+        line.contains("no such file or directory") && [".crt", ".key", ".pem"].iter().any(|it| line.contains(it));
+    let known = EXIT_MESSAGES.iter().find(|(text, _)| line.contains(text)).map(|(_, cause)| *cause);
+    lost.map(ExitCause::LostEntries).or(known).or(lacks_file.then_some(ExitCause::Settings))
+}
+
+impl MemberDriver {
+    /// Reads the activity of a process. Returns none if the host does not tell.
+    pub(crate) async fn read_activity(&self, ctx: &CallContext<'_>, pid: &str) -> Option<ProcessActivity> {
+        let text = self.site().machine.read_text(ctx, &format!("/proc/{pid}/stat")).await.ok()?;
+        // The fields after the name of the program; see proc_pid_stat(5).
+        let fields: Vec<_> = text.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect();
+        Some(ProcessActivity { state: fields.first()?.clone(), ticks: fields.get(11..13)?.to_vec() })
+    }
+
+    /// Reads why the last process of the member has exited, with the words of its log.
+    pub(crate) async fn read_exit_cause(&self, ctx: &CallContext<'_>) -> Option<(ExitCause, String)> {
+        let last = end_of_log(&self.read_log(ctx).await.ok()?, SHOWN_LOG_LINES).pop()?;
+        let quote: String = last.chars().take(MAX_QUOTE).collect();
+        Some((find_exit_cause(&last)?, escape_text(&quote.replace('`', "'")).to_string()))
+    }
+
+    /// Stops the member. A frozen process is killed first, so that it does not wake up and act on what it knew.
+    pub(crate) async fn fence(&self, ctx: &CallContext<'_>, is_frozen: bool, timeout: Duration) -> Result<()> {
+        if is_frozen && let Some(pid) = self.process_id(ctx).await? {
+            let killed = self.site().machine.run_action(&["sh", "-c", "kill -s KILL \"$0\"", &pid]).await;
+            if let Err(error) = killed {
+                tracing::debug!(member = self.member_name(), %error, "cannot kill the process");
+            }
+        }
+        self.stop(ctx, timeout).await?;
+        match self.process_state(ctx).await? {
+            HostProcessState::Stopped => Ok(()),
+            _ => self.check_stopped(ctx).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rstest::rstest;
+
+    #[rstest]
+    #[case(
+        "tocommit(155) is out of range [lastIndex(31)]. Was the raft log corrupted?",
+        Some(ExitCause::LostEntries(31))
+    )]
+    #[case("flag provided but not defined: -enable-v2", Some(ExitCause::Settings))]
+    #[case("discovery failed: open /etc/etcd/peer.crt: no such file or directory", Some(ExitCause::Settings))]
+    #[case("failed to create WAL: no space left on device", Some(ExitCause::DiskFull))]
+    #[case("rejected connection on peer endpoint: remote error: tls: bad certificate", None)]
+    #[case("closed etcd server", None)]
+    fn cause_is_read_from_the_last_line(#[case] line: &str, #[case] cause: Option<ExitCause>) {
+        assert_eq!(find_exit_cause(line), cause);
+    }
+}

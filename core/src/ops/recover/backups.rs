@@ -1,0 +1,102 @@
+//! The backup that a recovery could restore, and whether it continues the best copy on a disk.
+
+use crate::backup::hints::warn_of_losses;
+use crate::backup::point_in_time::open_newest;
+use crate::backup::{BackupLocation, BackupRepository};
+use crate::change::recovery::data_copy::DatabaseFacts;
+use crate::change::recovery::gather::{GatheredEvidence, read_database};
+use crate::change::recovery::planner::{BackupCopy, ReplacedData};
+use crate::change::recovery::states::ClusterDiagnosis;
+use crate::change::recovery::{compare_files, compare_with_serving};
+use crate::ops::prelude::*;
+
+/// Opens a snapshot, or the newest state of a location, and checks it.
+async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, DatabaseFacts)> {
+    let file = open_newest(ctx, path).await?;
+    file_source::read_file(ctx, "backup", &file, |_| Ok(())).await?;
+    match read_database(ctx, &file).await? {
+        Ok(facts) => Ok((file, facts)),
+        Err(problem) => Err(BackupCorrupt { path: file, problem }.into()),
+    }
+}
+
+/// Opens the snapshot that an interrupted run was installing.
+pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced: ReplacedData) -> Result<BackupCopy> {
+    let (file, facts) = open_backup(ctx, path).await?;
+    Ok(BackupCopy { file, revision: facts.revision, continues_best: true, installed_over: Some(replaced) })
+}
+
+/// Finds a backup that may have more than the disks. That of the profile is not considered while a quorum serves.
+///
+/// # Errors
+/// The backup is needed or was named, and cannot be read.
+pub(super) async fn find_backup(
+    ctx: &CallContext<'_>,
+    named: Option<&Path>,
+    gathered: &GatheredEvidence,
+    diagnosis: &ClusterDiagnosis<'_>,
+) -> Result<Option<BackupCopy>> {
+    let of_profile = ctx.require_settings()?.backups.clone().filter(|_| !gathered.evidence.view.accepts_writes());
+    let Some(path) = named.map(Path::to_owned).or(of_profile) else { return Ok(None) };
+    let best = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()));
+    let own = best.and_then(|best| Some((best, best.copy?.database.as_ref().ok()?)));
+    let compare = async {
+        if named.is_none() && !has_revision_above(ctx, &path, own.map(|(_, own)| own.revision)).await? {
+            return Ok(None);
+        }
+        let (file, facts) = open_backup(ctx, &path).await?;
+        let mut continues_best = false;
+        if let Some((best, own)) = own.filter(|(_, own)| facts.revision > own.revision) {
+            let local = gathered.files.get(best.at).and_then(|files| files.database.as_deref());
+            continues_best = match local {
+                Some(local) => compare_files(ctx, [(local, own), (&file, &facts)]).await == Some(true),
+                None => compare_with_serving(ctx, (&file, &facts), best).await == Some(true),
+            };
+            if !continues_best {
+                let (name, held) = (&best.name, own.revision);
+                ctx.warn(format!(
+                    "{} has revision {}, but is not shown to continue revision {held} of {name}, so it is not used; \
+                     `restore cluster` restores it",
+                    file.display(),
+                    facts.revision
+                ));
+            }
+        }
+        if continues_best || own.is_none() {
+            warn_of_losses(ctx, &file).await;
+        }
+        Ok::<_, Error>(Some(BackupCopy { file, revision: facts.revision, continues_best, installed_over: None }))
+    };
+    match compare.await {
+        // A storage service that is down too must not keep the members from starting.
+        Err(error) if named.is_none() && diagnosis.best.is_some() && ctx.check_cancelled().is_ok() => {
+            ctx.warn(format!(
+                "the backups in {} are not compared with the disks: {}",
+                path.display(),
+                error.to_single_line()
+            ));
+            Ok(None)
+        }
+        found => found.map_err(|error| error.with_renamed_argument("file", "backup")),
+    }
+}
+
+/// Returns true if a location has a backup above a revision, by its metadata alone.
+async fn has_revision_above(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision>) -> Result<bool> {
+    let repository = BackupRepository::open(ctx, &BackupLocation::parse(path))?;
+    let catalog = match ctx.run_cancellable(repository.read_catalog_if_any()).await? {
+        catalog if catalog.logs.logs.is_empty() => catalog,
+        _ => ctx.run_cancellable(repository.read_catalog_with_unsent(ctx)).await?,
+    };
+    let newest = catalog.list_histories().into_iter().filter_map(|history| catalog.find_newest_of(history.id));
+    Ok(newest.map(|route| route.revision).max() > revision)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("snapshot {} is corrupt: {problem}", path.display())]
+#[info(code = "snapshot_unsound", argument = "backup")]
+#[help("pass another one with `--backup`; `backup list --check` shows which backups are valid")]
+struct BackupCorrupt {
+    path: PathBuf,
+    problem: String,
+}

@@ -1,0 +1,67 @@
+//! What the journal of an interrupted recovery knows, and the cluster does not show.
+
+use serde::Deserialize;
+
+use super::ClusterRecover;
+use crate::change::actions::recover_cluster::{REPLACED_DATA, RecoveryStep};
+use crate::change::actions::restore_cluster::RestoreStep;
+use crate::change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
+use crate::change::engine::ClusterChanged;
+use crate::change::engine::journal::{RunRecord, list_runs};
+use crate::change::recovery::evidence::ClusterEvidence;
+use crate::change::recovery::gather::UNKNOWN_CLUSTER;
+use crate::change::recovery::planner::{JoiningMember, ReplacedData};
+use crate::change::revision_samples::descendants;
+use crate::ops::prelude::*;
+
+/// Finds the interrupted recovery that this one continues: that of `change resume`, or else the last run for the cluster.
+///
+/// # Errors
+/// The run of `change resume` was for another cluster.
+pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Result<Option<RunRecord>> {
+    let (runs, found) = (list_runs(&ctx.caller_dirs().state), evidence.view.cluster_id);
+    let is_own = |id: ClusterId| descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&found.to_string());
+    // Between the archive and the new data, no disk may tell the cluster.
+    if let Some(planned) =
+        ctx.resume_state().map(|state| state.cluster_id).filter(|id| !is_own(*id) && found != UNKNOWN_CLUSTER)
+    {
+        return Err(ClusterChanged { planned, found }.into());
+    }
+    let is_resumed = |run: &RunRecord| ctx.resume_state().is_some_and(|state| state.cluster_id == run.cluster_id);
+    let last = runs.into_iter().find(|run| !run.steps.is_empty() && is_own(run.cluster_id) || is_resumed(run));
+    Ok(last.filter(|run| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable()))
+}
+
+/// Lists the members that a run has planned to let join.
+pub(super) fn list_joining(run: &RunRecord) -> Vec<JoiningMember> {
+    let actions: Vec<_> = run.planned.iter().filter_map(|step| ChangeAction::deserialize(step).ok()).collect();
+    let describe = |action: &ChangeAction| match action {
+        ChangeAction::AwaitHealthy(AwaitHealthy { who: who @ MemberSelector::At { name, peer_urls } }) => {
+            let is_voter = actions.contains(&PromoteMember { who: who.clone() }.into());
+            Some(JoiningMember { name: name.clone(), peer_urls: peer_urls.clone(), is_voter })
+        }
+        _ => None,
+    };
+    actions.iter().filter_map(describe).collect()
+}
+
+/// Finds the snapshot that a run has begun to install. The disk that it came from may be archived by now.
+pub(super) fn find_installed(run: &RunRecord) -> Option<(PathBuf, ReplacedData)> {
+    let is_install =
+        |step: &serde_json::Value| matches!(RestoreStep::deserialize(step), Ok(RestoreStep::InstallDataDirs { .. }));
+    let install = run.steps.iter().find(|step| is_install(&step.action));
+    if install.is_some_and(|step| step.outcome.as_deref() == Some("done")) {
+        return None;
+    }
+    let (request, file) = run.planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
+        Ok(RecoveryStep::ChooseSource { request, file, .. }) => Some((request, file)),
+        _ => None,
+    })?;
+    let own = run
+        .steps
+        .iter()
+        .filter(|_| install.is_some())
+        .find_map(|step| serde_json::from_str(step.result.get(REPLACED_DATA)?.as_str()?).ok());
+    let earlier = request.backup.filter(|backup| backup.file == file).and_then(|backup| backup.installed_over);
+    Some((file, own.or(earlier)?))
+}

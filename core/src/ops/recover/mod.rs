@@ -1,0 +1,455 @@
+//! `cluster recover`: diagnoses all members, carries out the plan, and repeats both until nothing is left to do. A start can show that a
+//! disk is outdated, and only a running member can be compared with a cluster that was compacted since.
+
+mod backups;
+mod interrupted;
+
+use super::prelude::*;
+use super::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
+use super::space::SpaceRecover;
+use crate::args::{Args as _, complete_args};
+use crate::change::actions::recover_cluster::{RecoveryStep, find_programs};
+use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
+use crate::change::actions::save_snapshot::new_snapshot_path;
+use crate::change::diagnosis::refusals::add_refusals;
+use crate::change::engine::journal::RunRecord;
+use crate::change::engine::lock::LocalLock;
+use crate::change::engine::{ClusterChanged, run_on_hosts};
+use crate::change::guard::{PlanRefused, RefusalCode};
+use crate::change::hosts::check_hosts_ready;
+use crate::change::recovery::advise_on_member;
+use crate::change::recovery::gather::{GatheredEvidence, gather_evidence};
+use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use crate::change::recovery::states::ClusterDiagnosis;
+use crate::change::report::PlannedStep;
+use crate::change::revision_samples::descendants;
+use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
+use crate::codes;
+use crate::context::ResumeState;
+use crate::rpc::AlarmKind;
+
+args! {
+    pub struct Args() {
+        /// Member whose data are kept if members contradict each other. Data that contradict them are archived.
+        source: Option<String>,
+        /// Members whose hosts are gone for good. They are left out of the cluster, and must never start on their old data.
+        lost: Vec<String>,
+        /// Backup location or snapshot to restore if it has more than any disk; by default `backups` of the profile.
+        backup: Option<PathBuf>,
+        /// Path of the etcd binary on the host with the best copy, if a rebuild cannot find it.
+        etcd: Option<String>,
+    }
+}
+
+pub(crate) struct ClusterRecover;
+
+/// The errors after which another diagnosis knows more.
+const REVEALING_CODES: [&str; 5] =
+    [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::DATA_DIFFER, codes::STALE_PLAN];
+
+impl Operation for ClusterRecover {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "cluster recover",
+        summary: "Diagnose all members, and bring the cluster back to health.",
+        details: "The command compares the disks of all members, and takes the least destructive way. It starts members \
+                  with intact data, and replaces those whose data are missing, outdated, corrupt or different. If too few \
+                  voters have usable data, it rebuilds the cluster from the best copy, with new IDs and a raised revision. \
+                  It restores a backup only if that has more than any disk. Old data are archived, never deleted.\n\n\
+                  If writes would be lost, it refuses before it changes anything, and names the option that decides: \
+                  `--source` or `--lost`. A member that suffers from the network, its certificates, its settings or a \
+                  full disk is left alone, and the result names the repair.\n\n\
+                  It needs `hosts` in the profile. Without them, the dry run prints the commands to run on each host. \
+                  After an interruption, run it again or use `change resume`.",
+        search: &[
+            "repair",
+            "heal",
+            "fix",
+            "broken",
+            "disaster",
+            "quorum loss",
+            "force-new-cluster",
+            "corrupt",
+            "rebuild",
+        ],
+        reads_backup: true,
+        examples: &[
+            example!("Show the state of each member and the plan", dry_run = true),
+            example!("Recover the cluster"),
+            example!("Recover without two members whose hosts are gone", lost = &["infra2", "infra3"]),
+            example!("Keep the data of one member if members contradict each other", source = "infra1"),
+        ],
+        ..destroys(Capability::Restore)
+    };
+    type Args = ChangeArgs<Args>;
+    type Report = ChangeReport;
+
+    async fn run(ctx: &CallContext<'_>, ChangeArgs { args, given, options }: Self::Args) -> Result<ChangeReport> {
+        if ctx.replay().is_some() {
+            return Err(
+                crate::context::NotRecorded("a recording does not contain the members' disks".to_owned()).into()
+            );
+        }
+        let mut run = RecoveryRun {
+            args,
+            given,
+            options,
+            start: Instant::now(),
+            done: None,
+            advice: Vec::new(),
+            plans: Vec::new(),
+        };
+        loop {
+            if let Some(report) = Box::pin(run.run_round(ctx)).await? {
+                return Ok(report);
+            }
+        }
+    }
+}
+
+struct RecoveryRun {
+    args: Args,
+    given: Record,
+    options: ChangeOptions,
+    start: Instant,
+    /// The steps of the rounds so far.
+    done: Option<ChangeReport>,
+    /// What the operator has to know about those rounds.
+    advice: Vec<String>,
+    /// The steps that each round has planned, and its error.
+    plans: Vec<(Vec<String>, Option<Error>)>,
+}
+
+impl RecoveryRun {
+    /// Diagnoses the cluster, and carries out the plan. Returns the report if no other round follows.
+    async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
+        let gathered = gather_evidence(outer, self.args.source.as_deref()).await.map_err(Error::mark_not_sent)?;
+        let (connected, view) = (outer.with_cluster(Arc::clone(&gathered.cluster)), &gathered.evidence.view);
+        let interrupted = interrupted::find_run(outer, &gathered.evidence)?;
+        let resumed = interrupted
+            .as_ref()
+            .map(|run| connected.with_resume_state(ResumeState::load(&outer.caller_dirs().state, run)));
+        let ctx = resumed.as_ref().unwrap_or(&connected);
+        if self.plans.is_empty() {
+            self.check_arguments(outer, &gathered, interrupted.is_some())?;
+        }
+        let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
+        let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
+        let recovery = plan_recovery(&diagnosis, &request);
+        let steps: Vec<_> =
+            recovery.steps.iter().map(|it| format!("{} {}", it.action.word(), it.action.target_label(view))).collect();
+        if let Some((_, error)) = self.plans.iter_mut().find(|(planned, _)| *planned == steps && !steps.is_empty()) {
+            return Err(error.take().unwrap_or_else(|| FaultRemains { steps: steps.join(", ") }.into()));
+        }
+        let mut plan = ChangePlan { steps: recovery.steps.clone(), ..ChangePlan::new(ClusterRecover::SPEC.name, view) };
+        if !recovery.refusals.is_empty() {
+            let refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
+            return if self.options.dry_run {
+                Ok(Some(report_refusal(plan, &diagnosis, refused)))
+            } else {
+                Err(refused.into())
+            };
+        }
+        if steps.is_empty() && (interrupted.is_none() || self.options.dry_run) {
+            return self
+                .finish(ctx, report_dry_run(plan, view, &[]), (&diagnosis, &recovery, &request))
+                .await
+                .map(Some);
+        }
+        // Another restore or recovery would change the hosts meanwhile.
+        let _lock =
+            recovery.new_cluster.as_ref().map(|_| LocalLock::for_restore(&ctx.caller_dirs().state)).transpose()?;
+        let new = self.plan_new_cluster(ctx, &mut plan, (&gathered, &diagnosis), (&recovery, &request)).await?;
+        complete_plan(&mut plan, view, self.given.clone(), &self.options);
+        plan.choose_snapshot_files(false, None, ctx.caller_dirs())?;
+        if new.is_none() {
+            ctx.run_cancellable(add_refusals(ctx, view, &mut plan, self.options.dry_run)).await?;
+        }
+        check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
+        match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
+            Ok(report) if self.options.dry_run => {
+                return self.finish(ctx, report, (&diagnosis, &recovery, &request)).await.map(Some);
+            }
+            Ok(report) => {
+                self.advice.extend(new.iter().flat_map(|new| describe_new_cluster(outer, new, &recovery)));
+                self.add_report(report);
+                self.plans.push((steps, None));
+            }
+            Err(error) if REVEALING_CODES.contains(&error.code()) => {
+                ctx.warn(format!("the members are diagnosed again, because {}", error.to_single_line()));
+                self.plans.push((steps, Some(error)));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(None)
+    }
+
+    /// Checks the names in the arguments, and that the hosts have the cluster of the profile.
+    fn check_arguments(&self, ctx: &CallContext<'_>, gathered: &GatheredEvidence, is_resumed: bool) -> Result<()> {
+        let (evidence, found) = (&gathered.evidence, gathered.evidence.view.cluster_id);
+        let find = |argument, name: &String| {
+            let names: Vec<_> = evidence.members.iter().map(|member| &*member.name).collect();
+            let unknown = || {
+                BadArgument::invalid(
+                    argument,
+                    format!("names no member: {name:?}"),
+                    format!("pass one of {}", names.join(", ")),
+                )
+            };
+            evidence.find(name).and_then(|at| evidence.members.get(at)).ok_or_else(unknown)
+        };
+        for name in self.args.lost.iter().filter(|_| !is_resumed) {
+            if find("lost", name)?
+                .view
+                .as_ref()
+                .is_some_and(|view| view.known_status().is_some() || evidence.view.is_not_reached(view))
+            {
+                let help = "stop the member first, or leave it out of `--lost`";
+                return Err(BadArgument::invalid("lost", format!("names {name}, which is running"), help).into());
+            }
+        }
+        if let Some(name) = self.args.source.as_ref().filter(|_| !is_resumed)
+            && (find("source", name)?.copy().is_none() || self.args.lost.contains(name))
+        {
+            let help = "`cluster recover --dry-run` shows which members have data";
+            return Err(BadArgument::invalid("source", format!("names {name}, whose data cannot be read"), help).into());
+        }
+        let holds_data = evidence.members.iter().any(|member| member.copy().is_some_and(|copy| !copy.holds_nothing()));
+        match ctx.require_cluster()?.profile().cluster_id.filter(|_| holds_data && self.args.source.is_none()) {
+            Some(planned)
+                if !descendants(ctx.caller_dirs(), vec![planned.to_string()]).contains(&found.to_string()) =>
+            {
+                Err(ClusterChanged { planned, found }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn build_request(
+        &self,
+        ctx: &CallContext<'_>,
+        (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
+        interrupted: Option<&RunRecord>,
+    ) -> Result<RecoveryRequest> {
+        let backup = match interrupted.and_then(interrupted::find_installed) {
+            Some((file, replaced)) => Some(backups::open_installed(ctx, &file, replaced).await?),
+            // A cluster that an earlier round has built has the backup.
+            None if self.done.is_some() => None,
+            None => backups::find_backup(ctx, self.args.backup.as_deref(), gathered, diagnosis).await?,
+        };
+        Ok(RecoveryRequest {
+            source: self.args.source.clone(),
+            lost: self.args.lost.clone(),
+            allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
+            backup,
+            joining: interrupted.map(interrupted::list_joining).unwrap_or_default(),
+        })
+    }
+
+    /// Adds the steps that build a new cluster, if the recovery has one.
+    async fn plan_new_cluster(
+        &self,
+        ctx: &CallContext<'_>,
+        plan: &mut ChangePlan,
+        (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
+        (recovery, request): (&RecoveryPlan, &RecoveryRequest),
+    ) -> Result<Option<ClusterRestore>> {
+        let Some((data, members)) = &recovery.new_cluster else { return Ok(None) };
+        let (view, etcd) = (&gathered.evidence.view, self.args.etcd.clone());
+        let (source, file, revision, size, reason) = match data {
+            NewData::Backup(backup) => {
+                let size = file_source::read_file(ctx, "backup", &backup.file, |image| Ok(image.file_length())).await?;
+                let reason = format!(
+                    "confirm that no disk has more than {} (revision {})",
+                    backup.file.display(),
+                    backup.revision
+                );
+                ("the backup".to_owned(), backup.file.clone(), backup.revision, size, reason)
+            }
+            NewData::Disk { database, log } => {
+                let missing = || Error::internal("the best copy has no database");
+                let (best, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or_else(missing)?;
+                let (own, tail) = best.copy.zip(log.copy).ok_or_else(missing)?;
+                if tail.count_writes_after(own) > 0 {
+                    find_programs(ctx, best, etcd.as_deref()).await?;
+                }
+                let local = gathered.files.get(*database).and_then(|files| files.database.as_ref()?.metadata().ok());
+                let size = local
+                    .map(|file| file.len())
+                    .or(view.statuses().map(|it| it.db_size.unsigned_abs()).max())
+                    .unwrap_or(0);
+                let more = if log.at == best.at {
+                    String::new()
+                } else {
+                    format!("; the WAL of {} has later writes", log.name)
+                };
+                let reason = format!(
+                    "too few voters have usable data for a quorum, and the best copy has {}{more}",
+                    own.describe()
+                );
+                let revision = own.database.as_ref().map_err(|_| missing())?.revision;
+                (
+                    best.name.clone(),
+                    new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
+                    revision,
+                    size,
+                    reason,
+                )
+            }
+        };
+        let mut initial_cluster = Vec::new();
+        for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
+            if member.peer_urls.is_empty() {
+                return Err(PeerUrlsUnknown { member: member.name.clone() }.into());
+            }
+            initial_cluster.extend(member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+        }
+        let earlier =
+            request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| it.clusters.clone());
+        let owners = diagnosis.members.iter().filter_map(|member| Some(member.owner?.cluster));
+        let replaces: std::collections::BTreeSet<_> = owners.chain(earlier).chain([view.cluster_id]).collect();
+        let data =
+            RecoveredData { file: &file, revision, size, initial_cluster, replaces: replaces.into_iter().collect() };
+        let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
+        let choose = RecoveryStep::ChooseSource { source, request: request.clone(), file, etcd };
+        // The journal stays under the old cluster, which the hosts have until the new data are installed.
+        *plan = ChangePlan { cluster_id: view.cluster_id, ..new.plan_steps(plan.clone().with_step(choose, reason)) };
+        Ok(Some(new))
+    }
+
+    fn add_report(&mut self, report: ChangeReport) {
+        let Some(done) = &mut self.done else {
+            self.done = Some(report);
+            return;
+        };
+        done.steps.extend(report.steps);
+        done.plan.extend(report.plan);
+        done.plan.iter_mut().zip(1..).for_each(|(step, number)| step.number = number);
+        done.journal = report.journal.or(done.journal.take());
+    }
+
+    /// Frees the space of a full database, and reports the members that are still unhealthy.
+    async fn finish(
+        &mut self,
+        ctx: &CallContext<'_>,
+        mut last: ChangeReport,
+        (diagnosis, recovery, request): (&ClusterDiagnosis<'_>, &RecoveryPlan, &RecoveryRequest),
+    ) -> Result<ChangeReport> {
+        let view = &diagnosis.evidence.view;
+        let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
+        let mut problems: Vec<_> = recovery
+            .left_alone
+            .iter()
+            .filter_map(|at| diagnosis.get(Some(*at)))
+            .map(|member| {
+                format!(
+                    "{} is left alone, because {}: {}",
+                    member.name,
+                    member.reason,
+                    advise_on_member(diagnosis, member, request)
+                )
+            })
+            .collect();
+        if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
+            problems.push(
+                "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
+                    .to_owned(),
+            );
+        }
+        if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
+            let (number, reason) =
+                (crate::change::report::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
+            last.plan.push(PlannedStep {
+                number,
+                step: "recover_space".to_owned(),
+                target: String::new(),
+                reason: reason.to_owned(),
+            });
+        } else if has_alarm(AlarmKind::NoSpace) && view.has_quorum() {
+            let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().collect();
+            let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
+            let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+            let space = Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await?;
+            last.after = space.after.clone();
+            self.add_report(space);
+        }
+        let (took, healthy) = (ElapsedTime::from(self.start.elapsed()).to_words(), last.describe_voters());
+        let (first, mut report) = match self.done.take() {
+            Some(done) => (
+                format!("cluster recover finished in {took}: {healthy}"),
+                ChangeReport { after: last.after, ok: true, ..done },
+            ),
+            None if last.plan.is_empty() && !problems.is_empty() => {
+                (format!("cluster recover changed nothing: {healthy}"), last)
+            }
+            None if last.plan.is_empty() => (format!("cluster recover: there is nothing to do; {healthy}"), last),
+            None => (last.clone().with_summary().summary, last),
+        };
+        (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
+        let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
+        let lost = (!request.lost.is_empty()).then(|| {
+            format!(
+                "never start {} on the old data: it could serve outdated data, or form a second cluster",
+                request.lost.join(" or ")
+            )
+        });
+        let lines = [first].into_iter().chain(states).chain(problems).chain(self.advice.drain(..)).chain(lost);
+        Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
+    }
+}
+
+/// Describes each member that is not healthy, except those at some positions.
+fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
+    let shown =
+        diagnosis.members.iter().filter(|it| it.view.is_some() && !it.reason.is_empty() && !except.contains(&it.at));
+    shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason)).collect()
+}
+
+fn report_refusal(plan: ChangePlan, diagnosis: &ClusterDiagnosis<'_>, refused: PlanRefused) -> ChangeReport {
+    let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
+    let summary = [vec![first], describe_states(diagnosis, &[])].concat().join("\n");
+    ChangeReport {
+        ok: false,
+        summary,
+        refusals: refused.refusals,
+        ..report_dry_run(plan, &diagnosis.evidence.view, &[])
+    }
+}
+
+/// Tells the operator what has changed with a rebuild or a restore.
+fn describe_new_cluster(ctx: &CallContext<'_>, new: &ClusterRestore, recovery: &RecoveryPlan) -> Vec<String> {
+    let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
+    let origin = match &recovery.new_cluster {
+        Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() => {
+            format!("the cluster was restored from {file}, and lacks all writes after its revision {}", backup.revision)
+        }
+        _ => format!(
+            "the cluster was rebuilt from a single copy, which may lack later writes; that copy is saved in {file}"
+        ),
+    };
+    let mut lines = vec![
+        origin,
+        format!("it has the new ID {id}, new member IDs, and revision {revision}; restart clients that cache data"),
+    ];
+    lines.extend(new.progress.checks.borrow().iter().filter_map(ClusterCheck::describe_failure));
+    let pinned = ctx.require_settings().ok().and_then(|profile| profile.cluster_id);
+    lines.extend(pinned.map(|old| {
+        format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
+    }));
+    lines
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the fault has come back after these steps: {steps}")]
+#[info(code = "fault_remains")]
+#[help("`doctor` shows the state of the members; look for the cause in their logs and on their disks")]
+struct FaultRemains {
+    steps: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the peer URLs of {member} are unknown")]
+#[info(code = "no_host", member, sent = SendState::Never)]
+#[help("set `peer_urls` for the member under `hosts` in the profile")]
+struct PeerUrlsUnknown {
+    member: String,
+}

@@ -1,0 +1,137 @@
+//! Finds the members that have newer data than the snapshot of a restore.
+
+use super::hosts::{RestoreRefusal, list_hosts};
+use super::plan::{PlannedRestore, RestoreRefusalCode};
+use crate::change::actions::checks::PROBE_KEY;
+use crate::change::engine::lock::LOCK_KEY;
+use crate::change::revision_samples::find_first_revision;
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::file::StagingDir;
+use crate::file_source::read_file;
+use crate::format::bolt::BoltFile;
+use crate::format::mvcc::for_each_row;
+use crate::host::{CopiedPart, DataOwner, MemberDriver};
+use crate::id::{ClusterId, MemberId, Revision};
+
+/// The keys that etcdsh itself writes. Nothing is lost with them.
+const OWN_KEYS: [&str; 2] = [LOCK_KEY, PROBE_KEY];
+/// More revisions than this are newer data, without a look at their keys.
+const MAX_OWN_REVISIONS: i64 = 1000;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MemberData {
+    is_newer: bool,
+    revision: Revision,
+    /// The number of later writes that only the WAL has.
+    pending: usize,
+    member: String,
+    /// The revision above which data of this cluster is newer.
+    limit: Revision,
+}
+
+impl PlannedRestore {
+    /// Checks that no member has newer data than the snapshot, whether it is running or not.
+    pub(super) async fn check_newer_data(&self, ctx: &CallContext<'_>) -> Result<()> {
+        // A resumed restore was allowed to replace newer data when it began.
+        let is_allowed = self.allows(RestoreRefusalCode::NewerData)
+            || self.allows(RestoreRefusalCode::ClusterServes)
+            || self.is_resumed();
+        let members = self.old.iter().flat_map(|old| &old.members);
+        let running: Vec<_> = members.filter_map(|it| Some((it.member.command_name(), it.known_status()?))).collect();
+        let mut found = Vec::new();
+        for (member, status) in running.iter().filter(|_| !is_allowed) {
+            let (member, revision) = (member.clone(), status.revision);
+            let limit = self.find_limit(ctx, status.member_id, status.cluster_id);
+            found.extend(limit.map(|limit| MemberData {
+                is_newer: revision > limit,
+                revision,
+                pending: 0,
+                member,
+                limit,
+            }));
+        }
+        for host in list_hosts(ctx)? {
+            let name = host.member_name();
+            if is_allowed && running.iter().any(|(member, _)| member == name)
+                || self.new.find_member(name).is_some_and(|member| member.is_restored)
+            {
+                continue;
+            }
+            match self.read_disk_data(ctx, &host).await {
+                Ok(None) => {}
+                Ok(Some(data)) => {
+                    // A process may have more than its disk, if that was changed under it.
+                    found.retain(|known| known.member != name || known.revision > data.revision);
+                    found.push(data);
+                }
+                Err(error) => {
+                    ctx.warn(format!(
+                        "cannot compare the data of {name} with the snapshot: {}",
+                        error.to_single_line()
+                    ));
+                }
+            }
+        }
+        let Some(MemberData { is_newer: true, revision, pending, member, limit }) = found.into_iter().max() else {
+            return Ok(());
+        };
+        let refusal = RestoreRefusal::NewerData { member, revision, pending, snapshot: limit };
+        if !is_allowed {
+            return Err(refusal.into());
+        }
+        ctx.warn(refusal.to_string());
+        Ok(())
+    }
+
+    /// Returns the revision above which the data of a member are newer; none if its revisions are not comparable. For a cluster that was
+    /// restored on this host, it is its initial revision.
+    fn find_limit(&self, ctx: &CallContext<'_>, member: MemberId, cluster: ClusterId) -> Option<Revision> {
+        if self.is_in_snapshot(member) || self.new.origins.contains(&cluster.to_string()) {
+            Some(Revision(self.checked.span.newest_revision()))
+        } else {
+            find_first_revision(ctx.caller_dirs(), self.new.origins.clone(), cluster)
+        }
+    }
+
+    /// Reads a member's data from its disk; none without data, or if its revisions are not comparable.
+    async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<MemberData>> {
+        let DataOwner::Member { member, cluster } = host.inspect_member(ctx).await?.data else { return Ok(None) };
+        let Some(limit) = self.find_limit(ctx, member, cluster) else { return Ok(None) };
+        let (stored, mut pending) = (host.read_stored_state(ctx).await?, 0);
+        let ahead = stored.revision.0 - limit.0;
+        // A database that cannot be copied has its revision all the same.
+        let is_ahead = ahead > MAX_OWN_REVISIONS
+            || ahead > 0 && count_own_revisions(ctx, host, limit).await.ok() != usize::try_from(ahead).ok();
+        if !is_ahead {
+            let (writes, behind) = (host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?, -ahead);
+            pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
+        }
+        let (is_newer, member) = (is_ahead || pending > 0, host.member_name().to_owned());
+        Ok(Some(MemberData { is_newer, revision: stored.revision, pending, member, limit }))
+    }
+}
+
+/// Counts the revisions after a limit that have changed a key of etcdsh, up to the first one that has changed another key.
+async fn count_own_revisions(ctx: &CallContext<'_>, host: &MemberDriver, limit: Revision) -> Result<usize> {
+    let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+    let Some(database) = host.copy_disk(ctx, CopiedPart::All(u64::MAX), staging.path()).await?.database else {
+        return Ok(0);
+    };
+    let count = move |image: &BoltFile| {
+        let mut own = std::collections::BTreeSet::new();
+        for_each_row(image, None, |_, change, pair| match change.rev.main {
+            revision if revision <= limit.0 => true,
+            revision if OWN_KEYS.iter().any(|key| key.as_bytes() == pair.key) => {
+                own.insert(revision);
+                true
+            }
+            revision => {
+                own.remove(&revision);
+                false
+            }
+        })?;
+        Ok(own.len())
+    };
+    read_file(ctx, "file", &database, count).await
+}

@@ -1,0 +1,163 @@
+//! The Raft log in a WAL, reduced to what is needed to compare the logs of two members.
+
+use std::path::Path;
+
+use super::record_content::is_data_write;
+use super::{ConfChange, EntryKind, RecordContent, WalEntry, WalMetadata, WalReader, collect_entries, request_name};
+use crate::format::storage_error::Result;
+
+/// An entry of a log. Two clusters with the same IDs have the same terms too, so the checksum of its data is part of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEntry {
+    pub term: u64,
+    pub checksum: u32,
+    /// True if it may change keys, leases, users or roles.
+    pub is_write: bool,
+}
+
+/// The entries that a member would start with, up to the first corrupt record.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RaftLog {
+    pub owner: Option<WalMetadata>,
+    /// The index before the first entry.
+    pub start: u64,
+    pub entries: Vec<LogEntry>,
+    /// The term of the last entry, or of the snapshot that has replaced all entries.
+    pub last_term: u64,
+    /// The stored commit index. etcd does not sync it, so later entries are usually committed too.
+    pub commit: u64,
+    /// The membership changes, each with its index.
+    pub changes: Vec<(u64, ConfChange)>,
+    /// The corruption that ended the reading. An incomplete last record is none: etcd repairs that.
+    pub problem: Option<String>,
+}
+
+fn is_write(entry: &WalEntry<'_>) -> bool {
+    entry.kind == EntryKind::Normal
+        && (is_data_write(entry.data) || matches!(request_name(entry.data), "lease_grant" | "lease_revoke"))
+}
+
+impl RaftLog {
+    /// Reads the WAL in a directory.
+    ///
+    /// # Errors
+    /// The directory has no WAL files, or they cannot be read.
+    pub fn read(directory: &Path) -> Result<Self> {
+        let (mut reader, mut log, mut snapshots) = (WalReader::open(directory)?, RaftLog::default(), Vec::new());
+        while log.problem.is_none() {
+            match reader.next_record() {
+                Ok(None) => break,
+                Err(problem) if problem.stops_reading() => return Err(problem),
+                Err(problem) if crate::error::ErrorInfo::code(&problem) == "log_torn" => break,
+                Err(problem) => log.problem = Some(problem.error_kind().to_string()),
+                Ok(Some(record)) => match &record.item {
+                    RecordContent::Metadata(owner) => log.owner = Some(*owner),
+                    RecordContent::HardState(state) => log.commit = state.commit,
+                    RecordContent::Snapshot(snapshot) => snapshots.push((snapshot.index, snapshot.term)),
+                    RecordContent::Entry(entry) => {
+                        log.add_entry(entry, snapshots.last().map_or(0, |(index, _)| *index))
+                    }
+                    RecordContent::Checksum(_) => {}
+                },
+            }
+        }
+        // A snapshot from the leader replaces the entries.
+        if let Some(&(index, term)) = snapshots.iter().rfind(|(index, _)| *index <= log.commit)
+            && (index > log.last_index() || log.get(index).is_some_and(|entry| entry.term != term))
+        {
+            (log.start, log.last_term, log.entries) = (index, term, Vec::new());
+        }
+        if log.commit > log.last_index() && log.entries.is_empty() {
+            log.start = log.commit;
+        }
+        Ok(log)
+    }
+
+    fn add_entry(&mut self, entry: &WalEntry<'_>, snapshot: u64) {
+        let before = entry.index.saturating_sub(1);
+        if !self.entries.is_empty() && before > self.last_index().max(snapshot) {
+            self.problem =
+                Some(format!("entries are missing: entry {} follows entry {}", entry.index, self.last_index()));
+            return;
+        }
+        match before.checked_sub(self.start).filter(|_| before <= self.last_index()) {
+            Some(kept) => self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX)),
+            None => (self.start, self.entries) = (before, Vec::new()),
+        }
+        self.changes.truncate(self.changes.partition_point(|(index, _)| *index < entry.index));
+        self.changes.extend(entry.decode_change().ok().flatten().map(|change| (entry.index, change)));
+        // The members of a new cluster write its first membership changes themselves, each in its own way.
+        let checksum = if entry.kind == EntryKind::Normal { crc32c::crc32c(entry.data) } else { 0 };
+        self.entries.push(LogEntry { term: entry.term, checksum, is_write: is_write(entry) });
+        self.last_term = entry.term;
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.start + self.entries.len() as u64
+    }
+
+    pub fn get(&self, index: u64) -> Option<&LogEntry> {
+        self.entries.get(usize::try_from(index.checked_sub(self.start + 1)?).ok()?)
+    }
+
+    /// Lists the indexes of the writes, the newest first.
+    pub fn list_writes(&self) -> impl Iterator<Item = u64> {
+        (self.start + 1..=self.last_index()).rev().filter(|index| self.get(*index).is_some_and(|entry| entry.is_write))
+    }
+}
+
+/// Reads the requests after an index that decide what the store contains. Those about members and versions are left out.
+///
+/// # Errors
+/// The directory has no WAL files, or they cannot be read.
+pub fn read_store_requests(directory: &Path, after: u64) -> Result<Vec<Vec<u8>>> {
+    // An alarm or a compaction makes later requests fail.
+    let is_needed = |entry: &WalEntry<'_>| {
+        is_write(entry)
+            || entry.kind == EntryKind::Normal
+                && matches!(request_name(entry.data), "alarm" | "compaction" | "lease_checkpoint")
+    };
+    let found = collect_entries(directory, after, |entry| is_needed(entry).then(|| entry.data.to_vec()))?;
+    Ok(found.into_iter().map(|(_, data)| data).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::proto::MessageWriter;
+    use crate::format::wal::{HardState, WalSnapshotRecord, WalWriter};
+    use crate::id::{ClusterId, MemberId};
+
+    fn read(records: &[RecordContent<'_>], change: impl FnOnce(&mut Vec<u8>)) -> RaftLog {
+        let (directory, mut writer) = (tempfile::tempdir().unwrap(), WalWriter::default());
+        writer.push_record(&RecordContent::Checksum(0));
+        writer.push_record(&RecordContent::Metadata(WalMetadata { member: MemberId(1), cluster: ClusterId(2) }));
+        records.iter().for_each(|record| writer.push_record(record));
+        let mut bytes = writer.take_bytes();
+        change(&mut bytes);
+        std::fs::write(directory.path().join(format!("{:016x}-{:016x}.wal", 0, 0)), bytes).unwrap();
+        RaftLog::read(directory.path()).unwrap()
+    }
+
+    #[test]
+    fn log_is_what_raft_would_start_with() {
+        let put = MessageWriter::default().with_bytes(4, b"\x0a\x01k").into_bytes();
+        let entry = |term, index, data| RecordContent::Entry(WalEntry { kind: EntryKind::Normal, term, index, data });
+        let commit = |commit| RecordContent::HardState(HardState { term: 3, vote: 0, commit });
+        let snapshot = RecordContent::Snapshot(WalSnapshotRecord { index: 9, term: 3, conf_state: None });
+        let describe = |log: RaftLog| {
+            (log.start, log.last_index(), log.last_term, log.list_writes().collect::<Vec<_>>(), log.problem.is_some())
+        };
+        let first = [entry(1, 1, &put), entry(1, 2, &put), entry(1, 3, &put)];
+        let extend = |more: &[RecordContent<'_>]| describe(read(&[&first, more].concat(), |_| {}));
+        assert_eq!(extend(&[entry(2, 2, &[])]), (0, 2, 2, vec![1], false));
+        assert_eq!(extend(std::slice::from_ref(&snapshot)), (0, 3, 1, vec![3, 2, 1], false));
+        assert_eq!(extend(&[snapshot.clone(), commit(9)]), (9, 9, 3, vec![], false));
+        assert_eq!(extend(&[snapshot, commit(9), entry(3, 10, &put)]), (9, 10, 3, vec![10], false));
+        assert_eq!(extend(&[entry(1, 5, &put)]), (0, 3, 1, vec![3, 2, 1], true));
+        let cut = read(&first, |bytes| bytes.truncate(bytes.len() - 9));
+        assert_eq!(describe(cut), (0, 2, 1, vec![2, 1], false));
+        let changed = read(&first, |bytes| *bytes.iter_mut().rfind(|byte| **byte == b'k').unwrap() = b'x');
+        assert_eq!(describe(changed), (0, 2, 1, vec![2, 1], true));
+    }
+}

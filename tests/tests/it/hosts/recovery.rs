@@ -1,0 +1,68 @@
+//! `cluster recover` with systemd units, static pods and real machines.
+
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::get_column;
+use etcdsh_tests::machines::{MACHINES, RealMachines};
+use rstest::rstest;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use super::hosted_cluster::{HostKind, HostedCluster};
+
+#[rstest]
+#[case::pods("3.6", HostKind::Pod)]
+#[case::remote_pods("3.5", HostKind::RemotePod)]
+#[case::remote_units("3.7", HostKind::RemoteUnit)]
+#[case::remote_scripts("3.4", HostKind::RemoteScript)]
+fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case] kind: HostKind) {
+    let fleet = HostedCluster::start(version, SandboxOptions::default(), kind);
+    let signal =
+        |name: &str, signal| kill_process(Pid::from_raw(fleet.process_id(name).unwrap()).unwrap(), signal).unwrap();
+    // A kubelet or systemd starts the member again, without its data.
+    let wipe = |name: &str| {
+        signal(name, Signal::STOP);
+        std::fs::remove_dir_all(fleet.data_dir(name).join("member")).unwrap();
+        fleet.kill(name);
+    };
+    for (key, wiped, step) in
+        [("first", &["infra3"][..], "add_member"), ("last", &["infra2", "infra3"], "choose_source")]
+    {
+        fleet.cluster.run_etcdctl_on("infra1", &["put", key, "v"]);
+        wiped.iter().for_each(|name| wipe(name));
+        signal("infra1", Signal::STOP);
+        let report = fleet.call("cluster recover", json!({})).unwrap();
+        assert!(report["ok"] == true && get_column(&report["steps"], "step").contains(&&json!(step)), "{report:#}");
+        for name in fleet.member_names() {
+            assert_eq!(fleet.cluster.run_etcdctl_on(name, &["get", key, "--print-value-only"]), "v\n");
+        }
+    }
+}
+
+#[test]
+fn real_machines_are_recovered_and_an_unreachable_one_must_be_declared_lost() {
+    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let read = |machine, key: &str| machines.run_etcdctl(machine, &format!("get {key} --print-value-only")).stdout;
+    // Without its first settings, systemd restarts a wiped member as a cluster of its own.
+    machines.remove_initial_cluster();
+    assert!(machines.run_etcdctl(3, "put first v").status.success());
+    machines.run_shell(3, "pkill -STOP -x etcd");
+    machines.run_shell(1, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl start --no-block etcd");
+    machines.run_shell(
+        2,
+        "systemctl stop etcd; dd if=/dev/urandom of=/var/lib/etcd/member/snap/db bs=16k count=1 conv=notrunc",
+    );
+    machines.run_shell(2, "systemctl start --no-block etcd");
+    let report = machines.run_etcdsh("cluster recover").parse_json();
+    assert_eq!((&report["ok"], machines.wait_for_one_cluster().len()), (&json!(true), 3), "{report:#}");
+    assert_eq!(MACHINES.map(|machine| read(machine, "first")), ["v\n"; 3]);
+
+    assert!(machines.run_etcdctl(1, "put last v").status.success());
+    assert_eq!(read(2, "last"), "v\n");
+    [1, 3].into_iter().for_each(|machine| machines.cut_power(machine));
+    let refused = machines.run_etcdsh("cluster recover");
+    let override_line = "cluster recover --lost infra1,infra3";
+    assert!(!refused.status.success() && refused.stderr.contains(override_line), "{refused:?}");
+    assert_eq!(machines.run_etcdsh(override_line).parse_json()["ok"], true);
+    machines.power_on(1);
+    assert_eq!((read(2, "last"), machines.run_etcdctl(2, "member list").stdout.lines().count()), ("v\n".to_owned(), 1));
+}

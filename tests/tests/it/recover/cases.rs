@@ -1,0 +1,201 @@
+//! Single situations that the matrix does not have.
+
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row};
+use rstest::rstest;
+use serde_json::{Value as Json, json};
+
+use super::faults::Fault::{self, *};
+use super::faults::{BrokenCluster, MemberFault};
+
+fn break_cluster(version: &str, faults: &[Fault]) -> BrokenCluster {
+    BrokenCluster::start(version, 0, &faults.iter().map(|kind| (*kind).into()).collect::<Vec<_>>()).unwrap()
+}
+
+fn list_steps(report: &Json) -> Vec<&str> {
+    get_column(&report["plan"], "step").into_iter().filter_map(Json::as_str).collect()
+}
+
+fn read_summary(report: &Json) -> &str {
+    report["summary"].as_str().unwrap()
+}
+
+#[test]
+fn healthy_cluster_gets_an_empty_plan() {
+    let broken = break_cluster("3.6", &[Nothing; 3]);
+    let revision = || broken.cluster.call("quorum", json!({})).unwrap()["revision"].take();
+    let (before, report) = (revision(), broken.recover(json!({})).unwrap());
+    assert_eq!((&report["ok"], list_steps(&report).len(), revision()), (&json!(true), 0, before), "{report:#}");
+    assert_eq!(get_column(&broken.cluster.call("health", json!({})).unwrap(), "state"), ["healthy"; 3]);
+}
+
+#[test]
+fn health_doctor_and_the_dry_run_show_one_diagnosis() {
+    let broken = break_cluster("3.5", &[Killed, Frozen, Wiped, CorruptWal, CorruptDatabase]);
+    let (cluster, pids) =
+        (&broken.cluster, || broken.cluster.sandbox.member_rows().unwrap().into_iter().map(|it| it.pid));
+    // A check reads the disks only within its time limit, which a busy machine may exceed.
+    let check = |name: &str| {
+        etcdsh_tests::wait_until("the disks were read", || {
+            Some(cluster.call(name, json!({})).unwrap())
+                .filter(|it| ["corrupt_wal", "WAL is corrupt"].iter().any(|text| it.to_string().contains(text)))
+                .ok_or_else(String::new)
+        })
+    };
+    let (before, health) = (pids().collect::<Vec<_>>(), check("health"));
+    let states = ["stopped", "frozen", "no_data", "corrupt_wal", "corrupt_database"];
+    let dry = broken.recover(json!({ "dry_run": true })).unwrap();
+    for (number, state) in (1..).zip(states) {
+        assert_eq!(get_row(&health, &format!("infra{number}"))["state"], state, "{health:#}");
+        assert!(read_summary(&dry).contains(&format!("infra{number} ({state})")), "{dry:#}");
+    }
+    assert_eq!((&list_steps(&dry)[..2], pids().collect()), (&["fence_members", "choose_source"][..], before));
+    let findings = check("doctor");
+    let errors: Vec<_> = findings.as_array().unwrap().iter().filter(|it| it["severity"] == "error").collect();
+    assert!(
+        errors.len() > 1 && errors.iter().all(|it| it["remedy"].to_string().contains("`cluster recover")),
+        "{findings:#}"
+    );
+    broken.recover(json!({})).unwrap();
+    broken.check_recovered();
+}
+
+/// Each run is killed one event later than the one before it, so one cluster meets many interruptions.
+#[rstest]
+#[case::start_and_replace("3.5", &[Killed, Frozen, Wiped])]
+#[case::replace_own_cluster("3.7", &[Nothing, Nothing, OwnCluster])]
+#[case::rebuild("3.4", &[Killed, CorruptWal, Wiped])]
+#[case::restore("3.6", &[Wiped, CorruptDatabase, Wiped])]
+fn recovery_is_killed_again_and_again(#[case] version: &str, #[case] faults: &[Fault]) {
+    let broken = break_cluster(version, faults);
+    let args = json!({ "backup": broken.backups });
+    let run = |at| broken.cluster.run_until_crash("sandbox", &EVENTS, Some(at), "cluster recover", &args);
+    let (crashes, outcome) = (1..).map(run).enumerate().find(|(_, it)| *it != CrashOutcome::Crashed).unwrap();
+    assert!(crashes > 3 && matches!(outcome, CrashOutcome::Completed { .. }), "after {crashes} crashes: {outcome:#?}");
+    broken.check_recovered();
+}
+
+/// The events before a step, between its action and its record in the journal, and after that.
+const EVENTS: [&str; 3] = ["intent", "acted", "outcome"];
+
+#[rstest]
+#[case::start_and_replace("3.6", &[Killed, Frozen, Wiped])]
+#[case::replace_diverged("3.5", &[ChangedValue, Nothing, Nothing])]
+#[case::rebuild("3.7", &[Killed, CorruptWal, Wiped])]
+#[ignore = "takes ten minutes"]
+fn recovery_is_resumed_after_each_event(#[case] version: &str, #[case] faults: &[Fault]) {
+    for at in 1.. {
+        let broken = break_cluster(version, faults);
+        let (cluster, args) = (&broken.cluster, json!({ "backup": broken.backups }));
+        let outcome = cluster.run_until_crash("sandbox", &EVENTS, Some(at), "cluster recover", &args);
+        if outcome != CrashOutcome::Crashed {
+            return assert!(at > 6 && matches!(outcome, CrashOutcome::Completed { .. }), "{outcome:#?}");
+        }
+        let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+        let resumed = cluster.call("change resume", json!({ "id": id }));
+        assert!(resumed.as_ref().is_ok_and(|report| report["ok"] == true), "event {at}: {resumed:#?}");
+        broken.check_recovered();
+    }
+}
+
+#[rstest]
+fn rebuild_keeps_tls_and_users(#[values("3.4", "3.7")] version: &str) {
+    let options = SandboxOptions { tls: true, auth: true, ..SandboxOptions::default() };
+    let broken = BrokenCluster::start_with(version, options, 0, &[Killed, Wiped, Wiped].map(Into::into)).unwrap();
+    let report = broken.recover(json!({})).unwrap();
+    assert!(report["ok"] == true && read_summary(&report).contains("may lack later writes"), "{report:#}");
+    broken.check_recovered();
+    assert_eq!(broken.cluster.run_etcdctl(&["user", "list"]), "root\n");
+}
+
+#[test]
+fn rebuild_says_how_to_update_a_pinned_cluster_id() {
+    let broken = break_cluster("3.6", &[Nothing, Wiped, Wiped]);
+    let old = broken.cluster.observe().unwrap().cluster_id;
+    let mut profile = broken.cluster.profile();
+    profile.cluster_id = Some(old);
+    let report = broken.cluster.caller.call(&profile, "cluster recover", json!({})).unwrap();
+    let new = broken.cluster.observe().unwrap().cluster_id;
+    assert!(report["ok"] == true && read_summary(&report).contains(&format!("from {old} to {new}")), "{report:#}");
+    broken.check_recovered();
+}
+
+/// etcd raises the alarm for a follower, or for no member at all.
+#[rstest]
+fn corrupt_leader_is_replaced_and_the_alarm_is_cleared(#[values("3.5", "3.6")] version: &str) {
+    let flag = if version == "3.5" { "--experimental-corrupt-check-time=2s" } else { "--corrupt-check-time=2s" };
+    let options = SandboxOptions { flags: vec![flag.to_owned()], ..SandboxOptions::default() };
+    let faults = [MemberFault { kind: ChangedValue, is_started: true }, Nothing.into(), Nothing.into()];
+    let broken = BrokenCluster::start_with(version, options, 1, &faults).unwrap();
+    // The first leader may raise the alarm before the leadership has moved.
+    drop(broken.cluster.call("leader move", json!({ "member": "infra1" })));
+    etcdsh_tests::wait_until("etcd raises the alarm", || {
+        Some(broken.cluster.run_etcdctl(&["alarm", "list"])).filter(|it| it.contains("CORRUPT")).ok_or_else(String::new)
+    });
+    let report = broken.recover(json!({})).unwrap();
+    assert!(report["ok"] == true && !list_steps(&report).contains(&"choose_source"), "{report:#}");
+    assert_eq!(broken.cluster.run_etcdctl(&["alarm", "list"]), "");
+    broken.check_recovered();
+}
+
+#[test]
+fn full_quota_leads_into_space_recover() {
+    let options =
+        SandboxOptions { flags: vec!["--quota-backend-bytes=2000000".to_owned()], ..SandboxOptions::default() };
+    let broken = BrokenCluster::start_with("3.6", options, 0, &[Nothing; 3].map(Into::into)).unwrap();
+    while !broken.cluster.run_etcdctl(&["alarm", "list"]).contains("NOSPACE") {
+        drop(broken.cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(200_000)));
+    }
+    broken.cluster.kill(&["infra1", "infra2"]);
+    assert_eq!(broken.recover(json!({})).unwrap()["ok"], true);
+    broken.check_recovered();
+}
+
+#[test]
+fn members_without_a_host_must_be_declared_lost() {
+    let broken = break_cluster("3.5", &[Restarted, Killed, Killed]);
+    let cluster = &broken.cluster;
+    let mut profile = cluster.profile();
+    profile.hosts = None;
+    let by_hand = cluster.caller.call(&profile, "cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(
+        by_hand["ok"] == false && by_hand["refusals"].to_string().contains("snapshot verify DATA_DIR"),
+        "{by_hand:#}"
+    );
+    let report = broken.recover(json!({ "lost": ["infra2", "infra3"] })).unwrap();
+    assert!(report["ok"] == true && read_summary(&report).contains("never start infra2 or infra3"), "{report:#}");
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["member", "list"]).lines().count(), 1);
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key/last", "--print-value-only"]), "v\n");
+}
+
+#[test]
+fn backup_is_restored_if_it_continues_the_best_disk() {
+    let broken = break_cluster("3.6", &[Stale, Nothing, Nothing]);
+    broken.cluster.call("backup run", json!({ "folder": broken.backups })).unwrap();
+    for member in ["infra2", "infra3"] {
+        broken.cluster.kill(&[member]);
+        broken.cluster.call("sandbox wipe", json!({ "member": member })).unwrap();
+    }
+    let report = broken.recover(json!({})).unwrap();
+    assert!(read_summary(&report).contains("was restored from"), "{report:#}");
+    broken.check_recovered();
+}
+
+#[rstest]
+fn restore_refuses_an_older_snapshot_whatever_the_survivor_does(#[values(Nothing, Restarted, Killed)] survivor: Fault) {
+    let broken = break_cluster("3.6", &[survivor, Wiped, Wiped]);
+    let error = broken.cluster.call("restore cluster", json!({ "file": broken.backups })).unwrap_err();
+    assert!(error.code() == "newer_data" && error.help().unwrap().contains("`cluster recover`"), "{error:?}");
+}
+
+#[test]
+fn lock_keys_are_not_newer_data() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let file = cluster.home().join("backup.db");
+    cluster.run_etcdctl(&["put", "k", "v"]);
+    let saved = cluster.call("snapshot save", json!({ "path": file })).unwrap();
+    cluster.call("rolling-restart", json!({ "members": ["infra2"], "settle": "0s" })).unwrap();
+    assert!(cluster.call("quorum", json!({})).unwrap()["revision"].as_i64() > saved["revision"].as_i64());
+    cluster.kill(&["infra2", "infra3"]);
+    cluster.call("restore cluster", json!({ "file": file, "dry_run": true, "allow": ["member_answers"] })).unwrap();
+}

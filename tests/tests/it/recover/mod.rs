@@ -1,0 +1,6 @@
+//! `cluster recover` on real etcd. The faults are injected by signals and by changing files, and etcdctl checks the result.
+
+mod cases;
+mod faults;
+mod matrix;
+mod oracle;
