@@ -41,7 +41,7 @@ def main [
     let newest = if $at != null or $revision != null or (is-file $location) {
         [{path: $location}]
     } else {
-        list-states $location | uniq-by history_id
+        list-states $location | uniq-by cluster_id history_id
     }
     if ($newest | is-empty) {
         let other_files = etcd backup list $location --others

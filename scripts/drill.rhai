@@ -49,8 +49,9 @@ for row in backups.filter(|row| row.verified && row.error == ()) {
     if (row.restorable_revision ?? 0) > row.revision {
         state = #{ path: `${row.path}@r${row.restorable_revision}`, time: row.restorable_to, revision: row.restorable_revision };
     }
-    if !newest.contains(row.history_id) || state.time > newest[row.history_id].time {
-        newest[row.history_id] = state;
+    let history = `${row.cluster_id} ${row.history_id}`;
+    if !newest.contains(history) || state.time > newest[history].time {
+        newest[history] = state;
     }
 }
 if newest.is_empty() {

@@ -67,8 +67,8 @@ for file in [params.backup] + files {
     let found = file;
     // The object may have changed between that backup and its deletion.
     if has_log && file != params.backup {
-        let row = open_db(file).kube_list(params.kind, #{ name: params.name }).find(|row| row.namespace in [(), params.namespace ?? "default"]);
-        let last = open_db(params.backup).history(row.key, #{ limit: 2 }).find(|event| event.change == "put");
+        let row = open_db(file).kube_list(params.kind, #{ name: params.name }).to_array().find(|row| row.namespace in [(), params.namespace ?? "default"]);
+        let last = open_db(params.backup).history(row.key, #{ limit: 2 }).to_array().find(|event| event.change == "put");
         if last != () && last.revision > row.mod_revision {
             found = `${params.backup}@r${last.revision}`;
             object = open_db(found).kube_get(params.kind, params.name, wanted);

@@ -46,6 +46,7 @@ mod line_file;
 pub mod logging;
 pub mod monitoring;
 pub mod multi_cluster;
+pub mod observe;
 pub mod operation;
 pub mod ops;
 pub mod releases;
@@ -58,7 +59,7 @@ pub mod standard_streams;
 mod tests;
 pub mod text_commands;
 
-pub use change::replay::Replay;
 pub use etcdsh_base::*;
 pub use etcdsh_client::{location, profile, rpc};
 pub use etcdsh_storage::{format, kube, restore};
+pub use observe::replay::Replay;

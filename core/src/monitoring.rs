@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::args::{Column, ColumnRole};
-use crate::change::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::multi_cluster::{ClusterResult, ClusterState, split_clusters};
+use crate::observe::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::operation::CatalogueEntry;
 use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use crate::result_level::ResultLevel;

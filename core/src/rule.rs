@@ -10,8 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::args::{BadArgument, Kind, Typed};
-use crate::change::view::{ClusterView, MemberRole, MemberView};
 use crate::error::{ErrorInfo, find_similar_name};
+use crate::observe::view::{ClusterView, MemberRole, MemberView};
 use crate::units::{ByteSize, escape_word};
 use crate::value::{Value, parse_size};
 use crate::version::Version;

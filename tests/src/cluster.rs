@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::caller_dirs::CallerDirs;
-use etcdsh_core::change::view::MemberView;
-use etcdsh_core::change::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::error::Result;
+use etcdsh_core::observe::view::MemberView;
+use etcdsh_core::observe::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberHandle, Sandbox, SandboxGuard, SandboxOptions};
 use etcdsh_core::value::{Record, Value};

@@ -7,9 +7,9 @@ use super::metadata::{
 };
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
-use crate::change::revision_samples::find_first_revision;
 use crate::data_source::name_point_in_time;
 use crate::format::changes::PastLimit;
+use crate::observe::revision_samples::find_first_revision;
 
 pub(crate) struct BackupCatalog {
     pub(crate) location: BackupLocation,

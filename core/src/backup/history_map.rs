@@ -94,7 +94,8 @@ impl HistoryMap {
         let (history_id, since) = (HistoryId(metadata.cluster_id), metadata.timestamp());
         if metadata.lineage.is_none() && self.get(history_id) != history_id {
             let origin = ClusterOrigin::default();
-            metadata.lineage = Some(BackupLineage { history_id, since, restored_from: Vec::new(), origin });
+            metadata.lineage =
+                Some(BackupLineage { history_id, since, previous: None, restored_from: Vec::new(), origin });
         }
         let Some(lineage) = &mut metadata.lineage else { return };
         let known = self.0.get(&lineage.history_id).into_iter().flat_map(|(_, sources)| sources).copied();
@@ -123,6 +124,18 @@ impl BackupHistory<'_> {
         self.backups.iter().map(|backup| &backup.metadata).filter(move |metadata| !known.contains(&metadata.time))
     }
 
+    /// Returns true if a backup did not know an earlier one that the same location had saved: that location was rolled back.
+    fn has_skipped(&self, other: &BackupHistory<'_>) -> bool {
+        self.backups.iter().map(|backup| &backup.metadata).any(|own| {
+            let Some(BackupLineage { since, previous: Some(previous), .. }) = &own.lineage else { return false };
+            other.list_missing_in(self).any(|it| {
+                it.lineage.as_ref().is_some_and(|it| it.since == *since)
+                    && it.timestamp().0 > *previous
+                    && it.precedes(own)
+            })
+        })
+    }
+
     /// Lists the chains that go on after what the other history has of them.
     fn list_longer_chains<'h>(&'h self, other: &'h BackupHistory<'_>) -> impl Iterator<Item = &'h LogChain> {
         let find = |id: u32| other.log.and_then(|log| log.manifest.find_chain(id));
@@ -132,7 +145,7 @@ impl BackupHistory<'_> {
     }
 
     /// Returns true if the other history had a lower revision after this one had reached a higher one, which the other does not know.
-    pub(super) fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
+    fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
         let chains = self.list_longer_chains(other).map(|chain| (chain.time, chain.revision));
         let later: Vec<_> = other.list_missing_in(self).collect();
         self.list_missing_in(other).map(BackupMetadata::to_point).chain(chains).any(|(time, revision)| {
@@ -195,9 +208,10 @@ async fn is_one_history(
         return false;
     }
     let comparison = compare_with_backup(ctx, &newest.path, old).await.unwrap_or_else(|_| {
-        // Without the private key, only the two digests can be compared.
+        // Without the private key, only the metadata can be compared.
         let mut digests = old.metadata.history.iter().zip(&newest.metadata.history);
-        digests.any(|(old, new)| old.is_contradicted_by(new)).then_some(HistoryMatch::Differs)
+        (digests.any(|(old, new)| old.is_contradicted_by(new)) || later.has_skipped(earlier))
+            .then_some(HistoryMatch::Differs)
     });
     is_shared && comparison != Some(HistoryMatch::Differs)
         || is_same_history(comparison, &later.find_origin(), &earlier.find_origin())

@@ -12,12 +12,12 @@ use super::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, Repla
 use super::log::{ChangeLog, time_text};
 use super::metadata::BackupFile;
 use super::prelude::*;
-use crate::change::ClusterView;
 use crate::endpoint::Endpoint;
 use crate::file::to_hex;
 use crate::file_source::read_file;
 use crate::format::changes::ChangeEvent;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
+use crate::observe::ClusterView;
 use crate::rpc::{Cluster, EncodedEvent, EventBatch, Node, RangeQuery, ReadConsistency};
 
 /// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all of them.
@@ -94,6 +94,9 @@ pub(crate) struct BackupLineage {
     /// The time of the first backup of this history.
     #[serde(with = "time_text")]
     pub(crate) since: UtcTimestamp,
+    /// The time of the backup before it in its first location, in nanoseconds. It shows a fork without the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) previous: Option<i64>,
     /// The histories that the cluster was restored from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) restored_from: Vec<HistoryId>,
@@ -288,6 +291,7 @@ impl HistoryFinder<'_> {
                 return BackupLineage {
                     history_id: history.id,
                     since: history.find_first_time(),
+                    previous: history.backups.first().map(|backup| backup.metadata.timestamp().0),
                     restored_from,
                     origin,
                 };
@@ -298,7 +302,7 @@ impl HistoryFinder<'_> {
         // Two jobs that meet a new history at the same time choose the same ID.
         let known: Vec<_> = same_id.iter().filter(|it| origin.is_same(&it.find_origin())).map(|it| it.id).collect();
         let history_id = HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"));
-        BackupLineage { history_id, since: time, restored_from, origin }
+        BackupLineage { history_id, since: time, previous: None, restored_from, origin }
     }
 }
 

@@ -5,9 +5,9 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::metadata::{BackupFile, BackupMetadata, SnapshotListing, to_timestamp};
 use super::prelude::*;
 use super::status::select_valid_backups;
-use crate::change::diagnosis::facts::BackupFacts;
-use crate::change::replay::{Recording, Replay};
 use crate::context::NotRecorded;
+use crate::observe::diagnosis::facts::BackupFacts;
+use crate::observe::replay::{Recording, Replay};
 
 // The keys in a recording.
 const LOCATION: &str = "folder of backups";

@@ -5,8 +5,8 @@ use super::identity::HistoryId;
 use super::log::{ChangeLog, RecoveryRoute};
 use super::metadata::{BackupFile, file_name};
 use super::prelude::*;
-use crate::change::diagnosis::facts::RecoveryWindow;
 use crate::format::changes::PastLimit;
+use crate::observe::diagnosis::facts::RecoveryWindow;
 use crate::units::format_rfc3339;
 
 /// The arguments that limit a state.

@@ -10,8 +10,8 @@ use super::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
 use super::log::ChangeLog;
 use super::metadata::{BackupFile, BackupFileName, to_timestamp};
 use super::prelude::*;
-use crate::change::ClusterView;
-use crate::change::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
+use crate::observe::ClusterView;
+use crate::observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
 
 /// The time for which a check waits for a location. Nagios' `check_nrpe` gives up after 10 seconds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);

@@ -19,7 +19,6 @@ use super::metadata::{BackupFile, BackupFileName, BackupMetadata, choose_tagged_
 use super::prelude::*;
 use super::upload::{GrowingFile, send_chunks};
 use crate::caller_dirs::CallerDirs;
-use crate::change::ClusterView;
 use crate::change::actions::save_snapshot::save_from_member;
 use crate::file::{FileWriteError, NewFile, io_error_code, random_suffix};
 use crate::file_source;
@@ -30,6 +29,7 @@ use crate::format::encryption::{Recipients, is_key};
 use crate::format::history_digest::HistoryDigest;
 use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
 use crate::member::MemberRef;
+use crate::observe::ClusterView;
 use crate::units::escape_word;
 
 /// Returns the given keys, or those of the profile.

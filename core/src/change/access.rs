@@ -1,6 +1,5 @@
 //! Users, roles and authentication as a change sees them, and the refusals of changes that would lock a client out.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::{try_join, try_join_all};
@@ -8,10 +7,7 @@ use futures_util::future::{try_join, try_join_all};
 use crate::change::ChangePlan;
 use crate::change::actions::ChangeAction;
 use crate::change::actions::save_snapshot::save_snapshot;
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::keys::label_key;
 use crate::change::observe_keys::find_storage_prefixes;
-use crate::change::view::ClusterView;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState, find_similar_name};
 use crate::event::OperationEvent;
@@ -19,32 +15,16 @@ use crate::file::StagingDir;
 use crate::format::schema::{KeyAccess, PermissionRecord, read_password_hash};
 use crate::format::store::open_store;
 use crate::kube::storage_key::COMPACTION_KEY;
+use crate::observe::inputs::{AccessView, LoginCheck};
+use crate::observe::keys::label_key;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::ClusterView;
 use crate::profile::{SecretText, UserCredentials};
 use crate::rpc::{Cluster, Node, ReadConsistency, covers_range, find_certificate_user, find_reader, prefix_end};
 use crate::units::{escape_word, quote_argument};
 
 /// The user and the role that etcd requires before authentication can be enabled.
 pub(crate) const ROOT: &str = "root";
-
-/// The users and roles of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
-pub struct AccessView {
-    /// Set if authentication is enabled.
-    pub auth_enabled: bool,
-    /// The roles of each user.
-    pub users: BTreeMap<String, Vec<String>>,
-    /// The permissions of each role.
-    pub roles: BTreeMap<String, Vec<PermissionRecord>>,
-    /// The user of this connection.
-    pub caller: Option<String>,
-    /// The common name of this connection's certificate, if it has no user.
-    pub(crate) certificate: Option<String>,
-    /// The storage prefixes of Kubernetes, if the change can take access away.
-    pub(crate) kubernetes: BTreeSet<Vec<u8>>,
-    /// The result of checking the caller's password, if it was checked.
-    #[serde(skip)]
-    pub(crate) login: Option<LoginCheck>,
-}
 
 impl ClusterView {
     /// Returns the users and roles that were observed for the plan.
@@ -385,16 +365,6 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
 
 // While authentication is disabled, etcd checks no password. So the hash of the password is read from a snapshot. This changes nothing,
 // unlike a trial with authentication enabled, which could leave no user who may disable it again.
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum LoginCheck {
-    Accepted,
-    WrongPassword,
-    /// The user has no password.
-    NoPassword,
-    /// The password could not be checked.
-    Unknown(String),
-}
 
 /// Checks the password of this connection's user.
 pub(crate) async fn check_login(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCredentials) -> LoginCheck {

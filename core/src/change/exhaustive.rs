@@ -8,9 +8,9 @@ use rstest::rstest;
 use crate::change::ChangeAction;
 use crate::change::actions::{MoveLeader, PromoteMember, RemoveMember, StopMember};
 use crate::change::guard::check_action;
-use crate::change::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
+use crate::observe::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 use crate::rpc::StatusResponse;
 
 /// What the tests without servers need from each action. It is independent of the prediction and the guards, which it

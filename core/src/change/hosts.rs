@@ -8,13 +8,14 @@ use futures_util::future::join_all;
 use crate::change::ChangePlan;
 use crate::change::actions::ChangeAction;
 use crate::change::engine::StepEffect;
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberRole, MemberView};
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use crate::id::MemberId;
 use crate::member::MemberRef;
+use crate::observe::hosts::{find_driver, observe_hosts_except};
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, HostAccess, MemberRole, MemberView};
 use crate::units::{ClosureId, escape_word};
 use crate::value::Value;
 
@@ -85,10 +86,6 @@ pub(super) fn call_host_closure(
     Ok(StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() })
 }
 
-pub(crate) fn find_driver(ctx: &CallContext<'_>, name: &str) -> Result<Option<MemberDriver>> {
-    MemberDriver::find_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs(), name)
-}
-
 pub(super) fn require_driver(ctx: &CallContext<'_>, name: &str) -> Result<MemberDriver> {
     find_driver(ctx, name)?.ok_or_else(|| NoHostDriver { member: name.to_owned() }.into())
 }
@@ -126,52 +123,6 @@ pub(crate) async fn observe_member_hosts(
         view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
     let unresponsive: Vec<&str> = unresponsive.map(|m| m.member.name.as_str()).collect();
     ctx.run_cancellable(observe_hosts_except(ctx, &all, &unresponsive)).await
-}
-
-/// Observes the hosts of these members, if the profile configures them.
-///
-/// # Errors
-/// The host settings in the profile are invalid. A host that does not respond is part of the result, not an error.
-pub async fn observe_hosts(ctx: &CallContext<'_>, names: &[String]) -> Result<HostAccess> {
-    observe_hosts_except(ctx, names, &[]).await
-}
-
-/// Like [`observe_hosts`], but leaves the state of the `unresponsive` hosts unknown.
-pub(super) async fn observe_hosts_except(
-    ctx: &CallContext<'_>,
-    names: &[String],
-    unresponsive: &[&str],
-) -> Result<HostAccess> {
-    if let Some(replay) = ctx.replay() {
-        return Ok(replay.observe_hosts(names));
-    }
-    let profile = ctx.require_cluster()?.profile();
-    let mut observations = Vec::new();
-    for name in names {
-        if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
-            observations.push(observe_host(ctx, name.clone(), host, unresponsive.contains(&name.as_str())));
-        }
-    }
-    Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
-}
-
-async fn observe_host(
-    ctx: &CallContext<'_>,
-    name: String,
-    host: MemberDriver,
-    is_unresponsive: bool,
-) -> HostObservation {
-    let view = match is_unresponsive {
-        true => Err("the member's host does not respond".to_owned()),
-        false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
-    };
-    let view = view.unwrap_or_else(|why| HostView {
-        name,
-        process: HostProcessState::Unknown,
-        data: DataOwner::Unknown(why),
-        configured_name: None,
-    });
-    HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() }
 }
 
 /// Checks that the profile names the right hosts, and that the steps can be done there. Refusals are added to the plan.

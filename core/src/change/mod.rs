@@ -3,43 +3,39 @@
 
 pub(crate) mod access;
 pub mod actions;
-pub mod diagnosis;
+pub(crate) mod cluster_facts;
 pub mod engine;
 #[cfg(test)]
 pub(crate) mod exhaustive;
 pub mod guard;
-pub(crate) mod hash;
 pub mod hosts;
-pub(crate) mod keys;
-pub mod observe;
 pub(crate) mod observe_keys;
 pub mod recovery;
+pub(crate) mod refusals;
 pub(crate) mod replay;
 pub mod report;
-pub(crate) mod revision_samples;
 #[cfg(test)]
 mod tests;
-pub(crate) mod unreachable_cluster;
-pub mod view;
 
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use serde::Serialize;
 
-use self::actions::ActionTraits;
-use self::engine::ClusterChanged;
-use self::guard::{RefusalCode, StepRefusal};
-use self::hosts::observe_member_hosts;
-use self::keys::NewValue;
-use self::observe::compare_statuses;
-use self::report::QuorumReport;
 use crate::args::{Args, BadArgument, Param};
 use crate::caller_dirs::CallerDirs;
+use crate::change::actions::ActionTraits;
+use crate::change::engine::ClusterChanged;
+use crate::change::hosts::observe_member_hosts;
+use crate::change::report::QuorumReport;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
+use crate::observe::keys::NewValue;
+use crate::observe::members::compare_statuses;
+use crate::observe::refusal::{RefusalCode, StepRefusal};
+use crate::observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
 use crate::operation::Operation;
 use crate::spec::{Capability, OperationSpec};
 use crate::units::ElapsedTime;
@@ -48,10 +44,8 @@ use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
 
 pub use actions::ChangeAction;
 pub use actions::access::PasswordRequest;
-pub use hosts::{HostClosures, observe_hosts};
-pub use observe::{ObserveDepth, observe_cluster, observe_members, observe_servers};
+pub use hosts::HostClosures;
 pub use report::ChangeReport;
-pub use view::{ClusterView, HostAccess};
 
 crate::args! {
     /// The options of all changes.
@@ -266,7 +260,7 @@ async fn run_change<C: ClusterChange>(
     if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
         return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
     }
-    revision_samples::record_revision(ctx.caller_dirs(), &view);
+    crate::observe::revision_samples::record_revision(ctx.caller_dirs(), &view);
     let requirements = C::host_requirements(&args);
     if let Some(HostRequirements { closures, extra_members: names }) = &requirements {
         view.hosting = observe_member_hosts(ctx, &view, *closures, names).await?;
@@ -285,7 +279,7 @@ async fn run_change<C: ClusterChange>(
         }
         plan => plan?,
     };
-    let diagnosed = diagnosis::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
+    let diagnosed = refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;

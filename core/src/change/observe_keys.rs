@@ -7,10 +7,6 @@ use futures_util::future::try_join_all;
 
 use crate::args::BadArgument;
 use crate::change::engine::lock::LOCK_KEY;
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::keys::{
-    KeySelection, NAMED_KEYS, ObservedKeys, PARALLEL_READS, ValueSource, read_listed_keys, read_stored_key,
-};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{ErrorInfo, Result, SendState};
@@ -22,6 +18,11 @@ use crate::kube::storage_key::{
     prefix_of_kube_system,
 };
 use crate::kube::stored_value::StoredValue;
+use crate::observe::keys::KubernetesUse;
+use crate::observe::keys::{
+    KeySelection, NAMED_KEYS, ObservedKeys, PARALLEL_READS, ValueSource, read_listed_keys, read_stored_key,
+};
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::rpc::{Cluster, KeyValue, Node, RangePage, RangeQuery, ReadConsistency, find_reader, prefix_end};
 use crate::units::{KeyBytes, quote_argument};
 
@@ -277,17 +278,6 @@ async fn check_not_locked(cluster: &Arc<Cluster>, node: &Node, keys: &KeySelecti
         return Err(BadArgument::invalid(argument, "includes the lock of a change in progress", help).into());
     }
     Ok(())
-}
-
-/// The use of a key by Kubernetes. If two apply, the later variant takes precedence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum KubernetesUse {
-    /// An object of the API server.
-    Object,
-    /// An object that the API server has encrypted.
-    Encrypted,
-    /// Data that only Kubernetes itself may change, such as allocated addresses and ports.
-    Internal,
 }
 
 /// Returns the use of a key, or of all keys with this beginning, by Kubernetes.

@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::change::guard::{RefusalCode, StepRefusal};
-use crate::change::recovery::MemberState;
-use crate::change::view::{ClusterView, MemberVerdict, MemberView};
 use crate::change::{ChangePlan, PlanStep};
 use crate::error::{CallInterrupted, Error, ErrorInfo, SendState};
 use crate::event::StepOutcome;
 use crate::id::{ClusterId, MemberId, Revision};
+use crate::observe::refusal::{RefusalCode, StepRefusal};
+use crate::observe::state::MemberState;
+use crate::observe::view::to_i64;
+use crate::observe::view::{ClusterView, MemberVerdict, MemberView};
 use crate::releases::ReleaseSeverity;
 use crate::units::{ElapsedTime, quote_argument};
 use crate::value::{Record, Value};
@@ -138,10 +139,6 @@ impl QuorumReport {
             not_reached,
         }
     }
-}
-
-pub(crate) fn to_i64(number: usize) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 record! {

@@ -4,11 +4,12 @@ use rstest::rstest;
 
 use crate::change::actions::{AddMember, CancelDowngrade, PromoteMember, ProveWrite, RemoveMember, UpdatePeerUrls};
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
-use crate::change::guard::{MAX_LAG, RefusalCode, approve_after_catch_up, approve_plan, check_action};
-use crate::change::view::{ClusterView, MemberView};
+use crate::change::guard::{approve_after_catch_up, approve_plan, check_action};
 use crate::change::{ChangeAction, ChangePlan};
 use crate::error::ErrorInfo;
 use crate::id::MemberId;
+use crate::observe::refusal::{MAX_LAG, RefusalCode};
+use crate::observe::view::{ClusterView, MemberView};
 
 /// Three healthy voters, and further members.
 fn three_and(others: impl IntoIterator<Item = MemberView>) -> ClusterView {
@@ -166,7 +167,7 @@ fn view_without_permission_does_not_prove_a_lost_quorum(
     #[case] admitted: bool,
     #[values("unauthenticated", "permission_denied")] refusal: &'static str,
 ) {
-    use crate::change::view::MemberFailure;
+    use crate::observe::view::MemberFailure;
     let mut view = three_and([]);
     for (member, asks) in view.members.iter_mut().zip(asks) {
         let (code, message) = if *asks { (refusal, "another user is needed") } else { ("timeout", "no response") };

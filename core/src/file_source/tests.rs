@@ -48,7 +48,7 @@ fn progress_is_reported_before_the_first_rows() {
     };
     let ctx = CallContext::without_cluster(&dirs, &events, &CancelToken::new());
     // The first rows follow the first progress event.
-    let work = move |_: &BoltFile, take: RowHandler<'_, crate::change::hash::HashRow>| {
+    let work = move |_: &BoltFile, take: RowHandler<'_, crate::observe::hash::HashRow>| {
         assert_eq!(progress.recv().unwrap(), "reading test.db");
         take(Vec::new());
         Ok(())

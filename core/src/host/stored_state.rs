@@ -40,6 +40,7 @@ pub struct StoredState {
     pub revision: Revision,
     /// The Raft index of the last entry that was applied to the database.
     pub applied_index: u64,
+    pub auth_revision: Option<u64>,
     /// The members as of that entry. Names may be missing: older versions do not store them.
     pub members: Vec<Member>,
     pub removed: Vec<MemberId>,
@@ -91,7 +92,7 @@ fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
                 let wrong = |flaw| StorageError::new(image.file_location().in_bucket(mvcc::KEY_BUCKET), flaw);
                 last = edge.last_key(image)?.map(RowKey::parse).transpose().map_err(wrong)?.map(|change| change.rev);
             }
-            b"members" | b"members_removed" | b"meta" => {
+            b"members" | b"members_removed" | b"meta" | b"auth" => {
                 let mut walk = TreeWalk::new(image, &bucket, &mut visited_pages, None);
                 while let Some(row) = walk.next_row()? {
                     records.add_bucket_row(image, &bucket.name, &row)?;
@@ -104,6 +105,7 @@ fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
     Ok(StoredState {
         revision: Revision(span.newest_revision()),
         applied_index: records.applied.consistent_index.unwrap_or(0),
+        auth_revision: records.auth_revision,
         members: records.members,
         removed: records.removed,
     })

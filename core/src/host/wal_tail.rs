@@ -30,7 +30,7 @@ sleep 0.3; kill $pid; wait $pid; exit 0"#;
 #[derive(Debug, Clone)]
 pub(crate) struct EtcdProgram {
     machine: HostMachine,
-    path: String,
+    pub(crate) path: String,
     /// The directory in which the copy is placed.
     directory: String,
 }

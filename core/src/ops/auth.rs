@@ -124,8 +124,8 @@ impl ClusterChange for AuthDisable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::access::LoginCheck;
     use crate::error::Error;
+    use crate::observe::inputs::LoginCheck;
     use crate::ops::user::tests::{approve, view_with_users};
     use crate::tests::summarize_errors;
 

@@ -2,13 +2,15 @@
 
 use crate::change::HostClosures;
 use crate::change::actions::RestartMember;
-use crate::change::diagnosis::facts::links::BrokenLinks;
-use crate::change::diagnosis::refusals::add_refusals;
-use crate::change::guard::{StepRefusal, approve_plan};
+use crate::change::guard::approve_plan;
 use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
-use crate::change::observe::compare_statuses;
-use crate::change::recovery::gather::add_diagnosis;
-use crate::change::report::{PlannedStep, build_plan_table, to_i64};
+use crate::change::recovery::add_diagnosis;
+use crate::change::refusals::add_refusals;
+use crate::change::report::{PlannedStep, build_plan_table};
+use crate::observe::diagnosis::facts::links::BrokenLinks;
+use crate::observe::members::compare_statuses;
+use crate::observe::refusal::StepRefusal;
+use crate::observe::view::to_i64;
 use crate::ops::defrag;
 use crate::ops::leader::{Args as MoveArgs, LeaderMove};
 use crate::ops::member::{self, replace};

@@ -1,8 +1,8 @@
 //! The operation `compact`.
 
 use crate::change::actions::CompactHistory;
-use crate::change::revision_samples;
-use crate::change::revision_samples::resolve_time;
+use crate::observe::revision_samples;
+use crate::observe::revision_samples::resolve_time;
 use crate::ops::prelude::*;
 
 args! {

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 
 use crate::change::actions::DeleteKeys;
-use crate::change::keys::{ObservedKeys, label_key};
 use crate::change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys};
+use crate::observe::keys::{ObservedKeys, label_key};
 use crate::ops::prelude::*;
 use crate::ops::put::read_input;
 use crate::text_file::decode_text;
@@ -196,7 +196,8 @@ struct TooMuchAtOnce {
 mod tests {
     use super::*;
     use crate::change::exhaustive::{build_view, build_voters};
-    use crate::change::guard::{RefusalCode, approve_plan};
+    use crate::change::guard::approve_plan;
+    use crate::observe::refusal::RefusalCode;
 
     fn plan(count: i64, expect: Option<i64>) -> Result<ChangePlan> {
         let mut view = build_view(build_voters(3));

@@ -4,16 +4,16 @@ use tokio::time::timeout;
 
 use crate::backup::BackupLocation;
 use crate::backup::status::read_backup_facts;
-use crate::change::diagnosis::checks::upgrade::check_upgrade;
-use crate::change::diagnosis::facts::inspection::ClusterInspection;
-use crate::change::diagnosis::facts::{BackupFacts, ClusterFacts};
-use crate::change::diagnosis::finding::{ClusterFinding, build_rows};
-use crate::change::diagnosis::{DoctorRow, FindingCode, checks, facts, samples};
-use crate::change::replay::{Recording, Replay};
-use crate::change::revision_samples::record_revision;
-use crate::change::unreachable_cluster::is_no_response;
 use crate::codes;
 use crate::endpoint::Endpoint;
+use crate::observe::diagnosis::checks::upgrade::check_upgrade;
+use crate::observe::diagnosis::facts::inspection::ClusterInspection;
+use crate::observe::diagnosis::facts::{BackupFacts, ClusterFacts};
+use crate::observe::diagnosis::finding::{ClusterFinding, build_rows};
+use crate::observe::diagnosis::{DoctorRow, FindingCode, checks, facts, samples};
+use crate::observe::replay::{Recording, Replay};
+use crate::observe::revision_samples::record_revision;
+use crate::observe::unreachable_cluster::is_no_response;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
 use crate::profile::{Profile, discover_endpoints};
@@ -130,12 +130,12 @@ pub(super) async fn examine_cluster(
         }
     };
     let ctx = &ctx.with_cluster(cluster);
-    crate::change::unreachable_cluster::find_other_members(ctx).await?;
+    crate::observe::unreachable_cluster::find_other_members(ctx).await?;
     let cluster = ctx.require_cluster()?;
     let read_own_backups =
         async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
     let mut is_unreachable = false;
-    let findings = match facts::gather_facts(ctx, sample, read_own_backups).await {
+    let findings = match crate::change::cluster_facts::gather_facts(ctx, sample, read_own_backups).await {
         Ok(facts) => {
             let (findings, facts) = assess_and_record(ctx, facts).await?;
             let reading = build_reading(name, list_gauges(&facts));

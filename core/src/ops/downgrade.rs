@@ -3,12 +3,12 @@
 use super::prelude::*;
 use crate::change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
 use crate::change::actions::{CancelDowngrade, EnableDowngrade};
-use crate::change::diagnosis::checks::upgrade::{VersionFinding, check_members, check_settings, format_minor_version};
-use crate::change::diagnosis::facts::gather_ports_and_hosts;
-use crate::change::diagnosis::facts::inspection::inspect_cluster;
-use crate::change::guard::StepRefusal;
-use crate::change::observe::compare_statuses;
 use crate::codes;
+use crate::observe::diagnosis::checks::upgrade::{VersionFinding, check_members, check_settings, format_minor_version};
+use crate::observe::diagnosis::facts::gather_ports_and_hosts;
+use crate::observe::diagnosis::facts::inspection::inspect_cluster;
+use crate::observe::members::compare_statuses;
+use crate::observe::refusal::StepRefusal;
 use crate::releases::FIRST_WITH_DOWNGRADE;
 use crate::releases::ReleaseSeverity;
 

@@ -1,8 +1,8 @@
 //! The operation `hash`.
 
-use crate::change::hash::keys::compare_keys;
-use crate::change::hash::{DataConsistency, HashReport, HashRow, compare_members};
 use crate::format::hashkv::compute_hashkv;
+use crate::observe::hash::keys::compare_keys;
+use crate::observe::hash::{DataConsistency, HashReport, HashRow, compare_members};
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
 

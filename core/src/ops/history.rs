@@ -15,9 +15,7 @@ use crate::backup::point_in_time::{
 };
 use crate::backup::selection::RestoreLimitError;
 use crate::caller_dirs::CallerDirs;
-use crate::change::keys::{ChangeSink, KeyScan};
 use crate::change::observe_keys::select_keys;
-use crate::change::revision_samples::{find_time_of, list_revision_times, resolve_time};
 use crate::codes;
 use crate::data_source::{DbFile, split_point_in_time};
 use crate::format::changes::PastLimit;
@@ -25,6 +23,8 @@ use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
 use crate::format::view::read_key_history;
 use crate::kube::object::read_object;
+use crate::observe::keys::{ChangeSink, KeyScan};
+use crate::observe::revision_samples::{find_time_of, list_revision_times, resolve_time};
 use crate::rpc::{KeyChange, WatchEvent, WatchScope};
 use crate::stream::PageSender;
 use crate::units::{format_minutes, quote_argument};

@@ -146,8 +146,8 @@ impl ClusterChange for LeaseRevoke {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::actions::revoke_lease::LeaseView;
     use crate::change::exhaustive::{build_view, build_voters};
+    use crate::observe::inputs::LeaseView;
     use crate::ops::user::tests::approve;
 
     #[test]

@@ -10,13 +10,8 @@ pub(crate) use std::time::{Duration, Instant};
 
 pub(crate) use crate::args::{BadArgument, NoArgs};
 pub(crate) use crate::change::actions::SaveSnapshot;
-pub(crate) use crate::change::keys::KeySelection;
 pub(crate) use crate::change::observe_keys::observe_keys;
-pub(crate) use crate::change::revision_samples::resolve_revision;
-pub(crate) use crate::change::view::MemberView;
-pub(crate) use crate::change::{
-    ChangeAction, ChangePlan, ClusterChange, ClusterView, ObserveDepth, observe_cluster, observe_members,
-};
+pub(crate) use crate::change::{ChangeAction, ChangePlan, ClusterChange};
 pub(crate) use crate::context::{CallContext, ReadSource};
 pub(crate) use crate::error::{Error, ErrorInfo, Result, SendState};
 pub(crate) use crate::event::OperationEvent;
@@ -24,6 +19,10 @@ pub(crate) use crate::format::bolt::BoltFile;
 pub(crate) use crate::format::schema::ClusterRecords;
 pub(crate) use crate::id::{ClusterId, LeaseId, MemberId, Revision};
 pub(crate) use crate::member::{Member, MemberRef};
+pub(crate) use crate::observe::keys::KeySelection;
+pub(crate) use crate::observe::revision_samples::resolve_revision;
+pub(crate) use crate::observe::view::MemberView;
+pub(crate) use crate::observe::{ClusterView, ObserveDepth, observe_cluster, observe_members};
 pub(crate) use crate::operation::Operation;
 pub(crate) use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys};
 pub(crate) use crate::spec::{Capability, ClusterPace, OperationSpec, OperationTarget};

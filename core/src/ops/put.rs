@@ -5,9 +5,10 @@ use std::io::Read;
 
 use crate::change::actions::PutKey;
 use crate::change::actions::write_keys::refuse_large_value;
-use crate::change::keys::NewValue;
-use crate::change::observe_keys::{KubernetesUse, is_kubernetes_value, refuse_kubernetes_key};
+use crate::change::observe_keys::{is_kubernetes_value, refuse_kubernetes_key};
 use crate::context::ResumeState;
+use crate::observe::keys::KubernetesUse;
+use crate::observe::keys::NewValue;
 use crate::ops::keys::check_key;
 use crate::ops::prelude::*;
 
@@ -224,7 +225,7 @@ struct InputUnreadable {
 mod tests {
     use super::*;
     use crate::change::exhaustive::{build_view, build_voters};
-    use crate::change::keys::ObservedKeys;
+    use crate::observe::keys::ObservedKeys;
     use crate::tests::summarize_errors;
 
     fn build_args(key: &str) -> Args {

@@ -1,8 +1,8 @@
 //! The operation `rolling-restart`.
 
 use crate::change::actions::{MoveLeader, RestartMember};
-use crate::change::diagnosis::refusals::EXPECTED_VERSION;
 use crate::change::hosts::NoHostDriver;
+use crate::change::refusals::EXPECTED_VERSION;
 use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
 use crate::ops::prelude::*;
 use crate::units::ClosureId;

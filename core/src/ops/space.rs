@@ -4,12 +4,13 @@ use super::alarm::check_quota;
 use super::defrag::{describe_downtime, find_copy_speed};
 use super::prelude::*;
 use super::rolling_restart::{order_members, plan_member_steps};
-use crate::change::actions::check_space::{is_nearly_full, refuse_unknown_space, suggest_remedy};
+use crate::change::actions::check_space::{refuse_unknown_space, suggest_remedy};
 use crate::change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite};
-use crate::change::guard::{RefusalCode, StepRefusal};
-use crate::change::revision_samples::resolve_time;
 use crate::error::CallInterrupted;
 use crate::format::prefix::KeyGrouping;
+use crate::observe::diagnosis::finding::is_nearly_full;
+use crate::observe::refusal::{RefusalCode, StepRefusal};
+use crate::observe::revision_samples::resolve_time;
 use crate::rpc::AlarmKind;
 use crate::units::printable_text;
 

@@ -3,23 +3,23 @@
 use futures_util::future::join_all;
 
 use super::prelude::*;
-use crate::change::diagnosis::checks::run_checks;
-use crate::change::diagnosis::facts::links::BrokenLinks;
-use crate::change::diagnosis::facts::{
+use crate::change::recovery::add_diagnosis;
+use crate::change::report::{QuorumReport, QuorumVerdict};
+use crate::endpoint::Endpoint;
+use crate::observe::diagnosis::checks::run_checks;
+use crate::observe::diagnosis::facts::links::BrokenLinks;
+use crate::observe::diagnosis::facts::{
     ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
 };
-use crate::change::diagnosis::finding::ClusterFinding;
-use crate::change::diagnosis::{assess_with_findings, describe_failure, describe_problem};
-use crate::change::observe::compare_statuses;
-use crate::change::observe_servers;
-use crate::change::recovery::MemberState;
-use crate::change::recovery::gather::add_diagnosis;
-use crate::change::report::{QuorumReport, QuorumVerdict};
-use crate::change::unreachable_cluster::{
+use crate::observe::diagnosis::finding::ClusterFinding;
+use crate::observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
+use crate::observe::members::compare_statuses;
+use crate::observe::observe_servers;
+use crate::observe::state::MemberState;
+use crate::observe::unreachable_cluster::{
     add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
 };
-use crate::change::view::{MemberRole, MemberVerdict, shorten_failure};
-use crate::endpoint::Endpoint;
+use crate::observe::view::{MemberRole, MemberVerdict, shorten_failure};
 use crate::rpc::AlarmKind;
 use crate::units::ShareOfWhole;
 
@@ -98,7 +98,7 @@ impl Operation for StatusOperation {
 fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>) -> StatusRow {
     let status = member.known_status();
     let reported_error =
-        status.and_then(|status| status.errors.iter().find(|e| crate::change::observe::parse_alarm(e).is_none()));
+        status.and_then(|status| status.errors.iter().find(|e| crate::observe::members::parse_alarm(e).is_none()));
     StatusRow {
         member_id: member.member.id,
         name: member.member.has_started().then(|| member.member.display_name()),
@@ -136,6 +136,7 @@ record! {
         /// State from all evidence, including the member's process, log and disk: healthy, lagging, waiting, frozen, stopped,
         /// unstarted, no_data, stale_data, corrupt_database, corrupt_wal, diverged, other_cluster, removed, cannot_start,
         /// disk_full or unknown.
+        #[role(Detail)]
         state: MemberState,
         /// Problem that was found; null if there is none.
         #[serde(serialize_with = "crate::value::serialize_message")]
@@ -224,12 +225,12 @@ fn build_health_row(
 ) -> HealthRow {
     let diagnosed =
         view.find_diagnosis(member).filter(|found| !found.state.is_serving() && !view.is_not_reached(member));
-    let why =
-        why.filter(|_| diagnosed.is_none_or(|found| found.state.can_run() || found.state == MemberState::Unknown));
     let problem = describe_problem(view, member, findings).map(|why| shorten_failure(member, &why));
     // A finding has its own remedy, and the manual steps are too long for a cell.
     let advice = diagnosed
         .filter(|found| found.state != MemberState::Unknown && problem.as_ref().is_none_or(|it| !it.contains('`')));
+    // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
+    let advice = advice.filter(|found| found.state != MemberState::Stopped || !view.has_quorum());
     let (reason, remedy) = advice.map(|found| (found.reason.clone(), found.remedy.clone())).unzip();
     HealthRow {
         state: view.member_state(member),

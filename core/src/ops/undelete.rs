@@ -3,10 +3,10 @@
 use crate::backup::hints::{find_backup, suggest_backup};
 use crate::backup::point_in_time::describe_point_in_time;
 use crate::change::actions::RestoreKeys;
-use crate::change::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
-use crate::change::revision_samples::resolve_time;
 use crate::codes;
+use crate::observe::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
+use crate::observe::revision_samples::resolve_time;
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
 

@@ -1,10 +1,10 @@
 //! The operation `cluster upgrade-check`.
 
 use super::prelude::*;
-use crate::change::diagnosis::checks::upgrade::{UpgradeReport, check_upgrade};
-use crate::change::diagnosis::facts::gather_ports_and_hosts;
-use crate::change::diagnosis::facts::inspection::{ClusterInspection, inspect_cluster};
-use crate::change::observe::compare_statuses;
+use crate::observe::diagnosis::checks::upgrade::{UpgradeReport, check_upgrade};
+use crate::observe::diagnosis::facts::gather_ports_and_hosts;
+use crate::observe::diagnosis::facts::inspection::{ClusterInspection, inspect_cluster};
+use crate::observe::members::compare_statuses;
 use crate::releases::NEWEST_KNOWN_VERSION;
 
 args! {

@@ -332,12 +332,13 @@ impl ClusterChange for UserRevoke {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::change::access::AccessView;
+    use crate::change::ChangePlan;
     use crate::change::exhaustive::{build_view, build_voters};
     use crate::change::guard::approve_plan;
-    use crate::change::{ChangePlan, ClusterView};
     use crate::error::{Error, Result};
     use crate::format::schema::{KeyAccess, PermissionRecord};
+    use crate::observe::ClusterView;
+    use crate::observe::inputs::AccessView;
     use crate::tests::summarize_errors;
 
     /// Builds a cluster with the users root and ann, and the role reader, which ann has.

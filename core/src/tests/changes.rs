@@ -9,11 +9,11 @@ use crate::change::engine::{AlreadyResumed, ClusterChanged, NoHealthyVoter, Outc
 use crate::change::exhaustive::{TestMemberState, build_member, build_view};
 use crate::change::guard::check_action;
 use crate::change::report::ChangeStopped;
-use crate::change::view::{ClusterView, DataComparison, MemberView};
 use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{CallInterrupted, Error, SendState};
 use crate::id::{ClusterId, MemberId};
 use crate::member::MemberRef;
+use crate::observe::view::{ClusterView, DataComparison, MemberView};
 use crate::ops::leader::{Args as Move, LeaderMove};
 use crate::ops::member;
 use crate::rpc::{Alarm, AlarmKind};
@@ -95,7 +95,7 @@ fn guards_refuse_dangerous_actions() {
     insta::assert_snapshot!(text, @r#"
     remove_member infra2 (2)
       no_quorum: 1 of 3 voters are healthy; a change requires a quorum of 2
-        remedy: if infra2, infra3 can be reached through other endpoints, pass those with `--endpoints`; otherwise `rolling-restart --members infra2,infra3` starts the voters with their existing data, using the profile's hosts or a command that you supply
+        remedy: if infra2, infra3 can be reached through other endpoints, pass those with `--endpoints`; otherwise run `cluster recover --dry-run`, which diagnoses all members and shows the way back
       server_would_refuse: etcd would reject the request: etcdserver: request timed out
         remedy: check `health` and `member list`
     remove_member infra1 (1)
@@ -107,23 +107,23 @@ fn guards_refuse_dangerous_actions() {
       quorum_at_risk: adding a voter would leave 2 of 4 voters healthy, but a quorum requires 3
         remedy: repair or remove any voter that is down; then add the member as a learner, start it, and promote it when it has caught up
       server_would_refuse: etcd would reject the request: etcdserver: unhealthy cluster
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+        remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
     remove_member infra2 (2)
       quorum_at_risk: removing the member would leave 1 of 2 voters healthy, but a quorum requires 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+        remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
       server_would_refuse: etcd would reject the request: etcdserver: unhealthy cluster
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+        remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
     stop_member infra2 (2)
       quorum_at_risk: stopping the member would leave 1 of 3 voters healthy, but a quorum requires 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+        remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
     update_peer_urls infra2 (2)
       quorum_at_risk: a mistake in the new peer URLs would leave 1 of 3 voters healthy, but a quorum requires 2
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+        remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
     promote_member infra9 (9)
       learner_lagging: the learner does not respond, so its lag is unknown
         remedy: start the learner, and wait until it has caught up
       quorum_at_risk: promoting the learner would leave 2 of 4 voters healthy, but a quorum requires 3
-        remedy: make the other voters healthy first: `health` shows the cause, `rolling-restart --members infra3` restarts them, and `member remove` removes voters that are permanently lost
+        remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
       server_would_refuse: etcd would reject the request: etcdserver: can only promote a learner member which is in sync with leader
         remedy: check `health` and `member list`
     add_member infra2
@@ -139,7 +139,7 @@ fn guards_refuse_dangerous_actions() {
         remedy: use an http URL; to change the scheme of all members, see 'From http to https' in docs/changes.md
     remove_member infra3 (3)
       corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the cluster would need that member for its quorum
-        remedy: replace infra2 (2) first
+        remedy: run `cluster recover`, which finds the member that differs from the majority by its hash; the alarm may name another one
     promote_member infra9 (9)
       learner_lagging: the learner is 500 log entries behind; at most 100 are allowed for a promotion
         remedy: wait until the learner has caught up; `status` shows its lag
@@ -224,7 +224,7 @@ fn stopped_changes_name_cause_and_next_command() {
         report: None,
         source,
     };
-    let lost = crate::change::view::MemberFailure {
+    let lost = crate::observe::view::MemberFailure {
         code: "connection_lost",
         message: "http://10.0.0.1:2379: the connection was lost before the response".to_owned(),
         help: None,
@@ -243,7 +243,7 @@ fn stopped_changes_name_cause_and_next_command() {
     ];
     let outcomes: Vec<_> = [SendState::Never, SendState::Maybe, SendState::Answered]
         .map(|sent| {
-            Error::from(crate::change::view::MemberFailure { code: "x", message: "x".to_owned(), help: None, sent })
+            Error::from(crate::observe::view::MemberFailure { code: "x", message: "x".to_owned(), help: None, sent })
         })
         .map(|error| error.mark_as_change().outcome_text())
         .into_iter()
@@ -288,7 +288,7 @@ fn errors_of_steps_have_codes() {
     use crate::change::actions::save_snapshot::{SnapshotFailed, SnapshotFileExists};
     use crate::change::actions::start_member::StartNotSeen;
     use crate::change::hosts::{MemberExited, NoHostDriver};
-    let full = || crate::change::view::MemberFailure {
+    let full = || crate::observe::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 5s until every database is below nine tenths of its quota".to_owned(),
         help: None,

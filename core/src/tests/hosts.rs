@@ -220,7 +220,7 @@ fn invalid_commands() {
 fn errors_of_hosts_have_codes() {
     let (place, command) = ("root@10.0.0.1".to_owned(), "systemctl stop etcd.service".to_owned());
     let (member, by) = ("infra1".to_owned(), "the systemd unit etcd.service on 10.0.0.1".to_owned());
-    let late = crate::change::view::MemberFailure {
+    let late = crate::observe::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 6s until the unit has ended".to_owned(),
         help: None,

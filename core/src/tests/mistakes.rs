@@ -3,12 +3,13 @@
 use super::views::{args, data_of, host, url, with_second_member};
 use crate::change::actions::{RemoveMember, StopMember};
 use crate::change::exhaustive::{TestMemberState, build_member};
-use crate::change::guard::{RefusalCode, StepRefusal, approve_plan, check_action};
-use crate::change::view::ClusterView;
+use crate::change::guard::{approve_plan, check_action};
 use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{Error, Result};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::MemberId;
+use crate::observe::refusal::{RefusalCode, StepRefusal};
+use crate::observe::view::ClusterView;
 use crate::ops::compact::{self, CompactOperation};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::rolling_restart::{self, RollingRestart};
@@ -31,7 +32,7 @@ fn three_members() -> ClusterView {
 #[test]
 fn replace_refuses_wrong_names_and_peer_urls() {
     let mut view = three_members();
-    let crate::change::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
+    let crate::observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
     hosts.push(host(4, HostProcessState::Stopped, data_of(0xdead)));
     let to = |name: &str, urls: &[u64]| Args {
         name: Some(name.to_owned()),
@@ -75,7 +76,7 @@ fn replace_refuses_wrong_names_and_peer_urls() {
     // The replacement of an unstarted learner would be a voter, but no voter is missing.
     let mut waits = three_members();
     waits.members.push(build_member(4, TestMemberState::Unstarted, true, Some(1), 0));
-    let crate::change::view::HostAccess::Drivers(hosts) = &mut waits.hosting else { unreachable!() };
+    let crate::observe::view::HostAccess::Drivers(hosts) = &mut waits.hosting else { unreachable!() };
     hosts.push(host(4, HostProcessState::Stopped, DataOwner::None));
     let mut grows = args("4");
     grows.name = Some("infra4".to_owned());
@@ -136,15 +137,15 @@ fn missing_quorum_is_explained() {
     no_quorum: member remove was refused: 3 of 3 voters are healthy, but no quorum confirmed the member list in time
       help: run the command again; if it is still refused, check `quorum`. To override, pass `--allow no_quorum`
     no_quorum: member remove was refused: 1 of 2 voters are healthy; a change requires a quorum of 2
-      help: if infra2 can be reached through other endpoints, pass those with `--endpoints`; otherwise `rolling-restart --members infra2` starts the voters with their existing data, using the profile's hosts or a command that you supply. To override, pass `--allow no_quorum`
+      help: if infra2 can be reached through other endpoints, pass those with `--endpoints`; otherwise run `cluster recover --dry-run`, which diagnoses all members and shows the way back. To override, pass `--allow no_quorum`
     no_quorum: member remove was refused: 0 of 3 voters are healthy; a change requires a quorum of 2
-      help: make the voters healthy first; `health` shows the cause. To override, pass `--allow no_quorum`
+      help: run `cluster recover --dry-run`, which diagnoses all members and shows the way back. To override, pass `--allow no_quorum`
     ");
 }
 
 /// Two of three members have lost their data. One refusal is enough, and its remedy is a restore.
 #[test]
-fn replace_without_quorum_suggests_restore() {
+fn replace_without_quorum_suggests_recovery() {
     let mut lost = with_second_member(
         Some(build_member(2, TestMemberState::Down, false, None, 0)),
         host(2, HostProcessState::Stopped, DataOwner::None),
@@ -156,7 +157,7 @@ fn replace_without_quorum_suggests_restore() {
     let refused = replace_error(&lost, args("infra2")).unwrap_err();
     insta::assert_snapshot!(format_errors([refused]), @"
     no_quorum: member replace was refused: 0 of 3 voters are healthy; a change requires a quorum of 2
-      help: restart the voters first: `rolling-restart --members infra3 --allow no_quorum` starts the voters with their existing data, using the profile's hosts or a command that you supply; if the voters are permanently lost, save the remaining data with `snapshot save FILE --member infra1`, and recreate the cluster with `snapshot restore plan FILE --hosts`. To override, pass `--allow no_quorum`
+      help: run `cluster recover --dry-run`, which diagnoses all members and shows the way back. To override, pass `--allow no_quorum`
     ");
 }
 
@@ -167,7 +168,7 @@ fn stopped_member_is_started_without_quorum() {
     let restart = |[second, third]: [HostProcessState; 2], members: &[&str]| {
         let (one, two) = (down(2, second), down(3, third));
         let mut view = with_second_member(Some(one.0), one.1);
-        let crate::change::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
+        let crate::observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
         hosts[2] = two.1;
         (view.members[0], view.members[1]) = (build_member(1, TestMemberState::Cut, false, None, 0), two.0);
         view.confirmed = false;
@@ -189,15 +190,15 @@ fn stopped_member_is_started_without_quorum() {
         })
     };
     let (stopped, running, unknown) = (HostProcessState::Stopped, HostProcessState::Running, HostProcessState::Unknown);
-    let refused = |remedy: &str| Err((RefusalCode::NoQuorum, format!("rolling-restart --members {remedy}")));
+    let refused = || Err((RefusalCode::NoQuorum, "cluster recover --dry-run".to_owned()));
     let reason = "the member is stopped, so it only needs to be started".to_owned();
     assert_eq!(restart([stopped, stopped], &["infra2", "infra3"]), Ok(reason.clone()));
     assert_eq!(restart([stopped, stopped], &["infra3"]), Ok(reason));
     // A running member would go down, and one in an unknown state might.
-    assert_eq!(restart([stopped, stopped], &["infra2", "infra1"]), refused("infra3,infra2"));
-    assert_eq!(restart([running, stopped], &["infra2"]), refused("infra3"));
-    assert_eq!(restart([unknown, stopped], &["infra2"]), refused("infra3,infra2"));
-    assert_eq!(restart([running, running], &["infra2", "infra3"]), refused("infra3,infra2 --allow no_quorum"));
+    assert_eq!(restart([stopped, stopped], &["infra2", "infra1"]), refused());
+    assert_eq!(restart([running, stopped], &["infra2"]), refused());
+    assert_eq!(restart([unknown, stopped], &["infra2"]), refused());
+    assert_eq!(restart([running, running], &["infra2", "infra3"]), refused());
 }
 
 #[test]

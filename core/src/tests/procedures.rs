@@ -6,13 +6,14 @@ use crate::change::actions::{
     StartMember,
 };
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
-use crate::change::guard::{RefusalCode, approve_plan, check_action};
-use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use crate::change::guard::{approve_plan, check_action};
 use crate::change::{ChangeAction, ClusterChange};
 use crate::error::{Error, ErrorInfo};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
 use crate::member::MemberRef;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::rolling_restart::{self, RollingRestart};
 use crate::rpc::{Alarm, AlarmKind};

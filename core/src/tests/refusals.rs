@@ -6,11 +6,12 @@ use crate::change::actions::{
     AddMember, ArchiveData, DefragmentMember, EnableDowngrade, RemoveMember, RestartMember, StartMember, StopMember,
 };
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
-use crate::change::guard::{StepRefusal, approve_plan, check_action};
-use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use crate::change::guard::{approve_plan, check_action};
 use crate::change::{ChangeAction, ClusterChange};
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
+use crate::observe::refusal::StepRefusal;
+use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::member::{self, MemberRemove};
 use crate::ops::space::{Args as Space, SpaceRecover};
@@ -114,10 +115,10 @@ fn process_and_data_must_belong_to_the_member() {
       remedy: correct the host and data directory in the profile; the other member still needs this data
     --
     data_missing: infra2 has started before, but its data directory contains no etcd data, so it cannot rejoin
-      remedy: run `member replace infra2`; if the member's data is in another directory, correct `data_dir` in the profile
+      remedy: run `cluster recover`, which gives it new data; if the member's data is in another directory, correct `data_dir` in the profile
     --
     data_missing: infra2 has started before, but its data directory contains no etcd data, so it cannot rejoin
-      remedy: run `member replace infra2`; if the member's data is in another directory, correct `data_dir` in the profile
+      remedy: run `cluster recover`, which gives it new data; if the member's data is in another directory, correct `data_dir` in the profile
     --
     --
     --
@@ -156,10 +157,10 @@ fn corrupt_alarm_and_downgrade_block_changes() {
     let all = cases.map(|(view, action)| format_refusals(&check_action(action, &view))).join("--\n");
     insta::assert_snapshot!(all, @"
     corrupt_alarm: infra2 (2) has a CORRUPT alarm, so members have different data
-      remedy: check `hash`, then run `member replace infra2` first
+      remedy: run `cluster recover`, which finds the member that differs from the majority by its hash; the alarm may name another one
     --
     corrupt_alarm: an unknown member has a CORRUPT alarm, so members have different data
-      remedy: `hash` shows which member differs; replace that member first
+      remedy: run `cluster recover`, which finds the member that differs from the majority by its hash; the alarm may name another one
     --
     not_serving: infra2 is not serving requests, so it cannot be defragmented
       remedy: make the member healthy first; `health` shows the cause

@@ -5,20 +5,26 @@ use std::collections::BTreeSet;
 use super::crash_points::cases::plan_from_record;
 use super::views::{data_of, host, view};
 use crate::caller_dirs::CallerDirs;
+use crate::change::ChangeAction;
 use crate::change::actions::{CancelDowngrade, StopMember};
 use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
-use crate::change::guard::{RefusalCode, StepRefusal, approve_after_catch_up};
-use crate::change::view::{MemberFailure, MemberView};
-use crate::change::{ChangeAction, ClusterView, HostAccess};
+use crate::change::guard::approve_after_catch_up;
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::MemberId;
+use crate::observe::refusal::{RefusalCode, StepRefusal};
+use crate::observe::view::{MemberFailure, MemberView};
+use crate::observe::{ClusterView, HostAccess};
 use crate::ops;
 use crate::rpc::{Alarm, AlarmKind, StatusResponse};
 use crate::spec::OperationEffect;
 use crate::text_commands::TextCommand;
 
 /// The refusals whose remedy is not carried out here, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 6] = [
+const NOT_CARRIED_OUT: [(&str, &str); 7] = [
+    (
+        "they belong to recoveries, whose overrides change/recovery/model.rs carries out",
+        "data_differs histories_differ writes_missing member_unknown no_copy",
+    ),
     (
         "they belong to restores, which tests/it/restore_safety.rs has",
         "member_answers cluster_serves other_cluster newer_data",
@@ -155,7 +161,7 @@ fn count_faults(view: &ClusterView) -> usize {
 
 #[test]
 fn remedy_of_a_refusal_is_approved_and_helps() {
-    let (mut carried_out, mut wrong) = (BTreeSet::new(), BTreeSet::new());
+    let (mut carried_out, mut by_recovery, mut wrong) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let pairs = FAULTS.iter().flat_map(|first| FAULTS.iter().map(move |second| (first, second)));
     for (voters, (first, second)) in pairs.flat_map(|pair| [(3, pair), (5, pair)]) {
         let hosts = (1..=voters).map(|id| host(id, HostProcessState::Running, data_of(id))).collect();
@@ -165,6 +171,11 @@ fn remedy_of_a_refusal_is_approved_and_helps() {
         settle_quorum(&mut before);
         for refusal in CHANGES.iter().filter_map(|line| run_command(&before, line).err()).flatten() {
             for line in list_commands(&refusal.remedy) {
+                // This cluster has no disks. The model of recoveries has them.
+                if line.starts_with("cluster recover") {
+                    by_recovery.insert(refusal.code);
+                    continue;
+                }
                 carried_out.insert(refusal.code);
                 let problem = match run_command(&before, line) {
                     Err(refusals) => refusals[0].code.word(),
@@ -182,6 +193,6 @@ fn remedy_of_a_refusal_is_approved_and_helps() {
     assert!(wrong.is_empty(), "{wrong:#?}");
     for code in RefusalCode::ALL {
         let is_listed = NOT_CARRIED_OUT.iter().any(|(_, codes)| codes.split(' ').any(|word| word == code.word()));
-        assert_ne!(carried_out.contains(code), is_listed, "{code}");
+        assert_ne!(carried_out.contains(code) || by_recovery.contains(code) && !is_listed, is_listed, "{code}");
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::change::ChangePlan;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
-use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::host::{DataOwner, HostProcessState, HostView};
 use crate::id::{ClusterId, MemberId};
 use crate::member::MemberRef;
+use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::ops::member::replace::Args;
 
 pub(super) fn url(id: u64) -> String {

@@ -46,7 +46,7 @@ fn healthy_cluster_has_no_finding() {
         let has_old_release = rows.iter().any(|row| row["code"] == "version_unsupported");
         assert_eq!(has_old_release, version == "3.4", "{rows:#?}");
         // Nothing was written to the cluster.
-        let index = |view: &etcdsh_core::change::ClusterView| view.newest_revision();
+        let index = |view: &etcdsh_core::observe::ClusterView| view.newest_revision();
         assert_eq!(index(&before), index(&cluster.observe().unwrap()));
     });
 }

@@ -225,5 +225,5 @@ fn a_lost_leader_between_two_steps_stops_the_change() {
     assert_eq!(error.code(), "wait_timeout");
     assert!(error.cause_messages().join("\n").contains("1 of 2 voters"), "{}", error_text(&error));
     let help = error.help().unwrap();
-    assert!(["`health`", "`change resume "].iter().all(|command| help.contains(command)), "{help}");
+    assert!(["`cluster recover --dry-run`", "`change resume "].iter().all(|command| help.contains(command)), "{help}");
 }

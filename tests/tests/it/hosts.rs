@@ -365,7 +365,7 @@ fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #
     let error = infra2["error"].as_str().unwrap();
     assert!(infra2["verdict"] == "down" && error.contains(why), "{error}");
     // A member that lost all its data has the last index 0 and another cause.
-    assert!(error.contains("member replace infra2") && !error.contains("lastIndex(0)"), "{error}");
+    assert!(error.contains("`cluster recover`, which replaces") && !error.contains("lastIndex(0)"), "{error}");
     assert!(get_row(&health, "infra1")["error"].is_null() && get_row(&health, "infra3")["error"].is_null(), "{health}");
 }
 

@@ -7,7 +7,7 @@ mod week;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use etcdsh_core::change::diagnosis::FindingCode;
+use etcdsh_core::observe::diagnosis::FindingCode;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::S3Server;
 use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, find_tool, wait_until};

@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etcdsh_core::change::guard::MAX_LAG;
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::error::Error;
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::observe::refusal::MAX_LAG;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultProxy, FaultRepeat, FaultTrigger};
 use etcdsh_tests::{

@@ -18,7 +18,7 @@ fn fits_column(kind: Kind, optional: bool, described: &str) -> bool {
         Kind::Elapsed => "duration",
         Kind::Time => "datetime",
         Kind::List(_) => "list",
-        Kind::Record(_) => "record",
+        Kind::Record(_) | Kind::Map => "record",
         Kind::KeyBytes => return matches!(described, "string" | "binary") || (optional && described == "nothing"),
         _ => "string",
     };

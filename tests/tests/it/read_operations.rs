@@ -109,7 +109,7 @@ fn healthy_cluster_matches_etcdctl(
     let expected = json!({
         "cluster_id": format_hex(&theirs["header"]["cluster_id"]), "healthy": true, "verdict": "healthy", "voters": 3,
         "healthy_voters": 3, "quorum": 2, "tolerance": 1, "learners": 0, "leader": leader, "revision": revision, "reason": null, "down": [],
-        "severity": null, "waiting": [], "not_reached": [],
+        "severity": null, "waiting": [], "not_reached": [], "states": {},
     });
     assert_eq!(quorum, expected);
     assert_eq!(call_operation(&cluster, "alarm list"), json!([]));
@@ -175,7 +175,7 @@ fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7"
     let health = call_operation(&cluster, "health");
     let expected = json!({
         "member_id": id, "name": null, "role": "unstarted", "endpoint": null, "verdict": "unstarted", "reachable": false,
-        "serializable": false, "linearizable": false, "alarms": [], "latency": null, "error": null,
+        "serializable": false, "linearizable": false, "alarms": [], "latency": null, "error": null, "state": "unstarted",
     });
     let mut unstarted = health[0].clone();
     assert!(unstarted["error"].take().is_string(), "{health}");

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use etcd_client::AlarmType;
-use etcdsh_core::change::diagnosis::FindingCode;
 use etcdsh_core::endpoint::Endpoint;
+use etcdsh_core::observe::diagnosis::FindingCode;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_core::spec::OperationEffect;
@@ -155,7 +155,8 @@ fn stopped_member_is_started_or_replaced() {
         cluster.kill(&[&name]);
         let faults = Vec::from_iter(list_faults(&list_findings(&cluster, &only)));
         assert_eq!(faults, ["endpoint_unreachable", "member_unhealthy", "no_tolerance"]);
-        prove_remedy(&cluster, "member_unhealthy", 1);
+        cluster.call("sandbox wipe", json!({ "member": name })).unwrap();
+        prove_remedy(&cluster, "member_unhealthy", 0);
     });
 }
 

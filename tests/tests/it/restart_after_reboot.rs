@@ -27,9 +27,7 @@ fn two_of_three_stopped_members_are_started() {
         let error = cluster.call("rolling-restart", json!({ "members": ["infra2"] })).unwrap_err();
         assert_eq!(error.code(), "no_quorum", "{}", error_text(&error));
         let help = error.help().unwrap();
-        for command in ["`rolling-restart --members infra1,infra3`", "`snapshot save FILE --member infra2`"] {
-            assert!(help.contains(command), "{command}: {help}");
-        }
+        assert!(help.contains("`cluster recover --dry-run`"), "{help}");
         let left = json!({ "path": cluster.home().join("left.db"), "member": "infra2" });
         assert_eq!(cluster.call("snapshot save", left).unwrap()["member"], "infra2");
 

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use etcdsh_core::change::ChangeAction;
 use etcdsh_core::change::actions::MemberSelector;
 use etcdsh_core::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
-use etcdsh_core::change::view::MemberView;
-use etcdsh_core::change::{ChangeAction, ClusterView};
 use etcdsh_core::id::MemberId;
+use etcdsh_core::observe::ClusterView;
+use etcdsh_core::observe::view::MemberView;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, wait_until};

@@ -50,7 +50,10 @@ fn member_restored_alone_is_degraded_and_can_be_replaced() {
         });
         let rows = crate::doctor::examine_quickly(&cluster);
         let foreign = crate::doctor::find(&rows, "member_unhealthy");
-        assert!(foreign["severity"] == "error" && foreign["remedy"].to_string().contains("data_in_use"), "{foreign}");
+        assert!(
+            foreign["severity"] == "error" && foreign["remedy"].to_string().contains("`cluster recover"),
+            "{foreign}"
+        );
         // The result does not depend on the endpoints or their order.
         for seeds in [&["infra1", "infra2", "infra3"] as &[&str], &["infra3", "infra2", "infra1"], &["infra2"]] {
             let profile = cluster.profile_of_members(seeds);
@@ -62,7 +65,7 @@ fn member_restored_alone_is_degraded_and_can_be_replaced() {
             let health = call("health", json!({}));
             assert_eq!(get_column(&health, "verdict"), ["degraded", "healthy", "healthy"], "{health}");
             let error = get_row(&health, "infra1")["error"].as_str().unwrap();
-            assert!(error.contains("member replace infra1"), "{error}");
+            assert!(error.contains("`cluster recover"), "{error}");
             let quorum = call("quorum", json!({}));
             assert_eq!(
                 json!([quorum["verdict"], quorum["voters"], quorum["healthy_voters"], quorum["down"]]),

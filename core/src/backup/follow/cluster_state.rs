@@ -4,8 +4,8 @@
 
 use crate::backup::identity::{ClusterOrigin, compute_short_hash};
 use crate::backup::prelude::*;
-use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::id::MemberId;
+use crate::observe::{ClusterView, ObserveDepth, observe_cluster};
 use crate::rpc::{Cluster, Node};
 use crate::version::Version;
 

@@ -5,9 +5,9 @@ use crate::backup::identity::build_probe;
 use crate::backup::log::RecoveryRoute;
 use crate::backup::prelude::*;
 use crate::backup::target::read_in_little_memory;
-use crate::change::{ObserveDepth, observe_members};
 use crate::format::bolt::BoltFile;
 use crate::format::changes::PastStore;
+use crate::observe::{ObserveDepth, observe_members};
 use crate::rpc::{Cluster, Node, RangeQuery};
 
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);

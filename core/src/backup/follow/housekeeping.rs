@@ -21,8 +21,8 @@ use crate::backup::log::{ChangeLog, ChangeLogError, RecoveryRoute};
 use crate::backup::metadata::BackupFile;
 use crate::backup::prelude::*;
 use crate::backup::target::BackupTarget;
-use crate::change::{ObserveDepth, observe_members};
 use crate::format::changes::PastLimit;
+use crate::observe::{ObserveDepth, observe_members};
 use crate::wait::{MAX_PAUSE, sleep};
 
 /// The longest time between two passes in a directory, and in a bucket, which charges for requests.

@@ -7,8 +7,8 @@ use super::segment::{FetchedSegments, LogSegment};
 use crate::backup::identity::HistoryId;
 use crate::backup::metadata::BackupFile;
 use crate::backup::prelude::*;
-use crate::change::diagnosis::facts::RecoveryWindow;
 use crate::format::changes::PastLimit;
+use crate::observe::diagnosis::facts::RecoveryWindow;
 
 /// The number of segments after a route in which the TTLs of its leases are searched.
 const MAX_LATER_SEGMENTS: usize = 4;

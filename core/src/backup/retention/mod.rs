@@ -70,6 +70,7 @@ pub(crate) async fn apply_rules(
     if !outcome.has_lost && !lost.is_empty() {
         ctx.warn(describe_lost_histories(&catalog, &lost));
         outcome.has_lost = true;
+        outcome.removed.retain(|backup| !backup.metadata.verified || !lost.contains(&backup.history_id()));
     }
     if outcome.kept.len() == 1 {
         ctx.warn(describe_first_backup(&repository.location));
@@ -242,14 +243,14 @@ pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b Back
     Some(format!(
         "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or the newest backup is from a member \
          that lags behind. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks data, restore \
-         the older backup",
+         the older backup, or the end of its change log, which `doctor` names",
         highest.path.display(),
         highest.metadata.revision,
         newest.metadata.revision
     ))
 }
 
-/// Lists the earlier histories of the cluster that no restore has replaced: those that it does not continue, and those that it does.
+/// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and the others.
 async fn check_earlier_histories(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
@@ -267,11 +268,8 @@ async fn check_earlier_histories(
     };
     for old in histories.iter().filter(is_earlier) {
         let revision = newest.metadata.revision;
-        let is_intact = match match_history(ctx, old, live, (snapshot.path(), revision)).await {
-            TipMatch::Verified => true,
-            TipMatch::Unknown => !old.is_ahead_of(own),
-            TipMatch::Differs => false,
-        };
+        // Without evidence it may have lost data: a compaction removes what has once shown the difference.
+        let is_intact = match_history(ctx, old, live, (snapshot.path(), revision)).await == TipMatch::Verified;
         if is_intact { &mut intact } else { &mut lost }.push(old.id);
     }
     (lost, intact)
@@ -285,7 +283,7 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
         format!("{} (revision {}, history {})", quote_argument(&name.to_string_lossy()), end.revision, end.history_id)
     };
     format!(
-        "the cluster does not continue its earlier backups: it has lost data, or was restored without a revision bump. If it lacks data, \
+        "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump. If it lacks data, \
          restore {}. Otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory \
          below `changes`",
         ends.iter().map(describe).collect::<Vec<_>>().join(" or ")

@@ -8,13 +8,14 @@ use crate::change::actions::{
     Action, ActionTraits, NOT_ENOUGH_STARTED, UNHEALTHY_CLUSTER, check_proposal, has_started, is_connected,
 };
 use crate::change::engine::{Executor, RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, refusal};
+use crate::change::guard::check_no_version_change;
 use crate::change::report::ChangeReport;
-use crate::change::view::{ClusterView, MemberView, quorum_of};
 use crate::codes;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::id::MemberId;
 use crate::member::{Member, find_local_only};
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberView, quorum_of};
 use crate::units::escape_word;
 use crate::value::Value;
 use crate::version::Version;

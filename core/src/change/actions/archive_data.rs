@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::Action;
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
 use crate::change::hosts::{call_host_closure, find_foreign_data, require_driver};
-use crate::change::view::ClusterView;
 use crate::error::Result;
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::ClusterView;
 use crate::units::escape_word;
 use crate::value::Value;
 

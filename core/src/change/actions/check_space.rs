@@ -4,13 +4,15 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits};
-use crate::change::diagnosis::checks::REACH_ALL;
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::observe::{ObserveDepth, observe_cluster};
 use crate::change::observe_keys::find_kubernetes_use;
-use crate::change::view::{ClusterView, MemberView, PlanInputs};
 use crate::error::{Error, ErrorInfo, Result};
+use crate::observe::diagnosis::checks::REACH_ALL;
+use crate::observe::diagnosis::finding::is_nearly_full;
+use crate::observe::inputs::PlanInputs;
+use crate::observe::members::{ObserveDepth, observe_cluster};
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberView};
 use crate::units::ByteSize;
 use crate::wait::{WaitStatus, WaitTimedOut, poll_until};
 
@@ -63,11 +65,6 @@ impl ClusterView {
             (i128::from(*a) * i128::from(*of_b)).cmp(&(i128::from(*b) * i128::from(*of_a)))
         })
     }
-}
-
-/// Returns true from 90 % of the quota on, where the next writes may exceed it.
-pub(crate) fn is_nearly_full(size: i64, quota: i64) -> bool {
-    size.saturating_mul(10) >= quota.saturating_mul(9)
 }
 
 /// Refuses to disarm a NOSPACE alarm while a database is nearly full or its free space is unknown.

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::{Executor, RunningStep, StepEffect};
-use crate::change::keys::KeySelection;
-use crate::change::view::ClusterView;
 use crate::codes;
 use crate::error::{Error, Result};
 use crate::id::Revision;
+use crate::observe::keys::KeySelection;
+use crate::observe::view::ClusterView;
 use crate::rpc::{RangeQuery, ReadConsistency};
 use crate::units::KeyBytes;
 use crate::wait::await_response;

@@ -6,18 +6,18 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits, MemberDowntime};
-use crate::change::diagnosis::checks::REACH_ALL;
 use crate::change::engine::{Executor, RunningStep, StepEffect, assess_serving};
-use crate::change::guard::{
-    MAX_OTHERS_LAG, PlanRefused, RefusalCode, StepRefusal, check_no_version_change, check_others_available, refusal,
-};
-use crate::change::hosts::{find_driver, to_refusal};
-use crate::change::view::{ClusterView, MemberView};
+use crate::change::guard::{PlanRefused, check_no_version_change, check_others_available};
+use crate::change::hosts::to_refusal;
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::id::MemberId;
+use crate::observe::diagnosis::checks::REACH_ALL;
+use crate::observe::hosts::find_driver;
+use crate::observe::refusal::{MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberView};
 use crate::units::{ByteSize, ElapsedTime};
 use crate::value::Value;
 use crate::version::Version;

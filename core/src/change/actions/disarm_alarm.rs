@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::change::PlanStep;
 use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::view::ClusterView;
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::view::ClusterView;
 use crate::rpc::AlarmKind;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

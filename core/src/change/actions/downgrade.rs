@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::view::{ClusterView, MemberView};
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberView};
 use crate::releases::FIRST_WITH_DOWNGRADE;
 use crate::units::escape_word;
 use crate::version::Version;
@@ -207,7 +207,7 @@ fn build_member_row(member: &MemberView) -> DowngradeMember {
         version: status.map(|status| escape_word(&status.version)),
         storage_version: status.and_then(|status| escape(&status.storage_version)),
         target: status.and_then(|status| escape(&status.downgrade_target)),
-        error: member.first_failure().map(|failure| crate::change::view::shorten_failure(member, &failure.message)),
+        error: member.first_failure().map(|failure| crate::observe::view::shorten_failure(member, &failure.message)),
     }
 }
 
@@ -243,7 +243,7 @@ const DOWNGRADE_3_5_HELP: &str = "restore a snapshot that was saved by the older
 mod tests {
     use super::{DowngradeProgress, DowngradeStage, derive_progress, *};
     use crate::change::exhaustive::{ActionSamples, TestMemberState, build_member, build_view};
-    use crate::change::view::ClusterView;
+    use crate::observe::view::ClusterView;
     use crate::tests::extract_data;
     use std::collections::BTreeSet;
 

@@ -36,12 +36,12 @@ use self::start_without_quorum::StartWithoutQuorum;
 #[cfg(test)]
 use super::exhaustive::{ActionSamples, VoterEffect};
 use crate::change::engine::{Executor, RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal};
 use crate::change::report::ChangeReport;
-use crate::change::view::{ClusterView, MemberView, PeerEvidence};
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
 use crate::id::MemberId;
+use crate::observe::refusal::{RefusalCode, StepRefusal};
+use crate::observe::view::{ClusterView, MemberView, PeerEvidence};
 use crate::rpc::{AccessChange, Cluster};
 use crate::units::escape_word;
 

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::change::ChangePlan;
 use crate::change::actions::{Action, ActionTraits, ChangeAction};
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{MAX_LAG, RefusalCode, StepRefusal, refusal};
-use crate::change::view::ClusterView;
 use crate::context::ResumeState;
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::refusal::{MAX_LAG, RefusalCode, StepRefusal, refusal};
+use crate::observe::view::ClusterView;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveLeader {

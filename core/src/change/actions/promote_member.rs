@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits, MemberSelector, NOT_ENOUGH_STARTED, check_proposal, has_started};
 use crate::change::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect};
-use crate::change::guard::{MAX_LAG, RefusalCode, StepRefusal, check_no_version_change, refusal};
-use crate::change::view::{ClusterView, MemberView, quorum_of};
+use crate::change::guard::check_no_version_change;
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::refusal::{MAX_LAG, RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberView, quorum_of};
 
 /// The share of the leader's log that a learner needs for its promotion.
 const PROMOTION_LOG_SHARE: f64 = 0.9;

@@ -10,13 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::lock::write_while;
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{PlanRefused, RefusalCode};
+use crate::change::guard::PlanRefused;
 use crate::change::hosts::{MemberExited, require_driver, run_on_all};
-use crate::change::recovery::evidence::ProcessFact;
-use crate::change::recovery::gather::{GatheredEvidence, gather_evidence, read_database};
 use crate::change::recovery::planner::{NewData, RecoveryRequest, ReplacedData, plan_recovery};
-use crate::change::recovery::states::{ClusterDiagnosis, DiagnosedMember};
-use crate::change::view::{ClusterView, MemberView};
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::{FileWriteError, StagingDir, sync_dir};
@@ -25,6 +21,12 @@ use crate::format::bolt::BoltFile;
 use crate::format::wal::read_store_requests;
 use crate::host::{DataOwner, EtcdProgram, HostProcessState};
 use crate::id::MemberId;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::state::data_copy::DataCopy;
+use crate::observe::state::evidence::ProcessFact;
+use crate::observe::state::gather::{GatheredEvidence, gather_evidence, read_database};
+use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+use crate::observe::view::{ClusterView, MemberView};
 use crate::restore::{KeptAlarms, RestoreSpec, append_requests, restore_data_dir};
 use crate::rpc::StatusResponse;
 use crate::units::escape_word;
@@ -210,9 +212,8 @@ async fn choose_source(
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
-        Some((NewData::Disk { database, log }, _)) if !is_backup => {
-            let (database, log) = diagnosis.get(Some(database)).zip(diagnosis.get(Some(log))).ok_or(DisksChanged)?;
-            let detail = save_best_copy(step, &gathered, (database, log), (file, etcd)).await?;
+        Some((data, _)) if !is_backup => {
+            let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
             restore.set_snapshot_revision(saved.revision)?;
             format!("{detail}; revision {} is saved in {}", saved.revision, file.display())
@@ -236,26 +237,38 @@ pub(crate) const REPLACED_DATA: &str = "replaced_data";
 /// There is none.
 pub(crate) async fn find_programs(
     ctx: &CallContext<'_>,
-    source: &DiagnosedMember<'_>,
+    (member, copy): (&str, &DataCopy),
     etcd: Option<&str>,
 ) -> Result<Vec<EtcdProgram>> {
-    let version = source.copy.and_then(|copy| copy.database.as_ref().ok()?.version);
-    require_driver(ctx, &source.name)?.find_programs(ctx, etcd, version).await
+    let version = copy.database.as_ref().ok().and_then(|database| database.version);
+    require_driver(ctx, member)?.find_programs(ctx, etcd, version).await
 }
 
-/// Saves the database of one member as a snapshot, with the later writes in the WAL of the same or another one.
+/// Saves the database of one member or a backup as a snapshot, with the later writes in the WAL of a member.
 async fn save_best_copy(
     step: &RunningStep<'_>,
-    gathered: &GatheredEvidence,
-    (source, log): (&DiagnosedMember<'_>, &DiagnosedMember<'_>),
+    (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
+    data: &NewData,
     (file, etcd): (&Path, Option<&str>),
 ) -> Result<String> {
     let (ctx, files) = (step.ctx, |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged));
-    let (mut database, (own, tail)) =
-        (files(source)?.database.clone().ok_or(DisksChanged)?, source.copy.zip(log.copy).ok_or(DisksChanged)?);
-    let (count, start, staging) =
-        (tail.count_writes_after(own), own.find_replay_start(), StagingDir::create_beside(file)?);
-    let mut detail = format!("the database of {} is the best copy", source.name);
+    let (source, log, mut database, own, mut detail) = match data {
+        NewData::Disk { database, log } => {
+            let (source, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or(DisksChanged)?;
+            let (path, own) = files(source)?.database.clone().zip(source.copy.cloned()).ok_or(DisksChanged)?;
+            (source, log, path, own, format!("the database of {} is the best copy", source.name))
+        }
+        NewData::Backup(backup) => {
+            let log =
+                diagnosis.members.iter().find(|it| Some(&it.name) == backup.later_log.as_ref()).ok_or(DisksChanged)?;
+            let own = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
+            // Without later writes, the backup itself would be taken for a local copy, and be moved.
+            log.copy.filter(|tail| tail.count_writes_after(&own) > 0).ok_or(DisksChanged)?;
+            (log, log, backup.file.clone(), own, format!("{} is the best database", backup.file.display()))
+        }
+    };
+    let (count, start) = (log.copy.ok_or(DisksChanged)?.count_writes_after(&own), own.find_replay_start());
+    let staging = StagingDir::create_beside(file)?;
     if count > 0 {
         let wal = files(log)?.wal.clone().ok_or(DisksChanged)?;
         let spec = build_lone_member(&staging.path().join("data"));
@@ -267,7 +280,7 @@ async fn save_best_copy(
         let size = database.metadata().map_or(0, |file| file.len());
         let (timeout, mut applied) = (step.timeout + Duration::from_secs(size >> 22), Err(DisksChanged.into()));
         database = staging.path().join("db");
-        for program in find_programs(ctx, source, etcd).await? {
+        for program in find_programs(ctx, (&source.name, &own), etcd).await? {
             if applied.is_err() {
                 applied = program.apply_log(ctx, staging.path(), &database, timeout).await;
             }

@@ -8,11 +8,12 @@ use crate::change::actions::{
     has_started, is_connected, require_member,
 };
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, check_quorum_not_corrupt, refusal};
-use crate::change::view::{ClusterView, quorum_of};
+use crate::change::guard::{check_no_version_change, check_quorum_not_corrupt};
 use crate::context::ResumeState;
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, quorum_of};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveMember {

@@ -12,19 +12,17 @@ use crate::change::actions::defragment::{check_room_to_defragment, measure_freed
 use crate::change::actions::downgrade::{DowngradeStage, derive_progress};
 use crate::change::actions::{Action, ActionTraits, DefragmentMember, MemberDowntime};
 use crate::change::engine::{RunningStep, StepEffect, describe_wait};
-use crate::change::guard::{
-    MAX_OTHERS_LAG, RefusalCode, StepRefusal, check_others_available, check_version_skew, refusal,
-};
-use crate::change::hosts::{
-    NoHostDriver, RestartTask, check_data_present, check_host_identity, find_driver, require_driver,
-};
-use crate::change::view::{ClusterView, MemberVerdict, MemberView};
+use crate::change::guard::{check_others_available, check_version_skew};
+use crate::change::hosts::{NoHostDriver, RestartTask, check_data_present, check_host_identity, require_driver};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::host::{HostProcessState, HostWork, defragment_flag};
 use crate::id::MemberId;
+use crate::observe::hosts::find_driver;
+use crate::observe::refusal::{MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberVerdict, MemberView};
 use crate::rpc::{AlarmKind, Cluster};
 use crate::units::escape_word;
 use crate::value::Value;

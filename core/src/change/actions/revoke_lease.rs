@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::lock::LOCK_KEY;
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::keys::NAMED_KEYS;
 use crate::change::observe_keys::find_kubernetes_use;
-use crate::change::view::ClusterView;
 use crate::codes;
 use crate::error::{ErrorInfo, Result, SendState};
 use crate::id::LeaseId;
+use crate::observe::inputs::LeaseView;
+use crate::observe::keys::NAMED_KEYS;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::ClusterView;
 use crate::rpc::{Cluster, Node};
 use crate::units::escape_word;
 
@@ -62,13 +63,6 @@ pub(crate) async fn observe_lease(cluster: &Arc<Cluster>, id: LeaseId) -> Result
     let deadline = cluster.call_deadline();
     let keys = cluster.read_any(deadline, |node: Arc<Node>| async move { node.lease_keys(id, deadline).await }).await?;
     Ok(LeaseView { id, keys })
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaseView {
-    pub id: LeaseId,
-    /// The keys that are attached to it; none if the lease does not exist.
-    pub keys: Option<Vec<Vec<u8>>>,
 }
 
 impl LeaseView {

@@ -5,13 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits, MemberDowntime};
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, check_quorum_not_corrupt, refusal};
-use crate::change::hosts::{call_host_closure, check_host_identity, find_driver, require_driver};
-use crate::change::view::ClusterView;
+use crate::change::guard::check_quorum_not_corrupt;
+use crate::change::hosts::{call_host_closure, check_host_identity, require_driver};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::host::{DataOwner, HostProcessState, HostWork};
 use crate::id::MemberId;
+use crate::observe::hosts::find_driver;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::ClusterView;
 use crate::units::escape_word;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,10 +8,11 @@ use crate::change::actions::add_member::{
 };
 use crate::change::actions::{Action, ActionTraits, check_proposal, require_member};
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::guard::{RefusalCode, StepRefusal, check_no_version_change, refusal};
-use crate::change::view::{ClusterView, MemberFailure, same_urls};
+use crate::change::guard::check_no_version_change;
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::view::{ClusterView, MemberFailure, same_urls};
 use crate::version::Version;
 
 /// The first versions in which a learner stays a learner when its peer URLs are updated. Before, it silently becomes a voter (etcd pull

@@ -12,17 +12,18 @@ use crate::args::BadArgument;
 use crate::change::actions::restore_keys::BATCH_KEYS;
 use crate::change::actions::{Action, ActionTraits, SaveSnapshot};
 use crate::change::engine::{Executor, RunningStep, StepEffect};
-use crate::change::guard::RefusalCode;
-use crate::change::keys::{
-    FirstChange, KeyScan, KeySelection, NewValue, format_key_count, label_key, read_listed_keys,
-};
-use crate::change::report::{ChangeReport, to_i64};
-use crate::change::view::ClusterView;
+use crate::change::report::ChangeReport;
 use crate::codes;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::format::schema::KeyAccess;
 use crate::id::Revision;
+use crate::observe::keys::{
+    FirstChange, KeyScan, KeySelection, NewValue, format_key_count, label_key, read_listed_keys,
+};
+use crate::observe::refusal::RefusalCode;
+use crate::observe::view::ClusterView;
+use crate::observe::view::to_i64;
 use crate::rpc::{Cluster, KeyChange, Node, RangeQuery, ReadConsistency, find_reader};
 use crate::units::KeyBytes;
 use crate::value::Value;

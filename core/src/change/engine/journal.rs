@@ -13,13 +13,13 @@ use serde_json::Value as Json;
 
 use crate::args::{Kind, Typed};
 use crate::change::actions::ChangeAction;
-use crate::change::guard::RefusalCode;
-use crate::change::view::ClusterView;
 use crate::change::{ChangePlan, PlanStep};
 use crate::context::ResumeState;
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
 use crate::file::{LockedFile, sync_dir};
 use crate::id::{ClusterId, MemberId};
+use crate::observe::refusal::RefusalCode;
+use crate::observe::view::ClusterView;
 use crate::units::{UtcTimestamp, format_rfc3339};
 use crate::value::Value;
 

@@ -14,8 +14,6 @@ use tokio::task::JoinHandle;
 
 use crate::change::ChangePlan;
 use crate::change::engine::NoHealthyVoter;
-use crate::change::keys::KeySelection;
-use crate::change::view::ClusterView;
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -23,6 +21,8 @@ use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::file::{FileWriteError, LockedFile};
 use crate::id::{ClusterId, LeaseId, Revision};
+use crate::observe::keys::KeySelection;
+use crate::observe::view::ClusterView;
 use crate::rpc::{Cluster, Node};
 use crate::sandbox::process::{ProcessCondition, ProcessHandle};
 use crate::units::KeyBytes;

@@ -1,13 +1,14 @@
 //! The words of the planner: why it refuses, and what to do about the members that it leaves alone.
 
-use serde::{Deserialize, Serialize};
-
-use super::evidence::ClusterEvidence;
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use super::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
-use crate::change::guard::{RefusalCode, StepRefusal, refusal};
-use crate::change::view::{ClusterView, MemberView};
-use crate::id::MemberId;
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::state::evidence::ClusterEvidence;
+use crate::observe::state::gather::gather_quickly;
+use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
+use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
+use crate::observe::view::ClusterView;
 use crate::units::quote_argument;
 
 /// Returns the command that repeats a request with one more option.
@@ -142,7 +143,8 @@ fn advise_without_hosts(diagnosis: &ClusterDiagnosis<'_>) -> String {
          with `snapshot verify DATA_DIR`, and compare the last term and index that `wal list DATA_DIR` shows. If at least {} \
          voters are running or usable, start the one with the newest log first, and then the others, each with `systemctl start etcd`; \
          never start a member with an empty data directory. Otherwise stop all members, and follow \
-         `snapshot restore plan DATA_DIR --skip-hash-check` for the newest one",
+         `snapshot restore plan DATA_DIR --skip-hash-check` for the newest one. That loses the last writes, which only its WAL \
+         has, and which only `cluster recover` with `hosts` keeps",
         keep.unwrap_or_default(),
         diagnosis.evidence.view.quorum_size()
     )
@@ -153,7 +155,8 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
         diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let message = format!("no disk has a valid database, and no backup is known ({})", reasons.join("; "));
     let remedy = "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, \
-                  `snapshot verify DATA_DIR` shows what is left of a corrupt database";
+                  `snapshot verify DATA_DIR` shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1, \
+                  etcd recreates the database from the WAL once `member/snap/db` is moved away";
     refusal(RefusalCode::NoCopy, message, remedy)
 }
 
@@ -254,10 +257,13 @@ pub(crate) fn advise_on_member(
     let closed = diagnosis.members.iter().filter(|it| it.state == MemberState::Waiting);
     let closed: Vec<_> =
         closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
+    let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
+    let learner = learner.map(|it| quote_argument(&it.name));
     match member.state {
-        _ if member.view.is_none() => {
-            format!("it is not a member: stop it, or let it join with `member replace {name}`")
-        }
+        _ if member.view.is_none() => format!(
+            "it is not a member: stop it, or let it join with `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
+            quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })
+        ),
         MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
         MemberState::Waiting if !closed.is_empty() => format!(
             "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
@@ -290,56 +296,17 @@ pub(crate) fn advise_on_member(
             format!("{}. With `hosts` in the profile, `cluster recover` does all this", list_replacement(member))
         }
         _ if !obstacles.is_empty() => format!("repair {obstacles} first, and then run `cluster recover`"),
+        _ if learner.is_some() => {
+            let learner = learner.unwrap_or_default();
+            format!(
+                "etcd admits only one learner, and a new member joins as one: run `member promote {learner}` or `member remove {learner}`, \
+                 and then `cluster recover`"
+            )
+        }
         _ if view.alarms.is_empty() => "repair the other members first, and then run `cluster recover`".to_owned(),
         _ => {
             "the members' data could not be compared; check them with `hash`, and then run `cluster recover`".to_owned()
         }
-    }
-}
-
-/// The state of each member and what to do about it, as `health` and `doctor` show them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterAdvice {
-    pub(crate) members: Vec<MemberAdvice>,
-    /// What to do about the cluster as a whole.
-    pub(crate) remedy: String,
-    /// True if the evidence shows that it serves no client at all.
-    pub(crate) is_down: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MemberAdvice {
-    pub(crate) id: MemberId,
-    was_serving: bool,
-    pub(crate) state: MemberState,
-    pub(crate) reason: String,
-    pub(crate) remedy: String,
-}
-
-/// The remedy for a cluster whose members were not diagnosed.
-pub(crate) const RECOVER_ADVICE: &str =
-    "run `cluster recover --dry-run`, which diagnoses all members and shows the way back";
-
-impl ClusterView {
-    /// Returns the diagnosis of a member, unless a step has started or stopped it since.
-    pub(crate) fn find_diagnosis(&self, member: &MemberView) -> Option<&MemberAdvice> {
-        let found = self.diagnosis.as_ref()?.members.iter().find(|it| it.id == member.member.id)?;
-        (found.was_serving == member.is_serving()).then_some(found)
-    }
-
-    pub(crate) fn member_state(&self, member: &MemberView) -> MemberState {
-        let otherwise =
-            if self.diagnosis.is_some() && member.is_serving() { MemberState::Healthy } else { MemberState::Unknown };
-        self.find_diagnosis(member).map_or(otherwise, |found| found.state)
-    }
-
-    /// Returns the next step towards health for a member, or for the cluster.
-    pub(crate) fn suggest_recovery(&self, id: Option<MemberId>) -> String {
-        let remedy = match id {
-            Some(id) => self.get(id).and_then(|member| self.find_diagnosis(member)).map(|found| &found.remedy),
-            None => self.diagnosis.as_ref().map(|diagnosis| &diagnosis.remedy),
-        };
-        remedy.map_or(RECOVER_ADVICE, String::as_str).to_owned()
     }
 }
 
@@ -365,7 +332,7 @@ fn describe_plan(
 }
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
-pub(super) fn advise_on_cluster(evidence: &ClusterEvidence) -> ClusterAdvice {
+fn advise_on_cluster(evidence: &ClusterEvidence) -> ClusterAdvice {
     let (diagnosis, request) = (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest::default());
     let plan = plan_recovery(&diagnosis, &request);
     // A quick look leaves out large disks, and `cluster recover` reads them.
@@ -408,4 +375,16 @@ pub(super) fn advise_on_cluster(evidence: &ClusterEvidence) -> ClusterAdvice {
     let is_down =
         voters().count() < evidence.view.quorum_size() || voters().all(|it| matches!(it.peer_port, Some(Err(_))));
     ClusterAdvice { members: diagnosis.members.iter().filter_map(build).collect(), remedy, is_down }
+}
+
+/// Adds the states of the members and their remedies to an observed cluster, as far as the time limit of a call allows.
+///
+/// # Errors
+/// The call was interrupted.
+pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    view.diagnosis = match ctx.replay() {
+        Some(replay) => replay.lock().facts.view.diagnosis.clone(),
+        None => gather_quickly(ctx, view).await.as_ref().map(advise_on_cluster),
+    };
+    ctx.check_cancelled()
 }

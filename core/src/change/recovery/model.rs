@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 
 use rstest::rstest;
 
-use super::data_copy::{DataCopy, DatabaseFacts};
-use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use super::states::ClusterDiagnosis;
 use crate::change::actions::MemberSelector;
 use crate::change::actions::recover_cluster::RecoveryStep;
 use crate::change::exhaustive::{TestMemberState, build_member, build_view};
 use crate::change::guard::approve_plan;
-use crate::change::view::{ClusterView, HostAccess, HostObservation};
 use crate::change::{ChangeAction, ChangePlan};
 use crate::format::wal::{LogEntry, RaftLog, WalMetadata};
 use crate::host::{DataOwner, ExitCause, HostProcessState, HostView};
 use crate::id::{ClusterId, MemberId, Revision};
+use crate::observe::state::data_copy::{DataCopy, DatabaseFacts};
+use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use crate::observe::state::states::ClusterDiagnosis;
+use crate::observe::view::{ClusterView, HostAccess, HostObservation};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -119,7 +119,11 @@ fn build_copy(disk: &ModelDisk) -> DataCopy {
         problem: (!disk.has_wal).then(String::new),
         ..RaftLog::default()
     };
-    DataCopy { database: if disk.has_database { Ok(database) } else { Err(String::new()) }, log }
+    DataCopy {
+        database: if disk.has_database { Ok(database) } else { Err(String::new()) },
+        log,
+        is_other_history: false,
+    }
 }
 
 impl ModelCluster {
@@ -235,6 +239,7 @@ impl ModelCluster {
                 disk: if is_read { Ok(copy) } else { Err(String::new()) },
                 exit: host.exit.map(|cause| (cause, String::new())),
                 peer_port: None,
+                is_superseded: false,
             }
         };
         let read = |(at, host): (usize, &ModelHost)| {
@@ -400,7 +405,13 @@ fn add_override(request: &mut RecoveryRequest, remedy: &str) -> bool {
 fn check_recovery(faults: &[Fault], leader: usize) {
     let (mut cluster, has) = (ModelCluster::new(faults, leader), |fault| faults.contains(&fault));
     let before = cluster.clone();
-    let backup = BackupCopy { file: "b.db".into(), revision: Revision(2), continues_best: true, installed_over: None };
+    let backup = BackupCopy {
+        file: "b.db".into(),
+        revision: Revision(2),
+        continues_best: true,
+        installed_over: None,
+        later_log: None,
+    };
     let mut request = RecoveryRequest { backup: Some(backup), ..RecoveryRequest::default() };
     let mut plan = cluster.recover(&request);
     let is_away = |fault: &Fault| matches!(fault, Fault::HostUnreachable | Fault::CannotStart);

@@ -5,17 +5,17 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::advice;
-use super::data_copy::DataCopy;
-use super::evidence::ProcessFact;
-use super::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::change::actions::recover_cluster::RecoveryStep;
 use crate::change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, PromoteMember, RemoveMember,
     SaveSnapshot, StartMember,
 };
-use crate::change::guard::StepRefusal;
 use crate::change::{ChangeAction, PlanStep};
 use crate::id::{ClusterId, Revision};
+use crate::observe::refusal::StepRefusal;
+use crate::observe::state::data_copy::DataCopy;
+use crate::observe::state::evidence::ProcessFact;
+use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::rpc::AlarmKind;
 
 /// What the operator has decided, and what an interrupted run has left.
@@ -48,6 +48,9 @@ pub(crate) struct BackupCopy {
     pub(crate) continues_best: bool,
     /// Set if an interrupted run had begun to install it.
     pub(crate) installed_over: Option<ReplacedData>,
+    /// The member whose database is lost, and whose WAL has later writes for the backup.
+    #[serde(default)]
+    pub(crate) later_log: Option<String>,
 }
 
 /// The data that a new cluster takes the place of.
@@ -257,7 +260,9 @@ impl<'d> Planner<'d> {
             let is_harmful = |it: &&DiagnosedMember<'_>| {
                 it.may_run() && it.state.needs_new_data() || it.state == MemberState::Frozen
             };
-            let fenced: Members<'_> = replaced.iter().chain(&stopped).copied().filter(is_harmful).collect();
+            let superseded = self.select(|it| it.view.is_none() && it.is_superseded && !self.is_replaced(it));
+            let fenced: Members<'_> =
+                replaced.iter().chain(&stopped).chain(&superseded).copied().filter(is_harmful).collect();
             if !fenced.is_empty() {
                 plan.add_step(RecoveryStep::fence(&fenced, false), list_reasons(&fenced));
             }
@@ -347,7 +352,12 @@ impl<'d> Planner<'d> {
             return Vec::new();
         }
         // etcd adds no member while a voter is down.
-        let can_add = self.count_voters(|it| !is_among(it, serving) && !is_among(it, &replaced)) == 0;
+        let is_down = |it: &DiagnosedMember<'_>| it.is_voter() && !is_among(it, serving);
+        // It admits one learner, and whether another one is promoted or removed is the operator's decision.
+        let is_joining =
+            |it: &DiagnosedMember<'_>| self.request.joining.iter().any(|own| own.name == it.name && own.is_voter);
+        let is_learner = |it: &DiagnosedMember<'_>| it.view.is_some() && !it.is_voter() && !is_joining(it);
+        let can_add = self.select(|it| (is_down(it) || is_learner(it)) && !is_among(it, &replaced)).is_empty();
         let replaced = if can_add { replaced } else { Vec::new() };
         let lost = self.diagnosis.members.iter().filter(|member| self.is_lost(member));
         let has_joined = |it: &&DiagnosedMember<'_>| {

@@ -16,10 +16,10 @@ use crate::backup::retention::{RetentionOutcome, RetentionRules, apply_rules, pl
 use crate::backup::target::{BackupTarget, CheckedSnapshot, choose_recipients};
 use crate::backup::{BackupLocation, BackupRepository};
 use crate::change::actions::save_snapshot::choose_member;
-use crate::change::replay::Replay;
-use crate::change::revision_samples::record_revision;
 use crate::codes;
 use crate::format::encryption::Recipients;
+use crate::observe::replay::Replay;
+use crate::observe::revision_samples::record_revision;
 use crate::ops::prelude::*;
 
 args! {
@@ -431,7 +431,8 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
     };
     let nothing = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
     let (history_id, origin) = (HistoryId(view.cluster_id), ClusterOrigin::of_view(view));
-    let lineage = BackupLineage { history_id, since: nothing.timestamp(), restored_from: Vec::new(), origin };
+    let lineage =
+        BackupLineage { history_id, since: nothing.timestamp(), previous: None, restored_from: Vec::new(), origin };
     Ok(BackupFile {
         path: PathBuf::new(),
         metadata: BackupMetadata { revision: revision.unwrap_or(nothing.revision), lineage: Some(lineage), ..nothing },

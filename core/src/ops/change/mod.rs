@@ -13,10 +13,10 @@ use crate::change::actions::check_space::SpaceNotFreed;
 use crate::change::engine::journal::{
     RunName, RunRecord, RunState, find_last_resume, find_run, list_runs, list_unreadable,
 };
-use crate::change::guard::RefusalCode;
-use crate::change::report::to_i64;
 use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
 use crate::context::ResumeState;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::view::to_i64;
 use crate::operation::{CatalogueEntry, OperationList};
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 use crate::report::{ForwardedReport, OperationOutput};

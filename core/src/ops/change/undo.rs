@@ -6,10 +6,10 @@ use crate::change::actions::write_keys::KeysChanged;
 use crate::change::actions::{DeleteKeys, PutKey, RestoreKeys};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunName, RunRecord, find_last_resume, find_run};
-use crate::change::keys::{
+use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
+use crate::observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_stored_key,
 };
-use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
 use crate::ops::prelude::*;
 
 args! {
@@ -62,6 +62,7 @@ impl ClusterChange for ChangeUndo {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not read"))?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
         let Some(action) = view.inputs.reversal.clone() else { return Ok(plan) };
+        let action: ChangeAction = serde_json::from_value(action).map_err(Error::internal)?;
         let keys = match &action {
             ChangeAction::PutKey(PutKey { key, .. }) => KeySelection::Key(key.clone()),
             ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) | ChangeAction::RestoreKeys(RestoreKeys { keys, .. }) => {
@@ -157,6 +158,11 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
     Ok(ValueSource::Snapshot(path))
 }
 
+fn set_reversal(view: &mut ClusterView, action: impl Into<ChangeAction>) -> Result<()> {
+    view.inputs.reversal = Some(serde_json::to_value(action.into()).map_err(Error::internal)?);
+    Ok(())
+}
+
 /// Plans to restore deleted keys that no client wrote or deleted since.
 async fn undo_deletion(
     ctx: &CallContext<'_>,
@@ -177,7 +183,7 @@ async fn undo_deletion(
         kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
     });
     let (keys, since, count) = (keys.clone(), write.last, missing.count);
-    view.inputs.reversal = Some(RestoreKeys { keys, source, since, count, without_lease }.into());
+    set_reversal(view, RestoreKeys { keys, source, since, count, without_lease })?;
     Ok(())
 }
 
@@ -198,7 +204,7 @@ async fn undo_put(
         if current.is_some() && !is_ours {
             return Err(KeysChanged { keys }.into());
         }
-        view.inputs.reversal = Some(DeleteKeys { keys, revision: write.revision }.into());
+        set_reversal(view, DeleteKeys { keys, revision: write.revision })?;
         view.inputs.keys = Some(observed);
         return Ok(());
     }
@@ -215,7 +221,7 @@ async fn undo_put(
     let lease = select_lease(ctx, &old, without_lease).await?;
     view.inputs.new_value = Some(NewValue { value: old.value.into(), lease });
     let (key, revision) = (key.clone(), observed.revision);
-    view.inputs.reversal = Some(PutKey { key, unchanged: write.revision, revision }.into());
+    set_reversal(view, PutKey { key, unchanged: write.revision, revision })?;
     view.inputs.keys = Some(observed);
     Ok(())
 }

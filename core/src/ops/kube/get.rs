@@ -1,12 +1,12 @@
 //! The operation `kube get`.
 
 use super::ScopeRequest;
-use crate::change::keys::{ValueSource, label_key};
 use crate::change::observe_keys::suggest_for_encrypted;
 use crate::format::view::select_keys;
 use crate::kube::manifest::{find_claimed_volume, remove_server_fields};
 use crate::kube::object::{OmittedFields, StoredObjectError, read_object};
 use crate::kube::stored_value::find_encryption_key;
+use crate::observe::keys::{ValueSource, label_key};
 use crate::ops::prelude::*;
 use crate::report::VariableRecord;
 use crate::rpc::{ignore_denial, name_revision_argument};

@@ -2,12 +2,12 @@
 
 use super::ScopeRequest;
 use crate::change::actions::{CheckObject, DeleteKeys, PutKey};
-use crate::change::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
 use crate::change::observe_keys::{select_keys, suggest_for_encrypted};
 use crate::codes;
 use crate::kube::kind_names::name_of_resource;
 use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
 use crate::kube::stored_value::{describe_storage_format, is_corrupt};
+use crate::observe::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
 use crate::ops::prelude::*;
 
 args! {

@@ -8,11 +8,11 @@ mod problems;
 
 use crate::args::{Args as _, complete_args};
 use crate::caller_dirs::CallerDirs;
-use crate::change::diagnosis::FindingCode;
 use crate::change::engine::lock::{LocalLock, MaintenanceLock};
-use crate::change::guard::RefusalCode;
-use crate::change::unreachable_cluster::find_other_members;
 use crate::event::StepOutcome;
+use crate::observe::diagnosis::FindingCode;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::unreachable_cluster::find_other_members;
 use crate::ops::doctor::{check_sample, describe_backup_result, describe_backup_time};
 use crate::ops::prelude::*;
 use crate::profile::{Profile, ProfileError, discover_endpoints};

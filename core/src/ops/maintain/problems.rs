@@ -9,10 +9,10 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::caller_dirs::CallerDirs;
-use crate::change::diagnosis::FindingCode;
-use crate::change::diagnosis::facts::ClusterFacts;
-use crate::change::diagnosis::finding::ClusterFinding;
 use crate::file::{FileWriteError, NewFile, to_hex};
+use crate::observe::diagnosis::FindingCode;
+use crate::observe::diagnosis::facts::ClusterFacts;
+use crate::observe::diagnosis::finding::ClusterFinding;
 use crate::ops::prelude::*;
 use crate::reading::ReadingFinding;
 use crate::releases::ReleaseSeverity;

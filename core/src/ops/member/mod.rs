@@ -5,9 +5,9 @@ pub(crate) mod replace;
 use super::prelude::*;
 use crate::change::actions::disarm_alarm::plan_disarming;
 use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
-use crate::change::view::MemberRole;
 use crate::endpoint::parse_peer_urls;
 use crate::member::check_member_name;
+use crate::observe::view::MemberRole;
 
 choice! {
     /// Whether a member has ever started.

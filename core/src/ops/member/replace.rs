@@ -7,14 +7,15 @@ use crate::change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
     StartMember, StopMember,
 };
-use crate::change::guard::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
-use crate::change::hash::compare_for_plan;
 use crate::change::hosts::{NoHostDriver, observe_member_hosts};
-use crate::change::view::{MemberVerdict, same_urls};
-use crate::change::{HostAccess, HostClosures, HostRequirements, PlanStep};
+use crate::change::{HostClosures, HostRequirements, PlanStep};
 use crate::endpoint::parse_peer_urls;
 use crate::host::{DataOwner, HostProcessState, MemberDriver};
 use crate::member::{NoSuchMember, check_member_name};
+use crate::observe::HostAccess;
+use crate::observe::hash::compare_for_plan;
+use crate::observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
+use crate::observe::view::{MemberVerdict, same_urls};
 use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
 use crate::units::ClosureId;

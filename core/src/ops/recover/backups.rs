@@ -3,11 +3,11 @@
 use crate::backup::hints::warn_of_losses;
 use crate::backup::point_in_time::open_newest;
 use crate::backup::{BackupLocation, BackupRepository};
-use crate::change::recovery::data_copy::DatabaseFacts;
-use crate::change::recovery::gather::{GatheredEvidence, read_database};
 use crate::change::recovery::planner::{BackupCopy, ReplacedData};
-use crate::change::recovery::states::ClusterDiagnosis;
-use crate::change::recovery::{compare_files, compare_with_serving};
+use crate::observe::state::data_copy::{DataCopy, DatabaseFacts};
+use crate::observe::state::gather::{GatheredEvidence, read_database};
+use crate::observe::state::states::ClusterDiagnosis;
+use crate::observe::state::{compare_files, compare_with_serving};
 use crate::ops::prelude::*;
 
 /// Opens a snapshot, or the newest state of a location, and checks it.
@@ -23,7 +23,13 @@ async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, Dat
 /// Opens the snapshot that an interrupted run was installing.
 pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced: ReplacedData) -> Result<BackupCopy> {
     let (file, facts) = open_backup(ctx, path).await?;
-    Ok(BackupCopy { file, revision: facts.revision, continues_best: true, installed_over: Some(replaced) })
+    Ok(BackupCopy {
+        file,
+        revision: facts.revision,
+        continues_best: true,
+        installed_over: Some(replaced),
+        later_log: None,
+    })
 }
 
 /// Finds a backup that may have more than the disks. That of the profile is not considered while a quorum serves.
@@ -45,6 +51,9 @@ pub(super) async fn find_backup(
             return Ok(None);
         }
         let (file, facts) = open_backup(ctx, &path).await?;
+        if named.is_none() && own.is_none() && !is_of_cluster(&facts, diagnosis) {
+            return Err(ForeignBackup { path: file }.into());
+        }
         let mut continues_best = false;
         if let Some((best, own)) = own.filter(|(_, own)| facts.revision > own.revision) {
             let local = gathered.files.get(best.at).and_then(|files| files.database.as_deref());
@@ -62,10 +71,15 @@ pub(super) async fn find_backup(
                 ));
             }
         }
-        if continues_best || own.is_none() {
+        // The copy that a WAL is applied to would be the decrypted backup on a disk. A state from a change log has no Raft index.
+        let is_plain = crate::data_source::split_point_in_time(&file).is_none()
+            && !file_source::read_file(ctx, "backup", &file, |image| Ok(image.database_file().is_secret())).await?;
+        let (revision, later_log) =
+            (facts.revision, (own.is_none() && is_plain).then(|| find_later_log(facts, diagnosis)).flatten());
+        if continues_best || own.is_none() && later_log.is_none() {
             warn_of_losses(ctx, &file).await;
         }
-        Ok::<_, Error>(Some(BackupCopy { file, revision: facts.revision, continues_best, installed_over: None }))
+        Ok::<_, Error>(Some(BackupCopy { file, revision, continues_best, installed_over: None, later_log }))
     };
     match compare.await {
         // A storage service that is down too must not keep the members from starting.
@@ -79,6 +93,35 @@ pub(super) async fn find_backup(
         }
         found => found.map_err(|error| error.with_renamed_argument("file", "backup")),
     }
+}
+
+/// Returns true if a backup has one of the members: by its ID or a peer URL, or by its name if no URL is known.
+fn is_of_cluster(backup: &DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> bool {
+    diagnosis.members.iter().any(|own| {
+        backup.members.iter().any(|stored| {
+            own.owner.is_some_and(|owner| owner.member == stored.id)
+                || stored.peer_urls.iter().any(|url| own.peer_urls.contains(url))
+                || own.peer_urls.is_empty() && stored.name == own.name
+        })
+    })
+}
+
+/// Finds the member whose WAL has the most writes for a backup of its cluster.
+fn find_later_log(backup: DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
+    let (ids, base) =
+        (backup.members.iter().map(|member| member.id).collect::<Vec<_>>(), DataCopy::of_snapshot(backup));
+    let own = diagnosis.members.iter().filter(|it| it.owner.is_some_and(|owner| ids.contains(&owner.member)));
+    let logs =
+        own.filter_map(|it| Some((it.copy.filter(|copy| copy.count_writes_after(&base) > 0)?.position(), &it.name)));
+    logs.max().map(|(_, name)| name.clone())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("no disk has a valid database, and the backup {} has none of these members, so it may be of another cluster", path.display())]
+#[info(code = "other_cluster", sent = SendState::Never)]
+#[help("check `backups` in the profile. To restore that backup anyway, pass it with `--backup`")]
+struct ForeignBackup {
+    path: PathBuf,
 }
 
 /// Returns true if a location has a backup above a revision, by its metadata alone.

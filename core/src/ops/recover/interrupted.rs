@@ -8,10 +8,10 @@ use crate::change::actions::restore_cluster::RestoreStep;
 use crate::change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunRecord, list_runs};
-use crate::change::recovery::evidence::ClusterEvidence;
-use crate::change::recovery::gather::UNKNOWN_CLUSTER;
 use crate::change::recovery::planner::{JoiningMember, ReplacedData};
-use crate::change::revision_samples::descendants;
+use crate::observe::revision_samples::descendants;
+use crate::observe::state::evidence::ClusterEvidence;
+use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::ops::prelude::*;
 
 /// Finds the interrupted recovery that this one continues: that of `change resume`, or else the last run for the cluster.

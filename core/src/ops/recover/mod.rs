@@ -11,21 +11,24 @@ use crate::args::{Args as _, complete_args};
 use crate::change::actions::recover_cluster::{RecoveryStep, find_programs};
 use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
 use crate::change::actions::save_snapshot::new_snapshot_path;
-use crate::change::diagnosis::refusals::add_refusals;
 use crate::change::engine::journal::RunRecord;
 use crate::change::engine::lock::LocalLock;
 use crate::change::engine::{ClusterChanged, run_on_hosts};
-use crate::change::guard::{PlanRefused, RefusalCode};
+use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::advise_on_member;
-use crate::change::recovery::gather::{GatheredEvidence, gather_evidence};
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::states::ClusterDiagnosis;
+use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
-use crate::change::revision_samples::descendants;
 use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
 use crate::codes;
 use crate::context::ResumeState;
+use crate::observe::diagnosis::facts::{ClusterFacts, add_quotas};
+use crate::observe::diagnosis::finding::is_nearly_full;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::revision_samples::descendants;
+use crate::observe::state::gather::{GatheredEvidence, gather_evidence, read_database};
+use crate::observe::state::states::ClusterDiagnosis;
 use crate::rpc::AlarmKind;
 
 args! {
@@ -95,6 +98,7 @@ impl Operation for ClusterRecover {
             options,
             start: Instant::now(),
             done: None,
+            has_new_cluster: false,
             advice: Vec::new(),
             plans: Vec::new(),
         };
@@ -113,6 +117,7 @@ struct RecoveryRun {
     start: Instant,
     /// The steps of the rounds so far.
     done: Option<ChangeReport>,
+    has_new_cluster: bool,
     /// What the operator has to know about those rounds.
     advice: Vec<String>,
     /// The steps that each round has planned, and its error.
@@ -171,6 +176,12 @@ impl RecoveryRun {
             }
             Ok(report) => {
                 self.advice.extend(new.iter().flat_map(|new| describe_new_cluster(outer, new, &recovery)));
+                let learners = view.join_names(|it| it.member.is_learner && new.is_some());
+                self.advice.extend(
+                    (!learners.is_empty())
+                        .then(|| format!("the new cluster lacks the learners {learners}; see `member add`")),
+                );
+                self.has_new_cluster |= new.is_some();
                 self.add_report(report);
                 self.plans.push((steps, None));
             }
@@ -254,7 +265,7 @@ impl RecoveryRun {
         (recovery, request): (&RecoveryPlan, &RecoveryRequest),
     ) -> Result<Option<ClusterRestore>> {
         let Some((data, members)) = &recovery.new_cluster else { return Ok(None) };
-        let (view, etcd) = (&gathered.evidence.view, self.args.etcd.clone());
+        let (view, mut etcd) = (&gathered.evidence.view, self.args.etcd.clone());
         let (source, file, revision, size, reason) = match data {
             NewData::Backup(backup) => {
                 let size = file_source::read_file(ctx, "backup", &backup.file, |image| Ok(image.file_length())).await?;
@@ -263,14 +274,32 @@ impl RecoveryRun {
                     backup.file.display(),
                     backup.revision
                 );
-                ("the backup".to_owned(), backup.file.clone(), backup.revision, size, reason)
+                match &backup.later_log {
+                    Some(name) => {
+                        let reason = format!(
+                            "no disk has a valid database; the WAL of {name} has later writes for {}",
+                            backup.file.display()
+                        );
+                        (
+                            name.clone(),
+                            new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
+                            backup.revision,
+                            size,
+                            reason,
+                        )
+                    }
+                    None => ("the backup".to_owned(), backup.file.clone(), backup.revision, size, reason),
+                }
             }
             NewData::Disk { database, log } => {
                 let missing = || Error::internal("the best copy has no database");
                 let (best, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or_else(missing)?;
                 let (own, tail) = best.copy.zip(log.copy).ok_or_else(missing)?;
-                if tail.count_writes_after(own) > 0 {
-                    find_programs(ctx, best, etcd.as_deref()).await?;
+                // The binary of a process is not found any more once that has been stopped.
+                match find_programs(ctx, (&best.name, own), etcd.as_deref()).await {
+                    Ok(found) => etcd = etcd.or(found.into_iter().next().map(|program| program.path)),
+                    Err(error) if tail.count_writes_after(own) > 0 => return Err(error),
+                    Err(_) => {}
                 }
                 let local = gathered.files.get(*database).and_then(|files| files.database.as_ref()?.metadata().ok());
                 let size = local
@@ -298,10 +327,15 @@ impl RecoveryRun {
         };
         let mut initial_cluster = Vec::new();
         for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
-            if member.peer_urls.is_empty() {
+            let mut peer_urls = member.peer_urls.clone();
+            if let (true, NewData::Backup(backup)) = (peer_urls.is_empty(), data) {
+                let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
+                peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
+            }
+            if peer_urls.is_empty() {
                 return Err(PeerUrlsUnknown { member: member.name.clone() }.into());
             }
-            initial_cluster.extend(member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+            initial_cluster.extend(peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
         }
         let earlier =
             request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| it.clusters.clone());
@@ -357,18 +391,27 @@ impl RecoveryRun {
         }
         if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
             let (number, reason) =
-                (crate::change::report::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
+                (crate::observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
             last.plan.push(PlannedStep {
                 number,
                 step: "recover_space".to_owned(),
                 target: String::new(),
                 reason: reason.to_owned(),
             });
-        } else if has_alarm(AlarmKind::NoSpace) && view.has_quorum() {
-            let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().collect();
-            let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
-            let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
-            let space = Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await?;
+        } else if view.has_quorum()
+            && (has_alarm(AlarmKind::NoSpace) || self.has_new_cluster && is_full(ctx, view).await)
+        {
+            let free_space = async || {
+                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().collect();
+                let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
+                let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+                Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
+            };
+            let space = match free_space().await {
+                // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
+                Err(error) if error.code() == codes::NOSPACE && self.has_new_cluster => free_space().await?,
+                space => space?,
+            };
             last.after = space.after.clone();
             self.add_report(space);
         }
@@ -397,6 +440,15 @@ impl RecoveryRun {
     }
 }
 
+/// Returns true if the next writes may raise an alarm. A new cluster has none of the old one's.
+async fn is_full(ctx: &CallContext<'_>, view: &ClusterView) -> bool {
+    let mut facts = ClusterFacts::from_view(view);
+    add_quotas(ctx, &mut facts).await;
+    facts.each_member().any(|(member, known)| {
+        facts.size_and_quota(member, known).is_some_and(|(size, quota)| is_nearly_full(size, quota))
+    })
+}
+
 /// Describes each member that is not healthy, except those at some positions.
 fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
     let shown =
@@ -419,7 +471,7 @@ fn report_refusal(plan: ChangePlan, diagnosis: &ClusterDiagnosis<'_>, refused: P
 fn describe_new_cluster(ctx: &CallContext<'_>, new: &ClusterRestore, recovery: &RecoveryPlan) -> Vec<String> {
     let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
     let origin = match &recovery.new_cluster {
-        Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() => {
+        Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
             format!("the cluster was restored from {file}, and lacks all writes after its revision {}", backup.revision)
         }
         _ => format!(

@@ -4,9 +4,9 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::PageContent;
 use super::commands::complete_command;
-use crate::change::diagnosis::DoctorRow;
-use crate::change::diagnosis::checks::list_used_cas;
-use crate::change::diagnosis::facts::{ClusterFacts, Fact};
+use crate::observe::diagnosis::DoctorRow;
+use crate::observe::diagnosis::checks::list_used_cas;
+use crate::observe::diagnosis::facts::{ClusterFacts, Fact};
 use crate::operation::Operation;
 use crate::ops::backup::list::BackupRow;
 use crate::ops::change::ChangeRunRow;

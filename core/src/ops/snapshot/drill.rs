@@ -4,8 +4,6 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::change::actions::restore_cluster::ClusterCheck;
-use crate::change::hash::{self, DataConsistency};
-use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::Result;
@@ -16,6 +14,9 @@ use crate::format::leases::read_leases;
 use crate::format::snapshot_stats::{SnapshotStats, read_snapshot_stats};
 use crate::format::store::open_store;
 use crate::format::view::read_key_history;
+use crate::observe::hash;
+use crate::observe::hash::DataConsistency;
+use crate::observe::{ClusterView, ObserveDepth, observe_cluster};
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::sandbox::run_on_sandbox;

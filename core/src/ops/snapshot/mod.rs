@@ -6,9 +6,9 @@ pub mod restore;
 pub mod verify;
 
 use crate::change::actions::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
-use crate::change::observe_servers;
 use crate::file::NewFile;
 use crate::format::snapshot_stats::read_snapshot_stats;
+use crate::observe::observe_servers;
 use crate::ops::prelude::*;
 
 args! {

@@ -8,8 +8,6 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use crate::change::hash::{HASH_TIMEOUT, compare_members};
-use crate::change::{ClusterView, ObserveDepth, observe_cluster};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Result};
@@ -23,6 +21,8 @@ use crate::format::snapshot_stats::read_snapshot_stats;
 use crate::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
 use crate::format::v2::{V2Store, is_v2_store_used};
 use crate::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
+use crate::observe::hash::{HASH_TIMEOUT, compare_members};
+use crate::observe::{ClusterView, ObserveDepth, observe_cluster};
 use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
 

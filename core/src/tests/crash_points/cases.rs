@@ -3,11 +3,12 @@
 use super::model_cluster::{ModelCluster, ModelHostAccess};
 use crate::args::{Args, ParamList, complete_args};
 use crate::caller_dirs::CallerDirs;
-use crate::change::guard::RefusalCode;
-use crate::change::{ChangeArgs, ChangePlan, ClusterChange, ClusterView, add_resume_inputs, plan_change};
+use crate::change::{ChangeArgs, ChangePlan, ClusterChange, add_resume_inputs, plan_change};
 use crate::context::ResumeState;
 use crate::error::Result;
 use crate::id::MemberId;
+use crate::observe::ClusterView;
+use crate::observe::refusal::RefusalCode;
 use crate::ops::alarm::AlarmDisarm;
 use crate::ops::auth::AuthDisable;
 use crate::ops::compact::CompactOperation;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::change::ChangeAction;
-use crate::change::actions::revoke_lease::LeaseView;
 use crate::change::actions::{RestartMember, StopMember};
 use crate::change::exhaustive::{ActionSamples, TestMemberState, build_member};
-use crate::change::keys::{NewValue, ObservedKeys};
-use crate::change::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::host::{DataOwner, HostProcessState, HostView};
 use crate::id::{LeaseId, MemberId, Revision};
 use crate::member::Member;
+use crate::observe::inputs::LeaseView;
+use crate::observe::keys::{NewValue, ObservedKeys};
+use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
 use crate::ops::user::tests::view_with_users;
 use crate::rpc::{Alarm, AlarmKind};
 use crate::tests::views::{data_of, host, view};

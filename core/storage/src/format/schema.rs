@@ -54,7 +54,8 @@ pub struct ClusterRecords {
     pub alarms: Vec<Alarm>,
     /// True if authentication is enabled.
     pub auth_enabled: Option<bool>,
-    auth_revision: Option<u64>,
+    /// It rises with each change of a user or a role.
+    pub auth_revision: Option<u64>,
     pub users: Vec<UserRecord>,
     pub roles: Vec<RoleRecord>,
     /// Number of leases.

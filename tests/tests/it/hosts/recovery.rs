@@ -16,6 +16,8 @@ use super::hosted_cluster::{HostKind, HostedCluster};
 #[case::remote_scripts("3.4", HostKind::RemoteScript)]
 fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case] kind: HostKind) {
     let fleet = HostedCluster::start(version, SandboxOptions::default(), kind);
+    // These pods have no images in which the binary could be found.
+    let etcd = matches!(kind, HostKind::Pod | HostKind::RemotePod).then(|| fleet.cluster.tools.program("etcd"));
     let signal =
         |name: &str, signal| kill_process(Pid::from_raw(fleet.process_id(name).unwrap()).unwrap(), signal).unwrap();
     // A kubelet or systemd starts the member again, without its data.
@@ -30,7 +32,7 @@ fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case
         fleet.cluster.run_etcdctl_on("infra1", &["put", key, "v"]);
         wiped.iter().for_each(|name| wipe(name));
         signal("infra1", Signal::STOP);
-        let report = fleet.call("cluster recover", json!({})).unwrap();
+        let report = fleet.call("cluster recover", json!({ "etcd": etcd })).unwrap();
         assert!(report["ok"] == true && get_column(&report["steps"], "step").contains(&&json!(step)), "{report:#}");
         for name in fleet.member_names() {
             assert_eq!(fleet.cluster.run_etcdctl_on(name, &["get", key, "--print-value-only"]), "v\n");

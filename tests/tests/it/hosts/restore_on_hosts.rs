@@ -25,10 +25,17 @@ fn a_cluster_is_restored_on_its_machines() {
         fleet.corrupt_database("infra1");
         fleet.corrupt_database("infra2");
         let old = fleet.process_id("infra3").unwrap();
+        let refused = fleet.call("restore cluster", json!({ "file": file })).unwrap_err();
+        assert_eq!(refused.code(), "newer_data", "{refused:?}");
         let report = match setup.index % 2 {
-            0 => fleet.run_nu(&format!("etcd snapshot restore plan {} --hosts --profile prod", file.display())),
-            _ => fleet
-                .run_rhai(&format!("etcd.snapshot_restore_plan({:?}, #{{ hosts: true }})", file.display().to_string())),
+            0 => fleet.run_nu(&format!(
+                "etcd snapshot restore plan {} --hosts --allow newer_data --profile prod",
+                file.display()
+            )),
+            _ => fleet.run_rhai(&format!(
+                "etcd.snapshot_restore_plan({:?}, #{{ hosts: true, allow: [\"newer_data\"] }})",
+                file.display().to_string()
+            )),
         };
         assert_eq!(report["ok"], true, "{report}");
         let members = report["members"].as_array().unwrap();

@@ -44,7 +44,7 @@ fn stopped_members_are_started_and_not_replaced_by_an_older_snapshot() {
         let quorum = fleet.call("quorum", json!({})).unwrap();
         assert_eq!((&quorum["verdict"], &quorum["voters"]), (&json!("no_quorum"), &json!(3)), "{quorum}");
         let error = fleet.call("member list", json!({})).unwrap_err();
-        assert!(error.help().is_some_and(|help| help.contains("rolling-restart")), "{error:?}");
+        assert!(error.help().is_some_and(|help| help.contains("`cluster recover`")), "{error:?}");
 
         let dry = fleet.call("rolling-restart", json!({ "dry_run": true })).unwrap();
         assert_eq!(

@@ -37,9 +37,9 @@ fn health_doctor_and_the_dry_run_show_one_diagnosis() {
     // A check reads the disks only within its time limit, which a busy machine may exceed.
     let check = |name: &str| {
         etcdsh_tests::wait_until("the disks were read", || {
-            Some(cluster.call(name, json!({})).unwrap())
-                .filter(|it| ["corrupt_wal", "WAL is corrupt"].iter().any(|text| it.to_string().contains(text)))
-                .ok_or_else(String::new)
+            let result = cluster.call(name, json!({})).unwrap();
+            let text = result.to_string();
+            if text.contains("corrupt_wal") || text.contains("WAL is corrupt") { Ok(result) } else { Err(text) }
         })
     };
     let (before, health) = (pids().collect::<Vec<_>>(), check("health"));
@@ -198,4 +198,33 @@ fn lock_keys_are_not_newer_data() {
     assert!(cluster.call("quorum", json!({})).unwrap()["revision"].as_i64() > saved["revision"].as_i64());
     cluster.kill(&["infra2", "infra3"]);
     cluster.call("restore cluster", json!({ "file": file, "dry_run": true, "allow": ["member_answers"] })).unwrap();
+}
+
+#[rstest]
+fn wal_without_a_database_continues_the_backup(#[values("3.4", "3.6")] version: &str) {
+    let broken = break_cluster(version, &[CorruptDatabase]);
+    assert_eq!(broken.recover(json!({})).unwrap()["ok"], true);
+    assert!(broken.read_healthy_keys().contains_key("/key/last"));
+}
+
+#[test]
+fn learner_does_not_keep_the_members_from_starting() {
+    let broken = break_cluster("3.6", &[Nothing; 3]);
+    let cluster = &broken.cluster;
+    cluster.call("member add", json!({ "name": "extra", "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
+    cluster.kill(&["infra2", "infra3"]);
+    cluster.call("sandbox wipe", json!({ "member": "infra2" })).unwrap();
+    let report = broken.recover(json!({})).unwrap();
+    assert!(report["ok"] == false && read_summary(&report).contains("only one learner"), "{report:#}");
+    cluster.run_etcdctl_on("infra3", &["put", "k", "v"]);
+}
+
+#[test]
+fn restore_refuses_to_drop_newer_users() {
+    let broken = break_cluster("3.6", &[Nothing]);
+    let (cluster, file) = (&broken.cluster, broken.cluster.home().join("a.db"));
+    cluster.call("snapshot save", json!({ "path": file })).unwrap();
+    cluster.run_etcdctl(&["role", "add", "reader"]);
+    cluster.call("sandbox stop", json!({ "keep": true })).unwrap();
+    assert_eq!(cluster.call("restore cluster", json!({ "file": file })).unwrap_err().code(), "newer_data");
 }

@@ -130,7 +130,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     cluster.kill(&["infra1", "infra3"]);
     // The data directories are intact, so starting the members loses nothing.
     let (code, refused) = run_and_read(true, &[directory]);
-    assert!(code == Some(1) && names_operation(&refused, "rolling-restart"), "{refused}");
+    assert!(code == Some(1) && names_operation(&refused, "cluster recover"), "{refused}");
     let allow = ["--allow", "newer_data"];
     let run_and_read = |dry: bool, args: &[&str]| run_and_read(dry, &[args, &allow[..]].concat());
     let list_members = || cluster.call("sandbox list", json!({})).unwrap();

@@ -13,12 +13,8 @@ use crate::change::actions::restore_cluster::{
 use crate::change::engine::journal::list_runs;
 use crate::change::engine::lock::LocalLock;
 use crate::change::engine::run_on_hosts;
-use crate::change::guard::RefusalCode;
 use crate::change::hosts::run_on_all;
-use crate::change::view::{MemberView, quorum_of, same_urls};
-use crate::change::{
-    ChangeOptions, ChangePlan, ChangeReport, ClusterView, ObserveDepth, observe_cluster, revision_samples,
-};
+use crate::change::{ChangeOptions, ChangePlan, ChangeReport};
 use crate::codes;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
@@ -28,6 +24,9 @@ use crate::file_source;
 use crate::host::{DataOwner, HostView, HostWork, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::view::{MemberView, quorum_of, same_urls};
+use crate::observe::{ClusterView, ObserveDepth, observe_cluster, revision_samples};
 use crate::ops::snapshot::drill::{check_wait, find_target_version};
 use crate::restore::check_free_space;
 use crate::units::{escape_word, quote_argument};
@@ -500,6 +499,9 @@ pub(super) enum RestoreRefusal {
 }
 
 fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapshot: Revision) -> String {
+    if revision <= snapshot && pending == 0 {
+        return format!("{member} has newer users or roles than the snapshot");
+    }
     let pending = if pending > 0 { format!(" and {pending} later writes in its WAL") } else { String::new() };
     format!("{member} has revision {revision}{pending}, newer than revision {snapshot} of the snapshot")
 }
@@ -531,8 +533,8 @@ mod tests {
     use crate::change::actions::restore_cluster::{RestoreIncomplete, RestoreObstacle};
     use crate::change::exhaustive::TestMemberState::{self, Cut, Down, Unstarted};
     use crate::change::exhaustive::{build_member, build_view};
-    use crate::change::view::MemberFailure;
     use crate::host::HostError;
+    use crate::observe::view::MemberFailure;
     use crate::tests::summarize_errors;
 
     fn view(states: [TestMemberState; 3]) -> ClusterView {

@@ -13,8 +13,8 @@ use std::os::unix::fs::MetadataExt;
 
 use crate::backup::hints::warn_of_losses;
 use crate::change::actions::restore_cluster::check_urls_free;
-use crate::change::revision_samples::record_restore;
 use crate::context::PointInTime;
+use crate::observe::revision_samples::record_restore;
 use crate::ops::prelude::*;
 use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 use crate::units::format_with_local_time;

@@ -4,7 +4,6 @@ use super::hosts::{RestoreRefusal, list_hosts};
 use super::plan::{PlannedRestore, RestoreRefusalCode};
 use crate::change::actions::checks::PROBE_KEY;
 use crate::change::engine::lock::LOCK_KEY;
-use crate::change::revision_samples::find_first_revision;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file::StagingDir;
@@ -13,6 +12,7 @@ use crate::format::bolt::BoltFile;
 use crate::format::mvcc::for_each_row;
 use crate::host::{CopiedPart, DataOwner, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
+use crate::observe::revision_samples::find_first_revision;
 
 /// The keys that etcdsh itself writes. Nothing is lost with them.
 const OWN_KEYS: [&str; 2] = [LOCK_KEY, PROBE_KEY];
@@ -107,7 +107,9 @@ impl PlannedRestore {
             let (writes, behind) = (host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?, -ahead);
             pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
         }
-        let (is_newer, member) = (is_ahead || pending > 0, host.member_name().to_owned());
+        // Users and roles change without a revision.
+        let has_newer_users = stored.auth_revision > self.checked.records.auth_revision.max(Some(1));
+        let (is_newer, member) = (is_ahead || pending > 0 || has_newer_users, host.member_name().to_owned());
         Ok(Some(MemberData { is_newer, revision: stored.revision, pending, member, limit }))
     }
 }

@@ -12,13 +12,13 @@ use crate::change::actions::restore_cluster::{
     ClusterCheck, ClusterRestore, RestoreMember, RestoreProgress, check_urls_free,
 };
 use crate::change::engine::journal::RunRecord;
-use crate::change::hosts::find_driver;
-use crate::change::view::same_urls;
 use crate::codes;
 use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use crate::format::check::{FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::member::find_local_only;
+use crate::observe::hosts::find_driver;
+use crate::observe::view::same_urls;
 use crate::ops::prelude::*;
 use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use crate::value::to_value;

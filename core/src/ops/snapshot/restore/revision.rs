@@ -11,7 +11,6 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 
 use crate::backup::hints::RestoreSource;
-use crate::change::{ClusterView, revision_samples};
 use crate::context::CallContext;
 use crate::data_source::split_point_in_time;
 use crate::error::Error;
@@ -21,6 +20,7 @@ use crate::file::to_hex;
 use crate::file_source;
 use crate::host::{DataOwner, read_wal_owner};
 use crate::id::Revision;
+use crate::observe::{ClusterView, revision_samples};
 use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
 use crate::version::Version;
 

@@ -1,0 +1,74 @@
+//! What is observed for the plan of one change only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::keys::{NewValue, ObservedKeys};
+use super::view::DataComparison;
+use crate::format::schema::PermissionRecord;
+use crate::id::{LeaseId, MemberId};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PlanInputs {
+    /// The speed of the last defragmentation measured on this host, in bytes a second.
+    pub copy_speed: Option<i64>,
+    /// The largest consumer of space, for messages.
+    pub largest_consumer: Option<String>,
+    /// Set if the database sizes are current. Freed pages appear only after some writes.
+    pub sizes_are_current: bool,
+    /// The advice for a quota that is filled by current keys.
+    pub remedy: Option<String>,
+    /// The size of all current keys in bytes, if all were read.
+    pub live: Option<i64>,
+    /// The members that the interrupted run removed, or may have removed.
+    pub removed: Vec<MemberId>,
+    /// The member that the interrupted run took down, if it does not serve.
+    pub taken_down: Option<MemberId>,
+    /// The result of comparing the members' data, if the plan depends on it.
+    pub comparison: Option<DataComparison>,
+    /// The keys that the plan is about.
+    pub keys: Option<ObservedKeys>,
+    pub new_value: Option<NewValue>,
+    /// The action that reverts an earlier run, as a journal has it.
+    pub reversal: Option<serde_json::Value>,
+    /// The users and roles, if the plan changes them.
+    pub access: Option<AccessView>,
+    /// The lease that the plan revokes.
+    pub lease: Option<LeaseView>,
+}
+
+/// The users and roles of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+pub struct AccessView {
+    /// Set if authentication is enabled.
+    pub auth_enabled: bool,
+    /// The roles of each user.
+    pub users: BTreeMap<String, Vec<String>>,
+    /// The permissions of each role.
+    pub roles: BTreeMap<String, Vec<PermissionRecord>>,
+    /// The user of this connection.
+    pub caller: Option<String>,
+    /// The common name of this connection's certificate, if it has no user.
+    pub(crate) certificate: Option<String>,
+    /// The storage prefixes of Kubernetes, if the change can take access away.
+    pub(crate) kubernetes: BTreeSet<Vec<u8>>,
+    /// The result of checking the caller's password, if it was checked.
+    #[serde(skip)]
+    pub(crate) login: Option<LoginCheck>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LoginCheck {
+    Accepted,
+    WrongPassword,
+    /// The user has no password.
+    NoPassword,
+    /// The password could not be checked.
+    Unknown(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaseView {
+    pub id: LeaseId,
+    /// The keys that are attached to it; none if the lease does not exist.
+    pub keys: Option<Vec<Vec<u8>>>,
+}

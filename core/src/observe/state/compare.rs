@@ -1,0 +1,185 @@
+//! Compares the data of all members, pair by pair: serving members by their hashes, and the others by the copies of their databases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use super::data_copy::DatabaseFacts;
+use super::evidence::{ClusterEvidence, MemberEvidence};
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::file_source::read_file;
+use crate::format::hashkv::compute_hashkv;
+use crate::format::history_digest::{HistoryDigest, HistoryMatch};
+use crate::format::mvcc::for_each_row;
+use crate::id::Revision;
+use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, compare_members};
+use crate::rpc::{RangeQuery, ReadConsistency};
+
+async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Revision, compacted: Option<Revision>) -> Option<u32> {
+    let compacted = compacted.map(|compacted| compacted.0);
+    read_file(ctx, "file", path, move |image| compute_hashkv(image, Some(revision.0), compacted))
+        .await
+        .ok()
+        .map(|it| it.hash)
+}
+
+/// Returns whether two databases have the same data at the newest revision that both have; none if that cannot be told.
+pub(crate) async fn compare_files(ctx: &CallContext<'_>, mut both: [(&Path, &DatabaseFacts); 2]) -> Option<bool> {
+    both.sort_by_key(|(_, facts)| facts.revision);
+    let [(older, old), (newer, new)] = both;
+    let compacted = old.compacted.max(new.compacted);
+    if compacted <= Some(old.revision) {
+        let first = hash_file(ctx, older, old.revision, compacted).await?;
+        return Some(first == hash_file(ctx, newer, old.revision, compacted).await?);
+    }
+    let digest = read_file(ctx, "file", older, HistoryDigest::read).await.ok()?;
+    match read_file(ctx, "file", newer, move |image| digest.compare_with(image)).await.ok()? {
+        HistoryMatch::Differs => Some(false),
+        HistoryMatch::SameRows => Some(true),
+        _ => None,
+    }
+}
+
+/// Compares a database with a serving member.
+pub(crate) async fn compare_with_serving(
+    ctx: &CallContext<'_>,
+    (path, facts): (&Path, &DatabaseFacts),
+    member: &MemberEvidence,
+) -> Option<bool> {
+    let view = member.view.as_ref()?;
+    let revision = facts.revision.min(view.known_status()?.revision);
+    let node = ctx.require_cluster().ok()?.node(view.endpoint.as_ref()?).ok()?;
+    let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await.ok()?;
+    // At the compacted revision, a member repeats an older hash.
+    if live.compact_revision >= Some(revision)
+        || live.compact_revision < facts.compacted
+        || live.member_id != view.member.id
+    {
+        return None;
+    }
+    Some(hash_file(ctx, path, revision, live.compact_revision).await? == live.hash)
+}
+
+/// Compares the members that are serving with each other.
+async fn compare_serving(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Result<BTreeMap<(usize, usize), bool>> {
+    let mut found = BTreeMap::new();
+    let serving = || evidence.members.iter().enumerate().filter(|(_, member)| member.is_serving);
+    let mut view = evidence.view.clone();
+    let is_serving = |id| serving().any(|(_, it)| it.view.as_ref().is_some_and(|view| view.member.id == id));
+    view.members.iter_mut().filter(|it| !is_serving(it.member.id)).for_each(|it| it.status = None);
+    if serving().count() < 2 {
+        return Ok(found);
+    }
+    let Ok(report) = compare_members(ctx, ctx.require_cluster()?, &view, None, HASH_TIMEOUT).await else {
+        return Ok(found);
+    };
+    let find_row = |member: &MemberEvidence| {
+        let id = member.view.as_ref()?.member.id;
+        report.members.iter().find(|row| row.member_id == Some(id))
+    };
+    let rows: Vec<_> = serving().filter_map(|(at, member)| Some((at, find_row(member)?))).collect();
+    for ((a, first), (b, second)) in rows.iter().flat_map(|one| rows.iter().map(move |other| (one, other))) {
+        let is_minority =
+            [first, second].map(|row| row.name.as_ref().is_some_and(|name| report.minority.contains(name)));
+        let is_same = match first.hash.zip(second.hash).filter(|_| first.comparable && second.comparable) {
+            _ if is_minority == [true, false] || is_minority == [false, true] => Some(false),
+            Some((one, other)) if one == other => Some(true),
+            Some(_) if report.verdict == DataConsistency::Divergent => Some(false),
+            _ => None,
+        };
+        found.extend(is_same.filter(|_| a < b).map(|is_same| ((*a, *b), is_same)));
+    }
+    Ok(found)
+}
+
+/// Compares all members of the cluster that hold data. `files` has the copies of their databases.
+pub(super) async fn compare_all(
+    ctx: &CallContext<'_>,
+    evidence: &ClusterEvidence,
+    files: &[Option<PathBuf>],
+) -> Result<BTreeMap<(usize, usize), bool>> {
+    let mut found = compare_serving(ctx, evidence).await?;
+    let find_facts = |member: &'_ MemberEvidence| {
+        let copy = member
+            .copy()
+            .filter(|it| !it.holds_nothing() && member.find_other_cluster(evidence.view.cluster_id).is_none());
+        copy?.database.clone().ok()
+    };
+    let all = evidence.members.iter().zip(files).enumerate();
+    let all: Vec<_> = all.filter_map(|(at, (member, file))| Some((at, member, file, find_facts(member)?))).collect();
+    for (a, _, file, facts) in &all {
+        let Some(own) = file.as_deref().map(|path| (path, facts)) else { continue };
+        for (b, member, file, other) in &all {
+            // Hashing blocks the writes of a member, so one stands for those with the same data.
+            let like = all
+                .iter()
+                .filter(|(at, it, ..)| it.is_serving && member.is_serving && found.get(&(*at, *b)) == Some(&true));
+            let known = like.filter_map(|(at, ..)| found.get(&(*a.min(at), *a.max(at)))).next().copied();
+            let is_same = match file {
+                Some(path) if a < b => compare_files(ctx, [own, (path, other)]).await,
+                None if known.is_none() => compare_with_serving(ctx, own, member).await,
+                _ => known,
+            };
+            found.extend(is_same.map(|is_same| ((*a.min(b), *a.max(b)), is_same)));
+        }
+    }
+    ctx.check_cancelled().map(|()| found)
+}
+
+/// The number of keys of a serving member that are compared with a disk.
+const SAMPLED_KEYS: i64 = 10_000;
+
+/// Returns whether a serving member has keys that a database lacks, although they were created before its revision. Unlike a hash, that
+/// outlasts a compaction, and tells another history from a changed value. A single such key may be a changed name.
+async fn has_other_keys(
+    ctx: &CallContext<'_>,
+    (path, last): (&Path, Revision),
+    member: &MemberEvidence,
+) -> Option<bool> {
+    let (cluster, consistency) = (ctx.require_cluster().ok()?, ReadConsistency::Serializable);
+    let query = RangeQuery {
+        key: vec![0],
+        end: vec![0],
+        revision: 0,
+        limit: SAMPLED_KEYS,
+        keys_only: true,
+        count_only: false,
+        consistency,
+    };
+    let node = cluster.node(member.view.as_ref()?.endpoint.as_ref()?).ok()?;
+    let live = node.read_range(&query, cluster.call_deadline()).await.ok()?.items.into_iter();
+    let mut lacking: BTreeSet<_> =
+        live.filter(|it| it.create_revision <= last).map(|it| (it.create_revision.0, it.key)).collect();
+    let (older, revisions) = (lacking.len(), lacking.iter().map(|(created, _)| *created).collect::<BTreeSet<_>>());
+    let count_lacking = move |image: &crate::format::bolt::BoltFile| {
+        for_each_row(image, None, |_, _, pair| {
+            if revisions.contains(&pair.created) {
+                lacking.remove(&(pair.created, pair.key.to_vec()));
+            }
+            !lacking.is_empty()
+        })?;
+        Ok(lacking.len())
+    };
+    let lacking = read_file(ctx, "file", path, count_lacking).await.ok()?;
+    Some(lacking > 1 || lacking == 1 && older == 1)
+}
+
+/// Marks the disks that have another history than the quorum. Members that have lost their data can form one with the same IDs.
+pub(super) async fn mark_other_histories(
+    ctx: &CallContext<'_>,
+    evidence: &mut ClusterEvidence,
+    files: &[Option<PathBuf>],
+) {
+    let serving = evidence.members.iter().enumerate().find(|(_, member)| member.is_serving && member.is_voter());
+    let Some((own, serving)) = serving.map(|(at, member)| (at, member.clone())) else { return };
+    for (at, file) in files.iter().enumerate().filter_map(|(at, file)| Some((at, file.as_deref()?))) {
+        let (is_same, cluster) = (evidence.is_same(own, at) == Some(true), evidence.view.cluster_id);
+        let member = evidence.members.get_mut(at).filter(|it| !is_same && it.find_other_cluster(cluster).is_none());
+        if let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = member
+            && let Ok(database) = &copy.database
+        {
+            copy.is_other_history = has_other_keys(ctx, (file, database.revision), &serving).await == Some(true);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The data of one member, and how the data of two members relate. Everything here is pure.
+
+use crate::format::wal::RaftLog;
+use crate::id::Revision;
+use crate::member::Member;
+use crate::version::Version;
+
+/// What a valid database says about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DatabaseFacts {
+    pub(crate) revision: Revision,
+    pub(crate) compacted: Option<Revision>,
+    /// The index of the last applied entry, and its term, which etcd 3.4 does not store.
+    pub(crate) applied: u64,
+    pub(crate) term: Option<u64>,
+    /// Unknown for a member that is serving.
+    pub(crate) keys: Option<u64>,
+    /// True if no key, user or lease was ever written.
+    pub(crate) is_unused: bool,
+    pub(crate) members: Vec<Member>,
+    /// The cluster version.
+    pub(crate) version: Option<Version>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DataCopy {
+    /// The error is the corruption.
+    pub(crate) database: Result<DatabaseFacts, String>,
+    pub(crate) log: RaftLog,
+    /// True if its keys show another history than that of the quorum. Their logs may have no entry in common that would show it.
+    pub(crate) is_other_history: bool,
+}
+
+impl DataCopy {
+    /// Returns a copy that is a database without a log.
+    pub(crate) fn of_snapshot(database: DatabaseFacts) -> Self {
+        // A log that ends before the database does not continue it.
+        DataCopy { database: Ok(database), log: RaftLog::default(), is_other_history: false }
+    }
+
+    /// Returns the database, if the log does not continue it. The copy is then the database alone.
+    pub(crate) fn find_lone_database(&self) -> Option<&DatabaseFacts> {
+        self.database.as_ref().ok().filter(|it| !(self.log.start..=self.log.last_index()).contains(&it.applied))
+    }
+
+    /// Returns the term and the index of its last entry. Raft elects no member with a lower position than a voter's own.
+    pub(crate) fn position(&self) -> (u64, u64) {
+        match self.find_lone_database() {
+            Some(database) => (database.term.unwrap_or(self.log.last_term), database.applied),
+            None => (self.log.last_term, self.log.last_index()),
+        }
+    }
+
+    /// Returns the last index that is known to be committed.
+    fn committed(&self) -> u64 {
+        let applied = self.database.as_ref().map_or(0, |database| database.applied);
+        applied.max(self.log.commit).min(self.position().1)
+    }
+
+    /// Returns an index after which no entry up to `last` is a write.
+    fn find_last_write(&self, last: u64) -> u64 {
+        match (self.log.start..=self.log.last_index()).contains(&last) {
+            true => self.log.list_writes().find(|index| *index <= last).unwrap_or(self.log.start),
+            false => last,
+        }
+    }
+
+    /// Returns true if the two logs have different entries at an index up to `last`.
+    fn differs_until(&self, other: &DataCopy, last: u64) -> bool {
+        let shared =
+            self.log.start.max(other.log.start) + 1..=last.min(self.log.last_index()).min(other.log.last_index());
+        let has_other_term = |database: &DatabaseFacts| {
+            database.applied <= last
+                && self.log.get(database.applied).zip(database.term).is_some_and(|(it, term)| it.term != term)
+        };
+        self.is_other_history != other.is_other_history
+            || shared.into_iter().any(|index| self.log.get(index) != other.log.get(index))
+            || other.find_lone_database().is_some_and(has_other_term)
+    }
+
+    fn has_writes_until(&self, other: &DataCopy, last: u64) -> bool {
+        let write = other.find_last_write(last);
+        self.position().1 >= write && !self.differs_until(other, write)
+    }
+
+    /// Returns true if it has every write that the other copy knows to be committed.
+    pub(crate) fn covers(&self, other: &DataCopy) -> bool {
+        self.has_writes_until(other, other.committed())
+    }
+
+    /// Returns true if it also has the later writes of the other copy. The last acknowledged write is usually among those.
+    pub(crate) fn covers_tail(&self, other: &DataCopy) -> bool {
+        self.has_writes_until(other, other.position().1)
+    }
+
+    /// Returns true if a leader with this copy would have to replace committed entries of the other one.
+    pub(crate) fn contradicts(&self, other: &DataCopy) -> bool {
+        self.differs_until(other, other.committed())
+    }
+
+    /// Returns true if the other copy could not follow this one, or would be elected in its place.
+    pub(crate) fn excludes(&self, other: &DataCopy) -> bool {
+        self.contradicts(other) || other.position() > self.position()
+    }
+
+    /// Returns the index after which the writes of a log are missing in the database.
+    pub(crate) fn find_replay_start(&self) -> u64 {
+        self.find_last_write(self.database.as_ref().map_or(0, |database| database.applied))
+    }
+
+    /// Returns true if the writes of its log can be applied to the database of the other copy.
+    pub(crate) fn continues(&self, base: &DataCopy) -> bool {
+        self.find_lone_database().is_none() && self.log.start <= base.find_replay_start() && self.covers(base)
+    }
+
+    /// Counts the writes of its log that the database of a copy lacks.
+    pub(crate) fn count_writes_after(&self, base: &DataCopy) -> usize {
+        let start = base.find_replay_start();
+        if self.continues(base) { self.log.list_writes().take_while(|index| *index > start).count() } else { 0 }
+    }
+
+    /// Returns true if no key, user or lease was ever written to it.
+    pub(crate) fn holds_nothing(&self) -> bool {
+        self.database.as_ref().is_ok_and(|database| database.is_unused) && self.log.list_writes().next().is_none()
+    }
+
+    /// Describes what it holds, such as `revision 31 with 30 keys`.
+    pub(crate) fn describe(&self) -> String {
+        let Ok(database) = &self.database else { return format!("a WAL up to entry {}", self.log.last_index()) };
+        let keys = database.keys.map(|keys| format!(" with {keys} {}", if keys == 1 { "key" } else { "keys" }));
+        let later = match self.count_writes_after(self) {
+            0 => String::new(),
+            1 => ", and 1 later write in its WAL".to_owned(),
+            count => format!(", and {count} later writes in its WAL"),
+        };
+        format!("revision {}{}{later}", database.revision, keys.unwrap_or_default())
+    }
+}

@@ -1,0 +1,88 @@
+//! What is known of each member, from its ports, its process, its log and its disk. It is plain data, without any conclusion.
+
+use std::collections::BTreeMap;
+
+use super::data_copy::DataCopy;
+use crate::format::wal::WalMetadata;
+use crate::host::ExitCause;
+use crate::id::ClusterId;
+use crate::observe::view::{ClusterView, MemberView};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProcessFact {
+    Stopped,
+    /// There is no process, but its process manager may start one at any time.
+    Restarting,
+    Running,
+    /// It is suspended, or it neither responds nor uses any CPU time.
+    Frozen,
+    Unknown,
+}
+
+/// A member of the cluster, or a host in the profile that is none.
+#[derive(Debug, Clone)]
+pub(crate) struct MemberEvidence {
+    /// The name of its host in the profile, or else the name or ID of the member.
+    pub(crate) name: String,
+    /// None if it is not in the member list.
+    pub(crate) view: Option<MemberView>,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) has_host: bool,
+    /// True if it serves as a part of the quorum. Its database is not read then, but asked for its hash.
+    pub(crate) is_serving: bool,
+    pub(crate) process: ProcessFact,
+    pub(crate) owner: Option<WalMetadata>,
+    /// True if its data belong to a cluster that this one has replaced, in a rebuild or a restore.
+    pub(crate) is_superseded: bool,
+    /// None for an empty data directory. The error is the reason why it is unknown.
+    pub(crate) disk: Result<Option<DataCopy>, String>,
+    /// Why its last process has exited, with the words of its log.
+    pub(crate) exit: Option<(ExitCause, String)>,
+    /// Whether its peer port responds; none if it was not tried.
+    pub(crate) peer_port: Option<Result<(), String>>,
+}
+
+impl MemberEvidence {
+    pub(crate) fn copy(&self) -> Option<&DataCopy> {
+        self.disk.as_ref().ok()?.as_ref()
+    }
+
+    pub(crate) fn is_voter(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| !view.member.is_learner)
+    }
+
+    /// Returns true if it may have a process, now or soon.
+    pub(crate) fn may_run(&self) -> bool {
+        self.process != ProcessFact::Stopped
+    }
+
+    /// Returns true if it was added to the cluster, and has never published its name.
+    pub(crate) fn is_unstarted(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| !view.member.has_started())
+    }
+
+    /// Returns the cluster that its data belongs to, if that is another one.
+    pub(crate) fn find_other_cluster(&self, own: ClusterId) -> Option<ClusterId> {
+        self.owner.map(|owner| owner.cluster).filter(|cluster| *cluster != own)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ClusterEvidence {
+    /// The member list is that of the quorum, or else the newest one on a disk.
+    pub(crate) view: ClusterView,
+    pub(crate) members: Vec<MemberEvidence>,
+    /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower one first.
+    pub(crate) comparisons: BTreeMap<(usize, usize), bool>,
+}
+
+impl ClusterEvidence {
+    /// Returns whether two members have the same data; none if they were not compared.
+    pub(crate) fn is_same(&self, a: usize, b: usize) -> Option<bool> {
+        if a == b { Some(true) } else { self.comparisons.get(&(a.min(b), a.max(b))).copied() }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<usize> {
+        self.members.iter().position(|member| member.name == name)
+    }
+}

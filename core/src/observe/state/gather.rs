@@ -1,0 +1,596 @@
+//! Gathers the evidence: it asks all members and hosts at the same time, and reads the disks of the members that do not serve.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{join, join_all};
+
+use super::compare::{compare_all, mark_other_histories};
+use super::data_copy::{DataCopy, DatabaseFacts};
+use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use crate::codes;
+use crate::context::CallContext;
+use crate::endpoint::Endpoint;
+use crate::error::{CallInterrupted, Error, Result};
+use crate::file::StagingDir;
+use crate::file_source::read_file;
+use crate::format::check::{CorruptionSeverity, check_file};
+use crate::format::wal::{ConfChangeKind, RaftLog, WalMetadata};
+use crate::host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
+use crate::id::{ClusterId, MemberId};
+use crate::member::Member;
+use crate::observe::diagnosis::facts::{PeerPort, probe_peer_url};
+use crate::observe::hosts::{find_driver, observe_hosts_except};
+use crate::observe::members::{ObserveDepth, observe_cluster};
+use crate::observe::revision_samples::{descendants, has_run};
+use crate::observe::unreachable_cluster::{build_member_view, find_other_members};
+use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView, same_urls};
+use crate::profile::Profile;
+use crate::restore::WAL_SIZE;
+use crate::rpc::{AlarmKind, Cluster};
+use crate::version::Version;
+use crate::wait::{MAX_PAUSE, sleep_cancellable};
+
+/// The ID of a cluster of which no disk is left.
+pub(crate) const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
+/// A cluster above this revision was restored, and not bootstrapped.
+const RAISED_REVISION: i64 = 1_000_000_000;
+/// The time for which running members may be electing a leader.
+const ELECTION_TIME: Duration = Duration::from_secs(4);
+/// The most bytes of a member's files that a quick look reads.
+const QUICK_SIZE: u64 = 256 << 20;
+/// The least time that it gives the hosts to respond, and the time for their disks.
+const QUICK_TIME: Duration = Duration::from_secs(5);
+const QUICK_READ_TIME: Duration = Duration::from_secs(15);
+
+/// How much is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EvidenceDepth {
+    /// Small disks, and hashes only if something shows that they differ.
+    Quick,
+    Full,
+}
+
+/// The evidence, with the local copies of the disks that were read.
+pub(crate) struct GatheredEvidence {
+    pub(crate) evidence: ClusterEvidence,
+    /// A connection that accepts only this cluster.
+    pub(crate) cluster: Arc<Cluster>,
+    /// For each member.
+    pub(crate) files: Vec<DiskCopy>,
+    _staging: Option<StagingDir>,
+}
+
+/// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
+///
+/// # Errors
+/// No member responds and the profile has no hosts, or the call was interrupted.
+pub(crate) async fn gather_evidence(ctx: &CallContext<'_>, source: Option<&str>) -> Result<GatheredEvidence> {
+    let (profile, hosts) = (ctx.require_cluster()?.profile(), inspect_hosts(ctx, &[]).await?);
+    let claim = |host: &HostObservation| {
+        let (name, cluster) = (host.view.name.clone(), find_owner(host)?.cluster);
+        Some(ClusterClaim { name, cluster, holds_data: true, members: hosts.len() })
+    };
+    let first = choose_cluster(ctx, hosts.iter().filter_map(claim).collect(), source, profile.cluster_id);
+    let mut gathered = gather_for(ctx, first, &hosts).await?;
+    let claim = |member: &MemberEvidence| {
+        let stored = member.copy().and_then(|copy| copy.database.as_ref().ok()).filter(|_| !member.is_serving);
+        let members = stored.map_or(hosts.len(), |database| database.members.len());
+        let members = if member.is_serving { gathered.evidence.view.members.len() } else { members };
+        let holds_data = member.copy().is_none_or(|copy| !copy.holds_nothing());
+        Some(ClusterClaim { name: member.name.clone(), cluster: member.owner?.cluster, holds_data, members })
+    };
+    let chosen =
+        choose_cluster(ctx, gathered.evidence.members.iter().filter_map(claim).collect(), source, profile.cluster_id);
+    if chosen != first {
+        gathered = gather_for(ctx, chosen, &hosts).await?;
+    }
+    if !is_bootstrapped_alone(&gathered.evidence, profile) {
+        return Ok(gathered);
+    }
+    // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
+    let id = if source.is_some() { gathered.evidence.view.cluster_id } else { UNKNOWN_CLUSTER };
+    read_evidence(
+        &ctx.with_cluster(gathered.cluster),
+        list_hosts_as_members(id, &gathered.evidence),
+        hosts,
+        EvidenceDepth::Full,
+    )
+    .await
+}
+
+/// Returns true if the cluster has only a few of the hosts and endpoints of the profile, and no other host was ever a part of it.
+fn is_bootstrapped_alone(evidence: &ClusterEvidence, profile: &Profile) -> bool {
+    let (view, hosts) = (&evidence.view, evidence.members.iter().filter(|member| member.has_host).count());
+    let is_former =
+        |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
+    // A rebuild without some lost members leaves such a cluster too, and raises its revision.
+    let is_rebuilt = |it: &MemberEvidence| {
+        let database = it.copy().filter(|_| it.view.is_some()).and_then(|copy| copy.database.as_ref().ok());
+        database.is_some_and(|database| database.revision.0 > RAISED_REVISION)
+    };
+    view.members.len() * 2 < hosts.min(profile.endpoints.len())
+        && profile.cluster_id != Some(view.cluster_id)
+        && !evidence.members.iter().any(|member| is_former(member) || is_rebuilt(member))
+}
+
+/// Returns a cluster that has all hosts as its members.
+fn list_hosts_as_members(cluster_id: ClusterId, evidence: &ClusterEvidence) -> ClusterView {
+    let databases = evidence.members.iter().filter_map(|member| member.copy()?.database.as_ref().ok());
+    let stored: Vec<_> = databases.flat_map(|database| &database.members).collect();
+    let mut members: Vec<MemberView> = Vec::new();
+    for (number, host) in (1..).zip(evidence.members.iter().filter(|member| member.has_host)) {
+        let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|known| known.member.id != *id));
+        let known = stored.iter().find(|member| member.name == host.name).filter(|_| host.peer_urls.is_empty());
+        let (name, peer_urls) = (host.name.clone(), known.map_or(&host.peer_urls, |member| &member.peer_urls).clone());
+        let member =
+            Member { id: id.unwrap_or(MemberId(number)), name, peer_urls, client_urls: Vec::new(), is_learner: false };
+        members.push(build_member_view(member, &[], false));
+    }
+    // No list on a disk takes the place of this one.
+    ClusterView { confirmed: true, ..ClusterView::unconfirmed(cluster_id, members) }
+}
+
+/// The cluster that a host has data of.
+struct ClusterClaim {
+    name: String,
+    cluster: ClusterId,
+    holds_data: bool,
+    /// The number of members that these data list.
+    members: usize,
+}
+
+fn choose_cluster(
+    ctx: &CallContext<'_>,
+    claims: Vec<ClusterClaim>,
+    source: Option<&str>,
+    pinned: Option<ClusterId>,
+) -> Option<ClusterId> {
+    // Members that were declared lost still have the data of the cluster that a rebuild has replaced.
+    let is_replaced = |id: &ClusterId| {
+        let later = descendants(ctx.caller_dirs(), vec![id.to_string()]);
+        claims.iter().any(|it| {
+            it.cluster != *id && later.contains(&it.cluster.to_string()) && has_run(ctx.caller_dirs(), it.cluster)
+        })
+    };
+    let rank = |id: &ClusterId| {
+        let own = || claims.iter().filter(|claim| claim.cluster == *id);
+        let (holding, members) =
+            (own().filter(|claim| claim.holds_data).count(), own().map(|claim| claim.members).max());
+        (
+            own().any(|claim| Some(&*claim.name) == source),
+            holding > 0,
+            !is_replaced(id),
+            Some(*id) == pinned,
+            members,
+            holding,
+            own().count(),
+        )
+    };
+    claims.iter().rev().map(|claim| claim.cluster).max_by_key(rank).or(pinned)
+}
+
+fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
+    if let DataOwner::Member { member, cluster } = host.view.data {
+        Some(WalMetadata { member, cluster })
+    } else {
+        None
+    }
+}
+
+async fn inspect_hosts(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<HostObservation>> {
+    let drivers = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+    let names: Vec<_> = drivers.iter().map(|host| host.member_name().to_owned()).collect();
+    let observed = ctx.run_cancellable(observe_hosts_except(ctx, &names, except)).await?;
+    Ok(if let HostAccess::Drivers(hosts) = observed { hosts } else { Vec::new() })
+}
+
+async fn gather_for(
+    ctx: &CallContext<'_>,
+    id: Option<ClusterId>,
+    hosts: &[HostObservation],
+) -> Result<GatheredEvidence> {
+    let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..ctx.require_cluster()?.profile().clone() })?);
+    let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
+    ctx.run_cancellable(find_other_members(ctx)).await?;
+    let is_running = |host: &&HostObservation| {
+        host.view.process == HostProcessState::Running && find_owner(host).map(|owner| owner.cluster) == id
+    };
+    let running = hosts.iter().filter(is_running).count();
+    let observed = loop {
+        let observed = ctx.run_cancellable(observe_cluster(&cluster, ObserveDepth::Reads)).await;
+        let serving = observed.iter().flat_map(|view| &view.members).filter(|member| member.is_serving()).count();
+        let is_electing = running * 2 > hosts.len() && serving < running;
+        if !is_electing || start.elapsed() > ELECTION_TIME {
+            break observed;
+        }
+        sleep_cancellable(ctx, MAX_PAUSE).await?;
+    };
+    let view = match observed {
+        Err(error)
+            if hosts.is_empty() && cluster.remembered_members().is_none() || error.code() == CallInterrupted::CODE =>
+        {
+            return Err(error);
+        }
+        Ok(view) => view,
+        Err(_) => {
+            let remembered = cluster.remembered_members().map(|list| list.cluster_id);
+            ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER))
+        }
+    };
+    read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full).await
+}
+
+/// Gathers the evidence about an observed cluster; none if that takes longer than a call may. Nothing is read if all members serve.
+pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterEvidence> {
+    let profile = ctx.cluster.as_ref()?.profile();
+    let is_fine =
+        view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member)) && !may_differ(view);
+    // ssh would hang on a host that is powered off.
+    let off = view.members.iter().filter(|member| view.is_host_unresponsive(member));
+    let off: Vec<_> = off.map(|member| member.member.name.as_str()).collect();
+    let hosts = match is_fine {
+        true => Vec::new(),
+        false => tokio::time::timeout(profile.timeout.max(QUICK_TIME), inspect_hosts(ctx, &off)).await.ok()?.ok()?,
+    };
+    let read = Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Quick));
+    // A check must work with a state directory that is full or read-only.
+    Some(tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence)
+}
+
+fn may_differ(view: &ClusterView) -> bool {
+    view.inputs.comparison.is_some() || view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
+}
+
+/// Returns true if a member serves under the leader that most serving members follow. One that has made itself a cluster has its own.
+fn is_in_quorum(view: &ClusterView, member: &MemberView) -> bool {
+    let find_leader = |it: &MemberView| it.known_status().filter(|_| it.is_serving()).and_then(|status| status.leader);
+    let count = |of: &MemberView| view.members.iter().filter(|it| find_leader(it) == find_leader(of)).count();
+    let most = view.members.iter().filter(|it| it.is_serving()).map(count).max();
+    view.accepts_writes() && member.is_serving() && Some(count(member)) == most
+}
+
+/// Finds the member of a host: by its name, by its data, or by its peer URLs.
+fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<&'v MemberView> {
+    let unnamed = || members.iter().filter(|it| !it.member.has_started());
+    let by_name = members.iter().find(|it| it.member.name == host.view.name);
+    let by_data = || unnamed().find(|it| find_owner(host).is_some_and(|owner| owner.member == it.member.id));
+    let by_urls =
+        || unnamed().find(|it| host.peer_urls.as_ref().is_some_and(|urls| same_urls(urls, &it.member.peer_urls)));
+    by_name.or_else(by_data).or_else(by_urls)
+}
+
+async fn read_evidence(
+    ctx: &CallContext<'_>,
+    mut view: ClusterView,
+    mut hosts: Vec<HostObservation>,
+    depth: EvidenceDepth,
+) -> Result<GatheredEvidence> {
+    let staging =
+        (!hosts.is_empty()).then(|| StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))).transpose()?;
+    let directory = |at: usize| staging.as_ref().map(|staging| staging.path().join(at.to_string())).unwrap_or_default();
+    join_all(hosts.iter_mut().map(|host| add_peer_urls(ctx, &view, host))).await;
+    let read = hosts.iter().enumerate().map(async |(at, host)| {
+        let member = find_member(&view.members, host);
+        let limit = if depth == EvidenceDepth::Quick { QUICK_SIZE } else { u64::MAX };
+        match member.filter(|member| is_in_quorum(&view, member)) {
+            Some(member) => (describe_serving(host, member), DiskCopy::default()),
+            None => read_host(ctx, host, member, (limit, &directory(at))).await,
+        }
+    });
+    let (mut members, mut files): (Vec<_>, Vec<_>) = join_all(read).await.into_iter().unzip();
+    if !view.confirmed {
+        view = list_stored_members(ctx, view, (&members, &hosts))?;
+    }
+    view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts.clone()) };
+    for (member, host) in members.iter_mut().zip(&hosts) {
+        member.view = find_member(&view.members, host).cloned();
+        let list_later = |old: ClusterId| descendants(ctx.caller_dirs(), vec![old.to_string()]);
+        member.is_superseded = member
+            .find_other_cluster(view.cluster_id)
+            .is_some_and(|old| list_later(old).contains(&view.cluster_id.to_string()));
+        member.peer_urls = member.view.as_ref().map_or(&member.peer_urls, |view| &view.member.peer_urls).clone();
+    }
+    let has_host = |it: &MemberView| {
+        members.iter().any(|known| known.view.as_ref().is_some_and(|own| own.member.id == it.member.id))
+    };
+    let others = view.members.iter().filter(|member| !has_host(member));
+    members.extend(join_all(others.map(|member| describe_without_host(ctx, &view, member))).await);
+    files.resize_with(members.len(), DiskCopy::default);
+    let mut evidence = ClusterEvidence { view, members, comparisons: BTreeMap::new() };
+    let databases: Vec<_> = files.iter().map(|copy| copy.database.clone()).collect();
+    if depth == EvidenceDepth::Full || may_differ(&evidence.view) || databases.iter().any(Option::is_some) {
+        evidence.comparisons = ctx.run_cancellable(compare_all(ctx, &evidence, &databases)).await?;
+    }
+    mark_other_histories(ctx, &mut evidence, &databases).await;
+    // The logs of serving members are read last, so that they have whatever another disk had.
+    let has_other_copy = evidence.members.iter().any(|member| !member.is_serving && member.copy().is_some());
+    if has_other_copy || evidence.comparisons.values().any(|is_same| !is_same) {
+        let serving =
+            evidence.members.iter_mut().enumerate().filter(|(_, member)| member.is_serving && member.has_host);
+        join_all(serving.map(async |(at, member)| add_serving_log(ctx, member, &directory(at)).await)).await;
+    }
+    ctx.check_cancelled()?;
+    Ok(GatheredEvidence { evidence, cluster: Arc::clone(ctx.require_cluster()?), files, _staging: staging })
+}
+
+/// Reads the peer URLs of a host from its settings, if its name does not tell them.
+async fn add_peer_urls(ctx: &CallContext<'_>, view: &ClusterView, host: &mut HostObservation) {
+    if host.peer_urls.is_none()
+        && host.view.process != HostProcessState::Unknown
+        && find_member(&view.members, host).is_none()
+        && let Ok(Some(driver)) = find_driver(ctx, &host.view.name)
+    {
+        host.peer_urls = driver.read_peer_urls(ctx).await;
+    }
+}
+
+/// Describes the data of a serving member by its status.
+fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
+    let status = member.known_status().filter(|status| !status.is_bare()).ok_or("the user may not read its status")?;
+    let (term, index) = (status.raft_term.unsigned_abs(), status.raft_index.unsigned_abs());
+    let database = DatabaseFacts {
+        revision: status.revision,
+        compacted: None,
+        applied: index,
+        term: None,
+        keys: None,
+        // Only its log can show that it has no users and leases either.
+        is_unused: false,
+        members: Vec::new(),
+        version: Version::parse(&status.version),
+    };
+    let log = RaftLog { start: index, last_term: term, commit: index, ..RaftLog::default() };
+    Ok(Some(DataCopy { database: Ok(database), log, is_other_history: false }))
+}
+
+fn describe_member(name: String, member: Option<&MemberView>) -> MemberEvidence {
+    MemberEvidence {
+        name,
+        view: member.cloned(),
+        peer_urls: member.map(|view| view.member.peer_urls.clone()).unwrap_or_default(),
+        has_host: false,
+        is_serving: false,
+        process: ProcessFact::Unknown,
+        owner: None,
+        is_superseded: false,
+        disk: Err("the profile has no host for it".to_owned()),
+        exit: None,
+        peer_port: None,
+    }
+}
+
+fn describe_serving(host: &HostObservation, member: &MemberView) -> MemberEvidence {
+    let status = member.known_status();
+    MemberEvidence {
+        has_host: true,
+        is_serving: true,
+        process: ProcessFact::Running,
+        owner: status.map(|status| WalMetadata { member: status.member_id, cluster: status.cluster_id }),
+        disk: describe_status(member),
+        ..describe_member(host.view.name.clone(), Some(member))
+    }
+}
+
+async fn describe_without_host(ctx: &CallContext<'_>, view: &ClusterView, member: &MemberView) -> MemberEvidence {
+    let known = describe_member(member.member.command_name(), Some(member));
+    match is_in_quorum(view, member) {
+        true => MemberEvidence { is_serving: true, disk: describe_status(member), ..known },
+        false if view.is_not_reached(member) => known,
+        false => MemberEvidence { peer_port: probe_peer(ctx, &known.peer_urls).await, ..known },
+    }
+}
+
+async fn probe_peer(ctx: &CallContext<'_>, urls: &[String]) -> Option<Result<(), String>> {
+    let url = Endpoint::parse(urls.first()?, false).ok()?;
+    Some(match probe_peer_url(ctx.require_cluster().ok()?, &url, true).await {
+        PeerPort::Failed(failure) => Err(failure.message),
+        PeerPort::OtherScheme(actual) => Err(format!("{url} accepts connections only as {actual}")),
+        _ => Ok(()),
+    })
+}
+
+async fn add_serving_log(ctx: &CallContext<'_>, member: &mut MemberEvidence, directory: &Path) {
+    let read = async {
+        let copy = find_driver(ctx, &member.name).ok()??.copy_disk(ctx, CopiedPart::LogEnd, directory).await.ok()?;
+        read_log(copy.wal).await.ok().filter(|log| log.problem.is_none() && log.owner == member.owner)
+    };
+    if let Some(log) = read.await
+        && let Ok(Some(DataCopy { database: Ok(database), log: own, .. })) = &mut member.disk
+        && (log.start..=log.last_index()).contains(&database.applied)
+    {
+        database.is_unused = database.revision.0 <= 1 && log.start == 0;
+        *own = log;
+    }
+}
+
+/// Reads the process, the log and the disk of a host whose member does not serve.
+async fn read_host(
+    ctx: &CallContext<'_>,
+    host: &HostObservation,
+    member: Option<&MemberView>,
+    (limit, directory): (u64, &Path),
+) -> (MemberEvidence, DiskCopy) {
+    let mut known =
+        MemberEvidence { has_host: true, owner: find_owner(host), ..describe_member(host.view.name.clone(), member) };
+    known.peer_urls = member.map(|it| it.member.peer_urls.clone()).or(host.peer_urls.clone()).unwrap_or_default();
+    let driver =
+        find_driver(ctx, &host.view.name).ok().flatten().filter(|_| host.view.process != HostProcessState::Unknown);
+    let Some(driver) = driver else {
+        let why =
+            if let DataOwner::Unknown(why) = &host.view.data { why.as_str() } else { "its process state is unknown" };
+        return (MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default());
+    };
+    let read_disk = async {
+        let files = match driver.copy_disk(ctx, CopiedPart::All(limit), directory).await {
+            Err(error) if error.code() == codes::DISK_CHANGED => {
+                driver.copy_disk(ctx, CopiedPart::All(limit), directory).await?
+            }
+            files => files?,
+        };
+        Ok::<_, Error>((read_copy(ctx, &files).await?, files))
+    };
+    let (process, disk) = join(read_process(ctx, &driver, host, &known.peer_urls), read_disk).await;
+    (known.process, known.peer_port) = process;
+    if matches!(known.process, ProcessFact::Stopped | ProcessFact::Restarting) {
+        known.exit = driver.read_exit_cause(ctx).await;
+        // The log still says so after space was freed.
+        if matches!(known.exit, Some((ExitCause::DiskFull, _)))
+            && driver.check_free_space(ctx, 0, 2 * WAL_SIZE).await.is_ok()
+        {
+            known.exit = None;
+        }
+    }
+    match disk {
+        Ok((copy, files)) => (MemberEvidence { disk: Ok(copy), ..known }, files),
+        Err(error) => (MemberEvidence { disk: Err(error.to_single_line()), ..known }, DiskCopy::default()),
+    }
+}
+
+/// Tells a frozen process from one that waits. Both accept connections at their client ports, and stay silent there.
+async fn read_process(
+    ctx: &CallContext<'_>,
+    driver: &MemberDriver,
+    host: &HostObservation,
+    peer_urls: &[String],
+) -> (ProcessFact, Option<Result<(), String>>) {
+    if host.view.process == HostProcessState::Stopped {
+        return (ProcessFact::Stopped, None);
+    }
+    let pid = match driver.process_id(ctx).await {
+        Ok(Some(pid)) => pid,
+        Ok(None) => return (ProcessFact::Restarting, None),
+        Err(_) => return (ProcessFact::Unknown, None),
+    };
+    let before = driver.read_activity(ctx, &pid).await;
+    if before.as_ref().is_some_and(|activity| activity.is_suspended()) {
+        return (ProcessFact::Frozen, None);
+    }
+    let (start, port) = (Instant::now(), probe_peer(ctx, peer_urls).await);
+    let is_silent = matches!(port, Some(Err(_))) && start.elapsed() >= Duration::from_secs(1);
+    let process = match (before, driver.read_activity(ctx, &pid).await) {
+        (Some(_), None) => ProcessFact::Restarting,
+        (Some(before), Some(after)) if is_silent && !after.has_run_since(&before) => ProcessFact::Frozen,
+        _ => ProcessFact::Running,
+    };
+    (process, port)
+}
+
+async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
+    let Some(directory) = directory else {
+        return Ok(RaftLog { problem: Some("its files are missing".to_owned()), ..RaftLog::default() });
+    };
+    Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
+}
+
+/// Checks a database. The inner error is its corruption.
+///
+/// # Errors
+/// The file cannot be read.
+pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<DatabaseFacts, String>> {
+    let checked = match read_file(ctx, "file", path, check_file).await {
+        Err(error)
+            if error.is_retryable() || [codes::FILE_UNREADABLE, CallInterrupted::CODE].contains(&error.code()) =>
+        {
+            return Err(error);
+        }
+        // The message would name the local copy.
+        Err(error) => return Ok(Err(error.to_single_line().replace(&*path.to_string_lossy(), "member/snap/db"))),
+        Ok(checked) => checked,
+    };
+    if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
+        return Ok(Err(found.problem.error_kind().to_string()));
+    }
+    let (records, revision) = (checked.records, checked.span.newest_revision());
+    Ok(Ok(DatabaseFacts {
+        revision: crate::id::Revision(revision),
+        compacted: checked.span.compacted_revision().map(crate::id::Revision),
+        applied: records.applied.consistent_index.unwrap_or(0),
+        term: records.applied.term.filter(|term| *term > 0),
+        keys: checked.stats.map(|stats| stats.keys),
+        is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
+        version: records.cluster_version.as_deref().and_then(Version::parse),
+        members: records.members,
+    }))
+}
+
+async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
+    let log = read_log(files.wal.clone()).await?;
+    let mut database = match &files.database {
+        Some(path) => read_database(ctx, path).await?,
+        None if files.wal.is_none() => return Ok(None),
+        None => Err("the file is missing".to_owned()),
+    };
+    if files.wal.is_none() && database.as_ref().is_ok_and(|database| database.is_unused) {
+        // etcd creates the database before it learns that it cannot join.
+        return Ok(None);
+    }
+    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
+    let is_foreign = |database: &DatabaseFacts| {
+        let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
+        let mut known =
+            log.owner.iter().map(|owner| owner.member).chain(log.changes.iter().map(|(_, change)| change.member));
+        log.owner.is_some() && !log.changes.is_empty() && !database.members.is_empty() && !known.any(has_member)
+    };
+    if database.as_ref().is_ok_and(is_foreign) {
+        database = Err("it belongs to another cluster than the WAL".to_owned());
+    }
+    Ok(Some(DataCopy { database, log, is_other_history: false }))
+}
+
+/// Returns the members that a copy knows: those in its database, with the committed changes in its log.
+fn list_members_of(copy: &DataCopy) -> Vec<Member> {
+    let (mut members, applied) = copy.database.as_ref().map_or((Vec::new(), 0), |it| (it.members.clone(), it.applied));
+    for (_, change) in copy.log.changes.iter().filter(|(index, _)| (applied + 1..=copy.log.commit).contains(index)) {
+        let known = members.iter_mut().find(|member| member.id == change.member);
+        match (change.kind, known, &change.attributes) {
+            (ConfChangeKind::Remove, ..) => members.retain(|member| member.id != change.member),
+            (ConfChangeKind::Add, Some(known), _) => known.is_learner = false,
+            (ConfChangeKind::Update, Some(known), Some(new)) => known.peer_urls.clone_from(&new.peer_urls),
+            (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(new)) => members.push(new.clone()),
+            _ => {}
+        }
+    }
+    members
+}
+
+/// Replaces a member list that no quorum has confirmed by the newest one on a disk. Without any, the hosts are the members.
+fn list_stored_members(
+    ctx: &CallContext<'_>,
+    view: ClusterView,
+    (read, hosts): (&[MemberEvidence], &[HostObservation]),
+) -> Result<ClusterView> {
+    let cluster = ctx.require_cluster()?;
+    let copies =
+        read.iter().filter(|it| it.find_other_cluster(view.cluster_id).is_none()).filter_map(MemberEvidence::copy);
+    let stored =
+        copies.filter(|copy| copy.database.is_ok()).max_by_key(|copy| (!copy.holds_nothing(), copy.position().1));
+    let remembered =
+        cluster.remembered_members().filter(|list| list.cluster_id == view.cluster_id).map(|list| list.members);
+    let of_hosts = (1..).zip(hosts).map(|(number, host)| Member {
+        id: find_owner(host).map_or(MemberId(number), |owner| owner.member),
+        name: host.view.name.clone(),
+        peer_urls: host.peer_urls.clone().unwrap_or_default(),
+        client_urls: Vec::new(),
+        is_learner: false,
+    });
+    let members = match stored.map(list_members_of).filter(|members| !members.is_empty()) {
+        Some(members) => members,
+        None if !view.members.is_empty() => return Ok(view),
+        None => remembered.unwrap_or_else(|| of_hosts.collect()),
+    };
+    let build = |mut member: Member| {
+        // Older versions do not store the name of an added member.
+        let has_own_data = |host: &&HostObservation| find_owner(host).is_some_and(|owner| owner.member == member.id);
+        if let Some(host) = hosts.iter().find(has_own_data).filter(|_| !member.has_started()) {
+            member.name.clone_from(&host.view.name);
+        }
+        view.get(member.id).cloned().unwrap_or_else(|| build_member_view(member, hosts, cluster.profile().tls.is_set()))
+    };
+    Ok(ClusterView {
+        inputs: view.inputs.clone(),
+        ..ClusterView::unconfirmed(view.cluster_id, members.into_iter().map(build).collect())
+    })
+}

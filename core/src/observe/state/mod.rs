@@ -1,0 +1,13 @@
+//! The state of each member, from all [`evidence`] together. Only [`gather`] and `compare` do I/O.
+
+mod advice;
+mod compare;
+pub(crate) mod data_copy;
+pub(crate) mod evidence;
+pub(crate) mod gather;
+pub(crate) mod states;
+
+pub use advice::ClusterAdvice;
+pub(crate) use advice::{MemberAdvice, RECOVER_ADVICE};
+pub(crate) use compare::{compare_files, compare_with_serving};
+pub use states::MemberState;

@@ -1,0 +1,417 @@
+//! Gives each member one state, and finds the best copy of the data. Everything here is pure.
+
+use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use crate::codes;
+use crate::host::ExitCause;
+use crate::observe::refusal::{MAX_OTHERS_LAG, RefusalCode};
+use crate::observe::view::shorten_failure;
+
+crate::choice! {
+    /// The state of a member, from its ports, its process, its log and its disk.
+    pub enum MemberState {
+        /// The member serves as a part of the quorum.
+        Healthy = "healthy",
+        /// The member serves, but is far behind the others.
+        Lagging = "lagging",
+        /// The member is running, and waits for a quorum.
+        Waiting = "waiting",
+        /// The member's process exists, but does nothing.
+        Frozen = "frozen",
+        /// The member is stopped, and its data is intact.
+        Stopped = "stopped",
+        /// The member was added, but has never started.
+        Unstarted = "unstarted",
+        /// The member has lost its data.
+        NoData = "no_data",
+        /// The member's data is an outdated copy that cannot rejoin the cluster.
+        StaleData = "stale_data",
+        /// The member's database is corrupt.
+        CorruptDatabase = "corrupt_database",
+        /// The member's WAL is corrupt.
+        CorruptWal = "corrupt_wal",
+        /// The member's data differs from that of the majority.
+        Diverged = "diverged",
+        /// The member's host has the data of another cluster.
+        OtherCluster = "other_cluster",
+        /// The member's host has the data of a member that was removed.
+        Removed = "removed",
+        /// The member cannot start with its etcd version or its settings.
+        CannotStart = "cannot_start",
+        /// The member cannot start, because its disk is full.
+        DiskFull = "disk_full",
+        /// A fact is missing that would decide the state.
+        Unknown = "unknown",
+    }
+}
+
+impl MemberState {
+    /// Returns true if the member cannot rejoin with the data that it has.
+    pub(crate) fn needs_new_data(self) -> bool {
+        use MemberState::{CorruptDatabase, CorruptWal, Diverged, NoData, OtherCluster, Removed, StaleData};
+        matches!(self, NoData | StaleData | CorruptDatabase | CorruptWal | Diverged | OtherCluster | Removed)
+    }
+
+    pub(crate) fn is_serving(self) -> bool {
+        matches!(self, MemberState::Healthy | MemberState::Lagging)
+    }
+
+    /// Returns true if it has its data, and can be started with them.
+    pub(crate) fn can_start(self) -> bool {
+        matches!(self, MemberState::Stopped | MemberState::Frozen)
+    }
+
+    pub(crate) fn can_run(self) -> bool {
+        self.is_serving() || self.can_start() || self == MemberState::Waiting
+    }
+
+    /// Returns true if it has its data, and needs a repair on its host to start.
+    pub(crate) fn is_blocked(self) -> bool {
+        matches!(self, MemberState::CannotStart | MemberState::DiskFull)
+    }
+}
+
+/// A member with its state.
+#[derive(Debug, Clone)]
+pub(crate) struct DiagnosedMember<'e> {
+    pub(crate) evidence: &'e MemberEvidence,
+    pub(crate) state: MemberState,
+    /// The evidence for the state, as a sentence without the member's name.
+    pub(crate) reason: String,
+    /// Its position in the evidence.
+    pub(crate) at: usize,
+    /// Its data, if they count: they are of this cluster, and the operator has not chosen others.
+    pub(crate) copy: Option<&'e DataCopy>,
+}
+
+impl std::ops::Deref for DiagnosedMember<'_> {
+    type Target = MemberEvidence;
+
+    fn deref(&self) -> &MemberEvidence {
+        self.evidence
+    }
+}
+
+impl<'e> DiagnosedMember<'e> {
+    /// Returns its data, if a cluster could be built from its database.
+    pub(crate) fn valid_copy(&self) -> Option<&'e DataCopy> {
+        self.copy.filter(|copy| copy.database.is_ok() && self.state != MemberState::Diverged)
+    }
+
+    /// Changes the state, unless the member already needs new data for another reason.
+    fn condemn(&mut self, state: MemberState, reason: String) {
+        if !self.state.needs_new_data() {
+            (self.state, self.reason) = (state, reason);
+        }
+    }
+}
+
+/// Copies of which the operator must choose one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DataConflict {
+    pub(crate) code: RefusalCode,
+    pub(crate) problem: String,
+    /// The positions of the members, the one with the most data first.
+    pub(crate) members: Vec<usize>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ClusterDiagnosis<'e> {
+    pub(crate) evidence: &'e ClusterEvidence,
+    pub(crate) members: Vec<DiagnosedMember<'e>>,
+    /// The member whose copy has every committed write of the other valid ones.
+    pub(crate) best: Option<usize>,
+    pub(crate) conflict: Option<DataConflict>,
+}
+
+/// Returns the state that the data of a member decide alone.
+fn judge_data(all: &ClusterEvidence, member: &MemberEvidence) -> Option<(MemberState, String)> {
+    let failure = member.view.as_ref().and_then(|view| view.first_failure());
+    if let Some(cluster) = member.find_other_cluster(all.view.cluster_id) {
+        let held = member
+            .copy()
+            .map(|it| if it.holds_nothing() { "nothing was ever written".to_owned() } else { it.describe() });
+        let held = held.map(|held| format!(" ({held})")).unwrap_or_default();
+        let verb = if member.process == ProcessFact::Running { "runs as" } else { "has the data of" };
+        let which = if member.is_superseded { "the cluster that this one has replaced" } else { "another cluster" };
+        return Some((MemberState::OtherCluster, format!("it {verb} {which}, {cluster}{held}")));
+    }
+    if !member.has_host && failure.is_some_and(|failure| failure.code == codes::CLUSTER_MISMATCH) {
+        return Some((MemberState::OtherCluster, "its endpoint belongs to another cluster".to_owned()));
+    }
+    // Such a process may have the last copy, in files that were deleted or overwritten under it.
+    let status = member.view.as_ref().and_then(|view| view.known_status());
+    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1);
+    let found = match &member.disk {
+        Err(_) => return None,
+        Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),
+        Ok(None) => (MemberState::NoData, "its data directory is empty".to_owned()),
+        Ok(Some(copy)) => judge_copy(all, member, copy)?,
+    };
+    Some(match found {
+        (MemberState::NoData | MemberState::CorruptDatabase | MemberState::CorruptWal, reason)
+            if has_data_in_memory =>
+        {
+            (MemberState::Unknown, format!("it is running with data, but {reason}"))
+        }
+        found => found,
+    })
+}
+
+fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -> Option<(MemberState, String)> {
+    let holds_data = |it: &MemberEvidence| it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.holds_nothing());
+    let mut own_cluster = all.members.iter().filter(|it| it.find_other_cluster(all.view.cluster_id).is_none());
+    // A member of a quorum with data is catching up.
+    let is_left_empty = copy.holds_nothing()
+        && !member.is_unstarted()
+        && own_cluster.any(holds_data)
+        && !(member.is_serving && all.members.iter().any(|it| it.is_serving && holds_data(it)));
+    let owner = member.owner.map(|owner| owner.member);
+    let listed = member.view.as_ref().map(|view| view.member.id);
+    Some(match (&copy.database, &copy.log.problem, &member.exit) {
+        _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),
+        _ if member.is_serving => return None,
+        _ if owner != listed && owner.and_then(|id| all.view.get(id)).is_some() => {
+            let other = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
+            let mut same_id = all.members.iter().filter(|it| it.owner == member.owner).filter_map(MemberEvidence::copy);
+            match same_id.any(|it| it.contradicts(copy)) {
+                true => (
+                    MemberState::OtherCluster,
+                    format!("it is another cluster with the IDs of {other} ({})", copy.describe()),
+                ),
+                false => (
+                    MemberState::Unknown,
+                    format!("its host has the data of {other}, so `hosts` in the profile may be wrong"),
+                ),
+            }
+        }
+        (Err(problem), ..) => (MemberState::CorruptDatabase, format!("its database is corrupt: {problem}")),
+        (_, Some(problem), _) => (MemberState::CorruptWal, format!("its WAL is corrupt: {problem}")),
+        _ if owner != listed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
+        (Ok(database), ..) if database.applied > copy.log.last_index() => {
+            let (applied, last) = (database.applied, copy.log.last_index());
+            (MemberState::CorruptWal, format!("its WAL ends with entry {last}, but its database has entry {applied}"))
+        }
+        (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
+            (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
+        }
+        (_, _, exit) if copy.find_lone_database().is_some() || matches!(exit, Some((ExitCause::OldDatabase, _))) => {
+            (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
+        }
+        _ => return None,
+    })
+}
+
+/// Returns the state of a member whose data are not known to be bad.
+fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState, String) {
+    let view = member.view.as_ref();
+    let failure = view.and_then(|view| Some(shorten_failure(view, &view.first_failure()?.message)));
+    let unknown = |reason: String| (MemberState::Unknown, reason);
+    if member.is_serving {
+        return match view.and_then(|view| all.view.member_lag(view)).filter(|lag| *lag > MAX_OTHERS_LAG) {
+            Some(lag) => (MemberState::Lagging, format!("it is {lag} Raft entries behind")),
+            None => (MemberState::Healthy, String::new()),
+        };
+    }
+    if view.is_some_and(|view| all.view.is_not_reached(view)) {
+        return unknown("it is unreachable from this host, but nothing shows that it has failed".to_owned());
+    }
+    let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
+    let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
+    match (member.process, &member.disk, &member.exit) {
+        (ProcessFact::Unknown, ..) if !member.has_host && member.is_unstarted() && !responds => {
+            (MemberState::Unstarted, "it was added, but has never started".to_owned())
+        }
+        (ProcessFact::Unknown, ..) if !member.has_host && responds => {
+            (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())
+        }
+        (_, Err(why), _) if member.has_host => unknown(format!("its host or its disk cannot be read: {why}")),
+        (ProcessFact::Unknown, ..) | (_, Err(_), _) => unknown(format!(
+            "{}, and the profile has no host for it",
+            failure.as_deref().unwrap_or("it does not respond")
+        )),
+        (ProcessFact::Running, ..) => {
+            (MemberState::Waiting, format!("it is running{held}, but is not a part of a quorum"))
+        }
+        (ProcessFact::Frozen, ..) => {
+            (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"))
+        }
+        (_, _, Some((ExitCause::DiskFull, quote))) => (MemberState::DiskFull, format!("its disk is full ({quote})")),
+        (_, _, Some((ExitCause::Settings, quote))) => {
+            (MemberState::CannotStart, format!("it cannot start with its etcd version or its settings ({quote})"))
+        }
+        _ => (MemberState::Stopped, format!("it is stopped, and its data is intact{held}")),
+    }
+}
+
+impl<'e> ClusterDiagnosis<'e> {
+    /// Diagnoses all members. `source` is the member whose data the operator has chosen, and the data of the `lost` ones do not count.
+    pub(crate) fn new(evidence: &'e ClusterEvidence, source: Option<&str>, lost: &[String]) -> Self {
+        let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
+            let (state, reason) = match lost.contains(&member.name) {
+                true => (MemberState::Unknown, "it was declared lost".to_owned()),
+                false => judge_data(evidence, member).unwrap_or_else(|| judge_process(evidence, member)),
+            };
+            let counts =
+                !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !lost.contains(&member.name);
+            DiagnosedMember { evidence: member, state, reason, at, copy: member.copy().filter(|_| counts) }
+        };
+        let members = evidence.members.iter().enumerate().map(diagnose).collect();
+        let mut diagnosis = ClusterDiagnosis { evidence, members, best: None, conflict: None };
+        let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
+        let source = source.and_then(|name| evidence.find(name));
+        source.into_iter().for_each(|source| diagnosis.follow_source(source));
+        diagnosis.find_diverged();
+        diagnosis.conflict = diagnosis.find_difference().or_else(|| diagnosis.choose_best());
+        if source.is_none() {
+            diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_other_cluster());
+        }
+        // A member that cannot start could not start with new data either.
+        for member in diagnosis.members.iter_mut().filter(|member| member.state.needs_new_data()) {
+            if let Some(first) = blocked.iter().find(|first| first.at == member.at) {
+                let reason = format!("{}, and {}", first.reason, member.reason);
+                *member = DiagnosedMember { reason, copy: None, ..first.clone() };
+            }
+        }
+        diagnosis
+    }
+
+    pub(crate) fn get(&self, at: Option<usize>) -> Option<&DiagnosedMember<'e>> {
+        self.members.get(at?)
+    }
+
+    fn list_valid(&self) -> impl Iterator<Item = (&DiagnosedMember<'e>, &'e DataCopy)> + Clone {
+        self.members.iter().filter_map(|member| Some((member, member.valid_copy()?)))
+    }
+
+    /// Gives up the data that contradict those of the chosen member.
+    fn follow_source(&mut self, source: usize) {
+        let Some((chosen, own)) = self.members.get(source).and_then(|it| Some((it.clone(), it.copy?))) else { return };
+        let (evidence, name) = (self.evidence, &chosen.name);
+        for member in self.members.iter_mut().filter(|member| member.at != source) {
+            let Some(copy) = member.copy else { continue };
+            let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
+            let is_other_history = is_newer && (chosen.is_serving || !copy.covers(own) || copy.database.is_err())
+                || member.is_serving && !chosen.is_serving && !copy.covers(own);
+            if is_other_history {
+                member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));
+                member.copy = None;
+            } else if evidence.is_same(source, member.at) == Some(false) {
+                (member.state, member.reason) =
+                    (MemberState::Diverged, format!("its data differs from that of {name}"));
+                // Its later writes are kept only if they can be applied to the chosen data.
+                member.copy = member.copy.filter(|copy| copy.continues(own));
+            } else if member.state.is_blocked() && !own.covers_tail(copy) {
+                member.copy = None;
+            }
+        }
+    }
+
+    /// Finds the members that differ from a majority of the voters, which agree with each other.
+    fn find_diverged(&mut self) {
+        let (evidence, quorum) = (self.evidence, self.evidence.view.quorum_size());
+        let voters: Vec<_> = self.list_valid().filter(|(it, _)| it.is_voter()).map(|(it, _)| it.clone()).collect();
+        for member in self.members.iter_mut().filter(|member| member.valid_copy().is_some()) {
+            let others = || voters.iter().filter(|voter| evidence.is_same(voter.at, member.at) == Some(false));
+            let agree_with = |one: &DiagnosedMember<'_>| -> Vec<&str> {
+                others().filter(|it| evidence.is_same(it.at, one.at) == Some(true)).map(|it| &*it.name).collect()
+            };
+            if let Some(majority) = others().map(agree_with).find(|group| group.len() >= quorum) {
+                member.state = MemberState::Diverged;
+                member.reason = format!("its data differs from that of {}", majority.join(" and "));
+            }
+        }
+    }
+
+    fn build_conflict(&self, code: RefusalCode, problem: String, mut members: Vec<usize>) -> DataConflict {
+        let measure = |at: &usize| {
+            let copy = self.members.get(*at).and_then(|member| member.evidence.copy());
+            let revision = copy.and_then(|copy| Some(copy.database.as_ref().ok()?.revision.0));
+            let later = copy.map_or(0, |copy| copy.count_writes_after(copy).try_into().unwrap_or(0));
+            std::cmp::Reverse(revision.map(|revision| revision.saturating_add(later)))
+        };
+        members.sort_by_key(measure);
+        DataConflict { code, problem, members }
+    }
+
+    /// Finds members that differ at one revision, although no majority shows which one is right.
+    fn find_difference(&self) -> Option<DataConflict> {
+        let current = || self.list_valid().map(|(it, _)| it).filter(|it| it.state != MemberState::Removed);
+        let differs =
+            |one: &&DiagnosedMember<'_>| current().any(|it| self.evidence.is_same(it.at, one.at) == Some(false));
+        let members: Vec<_> = current().filter(differs).map(|member| member.at).collect();
+        let problem =
+            "members have different data at the same revision, and no majority of the voters agrees".to_owned();
+        (!members.is_empty()).then(|| self.build_conflict(RefusalCode::DataDiffers, problem, members))
+    }
+
+    /// Finds a member with the data of another cluster, unless that is known to hold nothing.
+    fn find_other_cluster(&self) -> Option<DataConflict> {
+        let holds_data = |it: &&DiagnosedMember<'_>| {
+            it.state == MemberState::OtherCluster
+                && it.has_host
+                && (it.view.is_some() || it.is_superseded && it.process == ProcessFact::Running)
+                && !it.copy().is_some_and(DataCopy::holds_nothing)
+        };
+        let others: Vec<_> = self.members.iter().filter(holds_data).map(|member| member.at).collect();
+        let problem = "the hosts have data of different clusters".to_owned();
+        let members = self.best.into_iter().chain(others.iter().copied()).collect();
+        (!others.is_empty()).then_some(DataConflict { code: RefusalCode::HistoriesDiffer, problem, members })
+    }
+
+    /// Chooses the best copy, and finds the members that cannot follow it.
+    fn choose_best(&mut self) -> Option<DataConflict> {
+        let members = self.members.clone();
+        let valid = members.iter().filter_map(|member| Some((member, member.valid_copy()?)));
+        let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| (copy.position(), member.state.can_run());
+        let serving = valid.clone().filter(|(member, _)| member.is_serving).max_by_key(rank);
+        let covers_all =
+            |(_, copy): &(&DiagnosedMember<'_>, &DataCopy)| valid.clone().all(|(_, other)| copy.covers(other));
+        let Some((best, own)) = serving.or_else(|| valid.clone().filter(covers_all).max_by_key(rank)) else {
+            let members: Vec<_> = valid.clone().map(|(member, _)| member.at).collect();
+            let problem = "the members have different histories, each with writes that another one lacks".to_owned();
+            return (!members.is_empty()).then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members));
+        };
+        // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
+        let is_left_out = |member: &&DiagnosedMember<'_>| {
+            member.copy.is_some_and(|copy| match best.is_serving {
+                true => !member.is_serving && !own.covers(copy),
+                false => copy.database.is_ok() && !own.covers(copy) && !copy.continues(own),
+            })
+        };
+        let (name, at, is_serving) = (best.name.clone(), best.at, best.is_serving);
+        let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
+        self.best = Some(at);
+        if !newer.is_empty() {
+            let who = if is_serving { "the quorum that is serving" } else { "the majority of the voters" };
+            newer.push(at);
+            return Some(self.build_conflict(
+                RefusalCode::WritesMissing,
+                format!("{who} lacks writes that another disk has"),
+                newer,
+            ));
+        }
+        for member in self.members.iter_mut().filter(|member| !member.is_serving) {
+            // A member beside a quorum may be ahead of it by an entry that is not committed yet.
+            let is_behind = |copy: &DataCopy| if is_serving { own.contradicts(copy) } else { own.excludes(copy) };
+            if member.state != MemberState::Unknown && member.valid_copy().is_some_and(is_behind) {
+                member.condemn(
+                    MemberState::StaleData,
+                    format!("it went on from an outdated copy, and cannot follow {name}"),
+                );
+            }
+        }
+        None
+    }
+
+    /// Returns the member whose WAL has the most writes for the database of the best copy.
+    pub(crate) fn choose_log(&self) -> Option<&DiagnosedMember<'e>> {
+        let best = self.get(self.best)?;
+        let own = best.copy?;
+        let has_more = |copy: &DataCopy| {
+            copy.continues(own) && !own.covers_tail(copy) && (!own.covers(copy) || copy.position() > own.position())
+        };
+        let others = self.members.iter().filter(|member| member.copy.is_some_and(has_more));
+        others.max_by_key(|member| member.copy.map(DataCopy::position)).or(Some(best))
+    }
+}
