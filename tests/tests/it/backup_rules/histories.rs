@@ -487,3 +487,29 @@ fn healthy_cluster_with_a_new_backup_host_has_lost_nothing() {
     let output = BackupHost::for_dir(&member).run(&format!("backup run {copy} --keep-last 1"));
     assert_eq!(output.status.code(), Some(0), "{output:?}");
 }
+
+#[test]
+fn rolled_back_location_is_noticed_in_a_copy_without_the_private_key() {
+    let mut member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let (old_data, old_location) = (member.shared_dir("data"), member.shared_dir("own"));
+    host.write_profile(&format!("encrypt_to = [{:?}]", AgeKeyPair::generate(&member.home, "key.txt").recipient));
+    let save = |member: &SingleMember, values: &[&str]| {
+        values.iter().for_each(|value| drop(member.put("/k", value)));
+        host.save_backup("");
+        host.run_json(&format!("backup copy {} {copy}", host.location));
+    };
+    save(&member, &["first"]);
+    member.restart_after(|data| copy_dir(data, &old_data));
+    copy_dir(&host.location, &old_location);
+    save(&member, &["lost"]);
+    member.restart_after(|data| copy_dir(&old_data, data));
+    copy_dir(&old_location, &host.location);
+    save(&member, &["new", "newer"]);
+    let rows = host.run_json(&format!("backup list {copy}"));
+    let find_history = |revision: i64| {
+        let at = get_column(&rows, "revision").iter().position(|found| **found == revision).unwrap();
+        get_column(&rows, "history_id")[at]
+    };
+    assert_ne!(find_history(3), find_history(4), "{rows}");
+}

@@ -27,11 +27,11 @@ fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case
         fleet.kill(name);
     };
     for (key, wiped, step) in
-        [("first", &["infra3"][..], "add_member"), ("last", &["infra2", "infra3"], "choose_source")]
+        [("first", &["infra3"][..], "start_with_data"), ("last", &["infra2", "infra3"], "choose_source")]
     {
         fleet.cluster.run_etcdctl_on("infra1", &["put", key, "v"]);
-        wiped.iter().for_each(|name| wipe(name));
         signal("infra1", Signal::STOP);
+        wiped.iter().for_each(|name| wipe(name));
         let report = fleet.call("cluster recover", json!({ "etcd": etcd })).unwrap();
         assert!(report["ok"] == true && get_column(&report["steps"], "step").contains(&&json!(step)), "{report:#}");
         for name in fleet.member_names() {
