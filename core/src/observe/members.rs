@@ -129,14 +129,13 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     let quick = async {
         if remembered.is_empty() {
             let list = cluster.list_members(ReadConsistency::Serializable, deadline).await?;
-            // A slow list must not use up the time of the members.
-            let answers = ask_all(cluster, &list.members, depth, cluster.call_deadline()).await;
+            let answers = ask_all(cluster, &list.members, depth, deadline).await;
             return Ok::<_, crate::Error>((list, answers));
         }
         let list = cluster.list_members(ReadConsistency::Serializable, deadline);
         let (list, mut answers) = join(list, ask_all(cluster, &remembered, depth, deadline)).await;
         let list = list?;
-        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, cluster.call_deadline()).await;
+        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, deadline).await;
         Ok((list, answers))
     };
     let (quick, confirmed) = join(quick, cluster.list_members(ReadConsistency::Linearizable, deadline)).await;

@@ -26,7 +26,7 @@ use crate::observe::hosts::{find_driver, observe_hosts_except};
 use crate::observe::members::{ObserveDepth, observe_cluster};
 use crate::observe::revision_samples::{descendants, has_run};
 use crate::observe::unreachable_cluster::{build_member_view, find_other_members};
-use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView, same_urls};
+use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView, same_urls};
 use crate::profile::Profile;
 use crate::restore::WAL_SIZE;
 use crate::rpc::{AlarmKind, Cluster};
@@ -297,7 +297,7 @@ async fn read_evidence(
         members.iter().any(|known| known.view.as_ref().is_some_and(|own| own.member.id == it.member.id))
     };
     let others = view.members.iter().filter(|member| !has_host(member));
-    members.extend(join_all(others.map(|member| describe_without_host(ctx, &view, member))).await);
+    members.extend(join_all(others.map(|member| describe_without_host(ctx, &view, member, depth))).await);
     files.resize_with(members.len(), DiskCopy::default);
     let mut evidence = ClusterEvidence { view, members, comparisons: BTreeMap::new() };
     let databases: Vec<_> = files.iter().map(|copy| copy.database.clone()).collect();
@@ -374,11 +374,18 @@ fn describe_serving(host: &HostObservation, member: &MemberView) -> MemberEviden
     }
 }
 
-async fn describe_without_host(ctx: &CallContext<'_>, view: &ClusterView, member: &MemberView) -> MemberEvidence {
+async fn describe_without_host(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    member: &MemberView,
+    depth: EvidenceDepth,
+) -> MemberEvidence {
     let known = describe_member(member.member.command_name(), Some(member));
     match is_in_quorum(view, member) {
         true => MemberEvidence { is_serving: true, disk: describe_status(member), ..known },
         false if view.is_not_reached(member) => known,
+        // A member that hangs would cost a check another timeout.
+        false if depth == EvidenceDepth::Quick && view.assess_member(member) == MemberVerdict::Unresponsive => known,
         false => MemberEvidence { peer_port: probe_peer(ctx, &known.peer_urls).await, ..known },
     }
 }
@@ -449,7 +456,7 @@ async fn read_host(
     }
 }
 
-/// Tells a frozen process from one that waits. Both accept connections at their client ports, and stay silent there.
+/// Tells a frozen process from one that waits. Both accept connections at their client ports, and do not respond there.
 async fn read_process(
     ctx: &CallContext<'_>,
     driver: &MemberDriver,
