@@ -1,7 +1,8 @@
 //! Records the RPCs that core makes, from its log.
 
 use std::fmt::Debug;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, Once, PoisonError};
 
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -12,6 +13,9 @@ use tracing::{Event, Metadata, Subscriber};
 static STARTED_CALLS: Mutex<Vec<RpcCall>> = Mutex::new(Vec::new());
 /// The calls that have ended.
 static ENDED_CALLS: Mutex<Vec<RpcCall>> = Mutex::new(Vec::new());
+
+/// Logging stays off until the subscriber is installed. A call that another thread made in between would be disabled for good.
+static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
 
 /// An RPC that core made.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,9 +29,12 @@ struct RpcCall {
 /// # Panics
 /// This process has another log subscriber.
 pub fn record_rpc_calls<T>(endpoint: &str, run: impl FnOnce() -> T) -> (T, Vec<String>) {
-    static SUBSCRIBED: OnceLock<()> = OnceLock::new();
-    SUBSCRIBED
-        .get_or_init(|| tracing::subscriber::set_global_default(CallSubscriber).expect("no other log subscriber"));
+    static SUBSCRIBE: Once = Once::new();
+    SUBSCRIBE.call_once(|| {
+        tracing::subscriber::set_global_default(CallSubscriber).expect("no other log subscriber");
+        IS_INSTALLED.store(true, Ordering::SeqCst);
+        tracing::callsite::rebuild_interest_cache();
+    });
     let before = ENDED_CALLS.lock().unwrap_or_else(PoisonError::into_inner).len();
     let result = run();
     let calls = ENDED_CALLS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -43,7 +50,7 @@ impl Subscriber for CallSubscriber {
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::DEBUG)
+        Some(if IS_INSTALLED.load(Ordering::SeqCst) { LevelFilter::DEBUG } else { LevelFilter::OFF })
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
