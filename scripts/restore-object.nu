@@ -28,7 +28,7 @@ def list-states [location: string]: nothing -> table {
 }
 
 def main [
-    backup: path # Directory or s3:// URL that scripts/backup.nu writes to, or a snapshot file.
+    backup: string # Directory or s3:// URL that scripts/backup.nu writes to, or a snapshot file.
     kind: string # Kind, such as deployment, or databases.example.com for a custom resource.
     name: string # Name of the object.
     --namespace: string # Namespace of the object. The default is `default`.

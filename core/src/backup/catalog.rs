@@ -224,6 +224,19 @@ impl BackupCatalog {
         found
     }
 
+    /// Lists the histories that ran at the same URLs before one, and that no restore has replaced.
+    pub(super) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
+        let (histories, replaced) = (self.list_histories(), self.list_replaced_by(dirs, id));
+        let (own, mut others): (Vec<_>, Vec<_>) = histories.into_iter().partition(|history| history.id == id);
+        let Some(own) = own.first() else { return Vec::new() };
+        others.retain(|old| {
+            let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_known_same(&own.find_origin());
+            let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
+            is_own && has_ended && !replaced.contains_key(&old.id)
+        });
+        others
+    }
+
     /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no data.
     pub(crate) fn guess_history(&self, planned: &BackupFile) -> Option<HistoryId> {
         let is_earlier = |backup: &&BackupFile| backup.metadata.verified && backup.is_related_to(planned);

@@ -7,7 +7,7 @@ use super::catalog::BackupCatalog;
 use super::follow::settings::read_rule;
 use super::hints::read_catalog_within;
 use super::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
-use super::log::ChangeLog;
+use super::log::{ChangeLog, RecoveryRoute};
 use super::metadata::{BackupFile, BackupFileName, to_timestamp};
 use super::prelude::*;
 use crate::observe::ClusterView;
@@ -95,15 +95,28 @@ pub(crate) async fn read_backup_facts(
         needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty())
             && catalog.check_plaintext(view.cluster_id).is_err(),
         damage,
-        fullest: fullest.map(|route| ValidBackup {
-            path: route.to_name().to_string_lossy().into_owned(),
-            time: route.time,
-            revision: route.revision,
-            started: None,
-        }),
+        fullest: fullest.map(describe_route),
+        abandoned: newest.and_then(|newest| find_abandoned(ctx, &catalog, newest, log)).map(describe_route),
     };
     let valid = select_valid_backups(own, view.cluster_id, now);
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
+}
+
+fn describe_route(route: RecoveryRoute) -> ValidBackup {
+    let path = route.to_name().to_string_lossy().into_owned();
+    ValidBackup { path, time: route.time, revision: route.revision, started: None }
+}
+
+/// Finds the end of the last history that the newest backup does not continue.
+fn find_abandoned(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    newest: &BackupFile,
+    continued: Option<&ChangeLog>,
+) -> Option<RecoveryRoute> {
+    let earlier = catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id());
+    let abandoned = earlier.iter().filter(|old| continued.is_none_or(|log| log.manifest.history_id != old.id));
+    abandoned.filter_map(|old| catalog.find_newest_of(old.id)).max_by_key(|end| end.time)
 }
 
 /// Finds the change log that the cluster continues. If the cluster cannot be read, its origin decides.

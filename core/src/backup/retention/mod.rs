@@ -8,7 +8,7 @@ mod rules;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::bucket::{self, REQUESTS_AT_ONCE};
-use super::catalog::{BackupCatalog, BackupHistory};
+use super::catalog::BackupCatalog;
 use super::identity::{HistoryId, LiveHistory, compare_with_backup, match_history};
 use super::log::recent::TipMatch;
 use super::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
@@ -257,16 +257,8 @@ async fn check_earlier_histories(
     (newest, snapshot): (&BackupFile, &CheckedSnapshot),
     live: &dyn LiveHistory,
 ) -> (Vec<HistoryId>, Vec<HistoryId>) {
-    let (histories, replaced) =
-        (catalog.list_histories(), catalog.list_replaced_by(ctx.caller_dirs(), newest.history_id()));
     let (mut lost, mut intact) = (Vec::new(), Vec::new());
-    let Some(own) = histories.iter().find(|history| history.id == newest.history_id()) else { return (lost, intact) };
-    let is_earlier = |old: &&BackupHistory<'_>| {
-        let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_known_same(&own.find_origin());
-        let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
-        is_own && old.id != own.id && has_ended && !replaced.contains_key(&old.id)
-    };
-    for old in histories.iter().filter(is_earlier) {
+    for old in &catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()) {
         let revision = newest.metadata.revision;
         // Without evidence it may have lost data: a compaction removes what has once shown the difference.
         let is_intact = match_history(ctx, old, live, (snapshot.path(), revision)).await == TipMatch::Verified;

@@ -107,6 +107,9 @@ pub(crate) struct BackupStatus {
     pub(crate) damage: Vec<String>,
     /// The last state of the history with the highest revision, including its change log.
     pub(crate) fullest: Option<ValidBackup>,
+    /// The last state of an earlier history of the cluster, if no restore has replaced it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) abandoned: Option<ValidBackup>,
 }
 
 /// A backup that was verified when it was saved.

@@ -450,6 +450,7 @@ fn cluster_that_restarted_empty_and_passed_its_old_revision_is_reported() {
     ["1", "2"].into_iter().for_each(|value| drop(member.put("/new", value)));
     let output = host.run("backup run");
     assert!(output.status.code() == Some(3) && output.stderr.contains(&old), "{output:?}");
+    assert_eq!(host.find_finding("revision_lost").unwrap()["evidence"]["backup"], old);
     let script = etcdsh_tests::pages::work_tree_root().join("scripts/restore-cluster.rhai");
     let output = host.run(&format!("run --allow restore {} {} --dry-run", script.display(), host.location));
     assert!(output.stderr.contains("several histories") && output.stderr.contains(&old), "{output:?}");

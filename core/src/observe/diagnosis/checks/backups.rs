@@ -175,6 +175,19 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
                 .with_evidence("revision_before", had.0),
         );
     }
+    if let BackupFacts::Listed { status, .. } = &facts.backups
+        && let Some(ValidBackup { path, revision, .. }) = &status.abandoned
+    {
+        let file = quote_argument(path);
+        let message = format!(
+            "the newest backup does not continue {file} (revision {revision}): the cluster may have lost data, or was restored without a revision bump"
+        );
+        let remedy = format!(
+            "if the cluster lacks data, `snapshot restore plan {file}` shows how to restore it; otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory below `changes`"
+        );
+        let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
+        return Some(finding.with_evidence("backup", path.as_str()).with_evidence("revision_before", revision.0));
+    }
     // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
     let (time, had) = facts.last_seen_revision.filter(|(_, seen)| *seen > current)?;
     let time = format_minutes(time.0);
