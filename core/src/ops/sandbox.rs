@@ -380,8 +380,8 @@ impl Operation for SandboxBreak {
                   wiped, stale-data and bad-disk are refused if the other members would have no quorum, unless you \
                   pass `--leave-stopped`. Even then, stale-data must write its keys, so use it before you break the \
                   quorum.\n\n\
-                  To repair the member, run `member remove`, `member add` with the same peer URL, `sandbox wipe`, \
-                  `sandbox join` with the settings that `member add` returned, and `member promote`.",
+                  `cluster recover` repairs the cluster. To replace a member by hand, run `member remove`, `member add` with the \
+                  same peer URL, `sandbox wipe`, `sandbox join` with the settings that `member add` returned, and `member promote`.",
         search: &["corrupt", "damage", "disaster", "chaos", "rehearse"],
         target: OperationTarget::Nothing,
         examples: &[

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use super::prelude::*;
-use crate::change::recovery::add_diagnosis;
+use crate::change::recovery::observe_and_diagnose;
 use crate::change::report::{QuorumReport, QuorumVerdict};
 use crate::endpoint::Endpoint;
 use crate::observe::diagnosis::checks::run_checks;
@@ -186,15 +186,12 @@ impl Operation for HealthOperation {
     type Report = Vec<HealthRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<HealthRow>> {
-        let observed = observe_with_hosts(ctx, ObserveDepth::Reads).await;
-        let mut view = observed.map_err(|error| {
+        let observe = async { complete_view(ctx, observe_with_hosts(ctx, ObserveDepth::Reads).await?).await };
+        let view = observe_and_diagnose(ctx, observe).await.map_err(|error| {
             add_known_rows(ctx, error, |view, member| {
                 build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
             })
         })?;
-        ask_hosts_of_unreached(ctx, &mut view).await?;
-        view.inputs.comparison = compare_statuses(ctx, &view).await;
-        add_diagnosis(ctx, &mut view).await?;
         // Causes are only investigated if something is wrong. An unresponsive member would cost another timeout.
         let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.assess_member(m) == verdict);
         let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
@@ -215,6 +212,13 @@ impl Operation for HealthOperation {
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
         Ok(rows)
     }
+}
+
+/// Adds what the hosts know of members that were not reached, and whether the statuses show different data.
+async fn complete_view(ctx: &CallContext<'_>, mut view: ClusterView) -> Result<ClusterView> {
+    ask_hosts_of_unreached(ctx, &mut view).await?;
+    view.inputs.comparison = compare_statuses(ctx, &view).await;
+    Ok(view)
 }
 
 fn build_health_row(
@@ -269,16 +273,16 @@ impl Operation for QuorumOperation {
     type Report = QuorumReport;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<QuorumReport> {
-        let mut view = match observe_members(ctx, ObserveDepth::Reads).await {
-            Err(error) if is_no_response(&error) => {
-                view_of_hosts(ctx).await?.filter(|view| !has_running_quorum(view)).ok_or(error)?
-            }
-            observed => observed?,
+        let observe = async {
+            let view = match observe_members(ctx, ObserveDepth::Reads).await {
+                Err(error) if is_no_response(&error) => {
+                    view_of_hosts(ctx).await?.filter(|view| !has_running_quorum(view)).ok_or(error)?
+                }
+                observed => observed?,
+            };
+            complete_view(ctx, view).await
         };
-        ask_hosts_of_unreached(ctx, &mut view).await?;
-        view.inputs.comparison = compare_statuses(ctx, &view).await;
-        add_diagnosis(ctx, &mut view).await?;
-        let view = view.require_access()?;
+        let view = observe_and_diagnose(ctx, observe).await?.require_access()?;
         let report = correct_verdict(QuorumReport::from_view(&view));
         let tolerance = BrokenLinks::read(ctx, &view).await?.limit_tolerance(&view, report.tolerance);
         Ok(QuorumReport { tolerance, ..report })

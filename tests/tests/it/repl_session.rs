@@ -138,7 +138,7 @@ fn every_marks_changes_and_a_hanging_member_is_named() {
     assert!(!shell.run("health").contains("unresponsive"));
     shell.cluster.pause(&follower);
     let start = Instant::now();
-    assert!(shell.run("health --columns verdict").contains("unresponsive"));
+    assert!(shell.run("status --columns role").contains("unknown"));
     assert!(start.elapsed() < Duration::from_secs(5), "an open connection costs the whole timeout");
     shell.cluster.resume(&follower);
 }

@@ -1,14 +1,9 @@
 //! The words of the planner: why it refuses, and what to do about the members that it leaves alone.
 
-use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::context::CallContext;
-use crate::error::Result;
+use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps};
+use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
-use crate::observe::state::evidence::ClusterEvidence;
-use crate::observe::state::gather::gather_quickly;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
-use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
-use crate::observe::view::ClusterView;
 use crate::units::quote_argument;
 
 /// Returns the command that repeats a request with one more option.
@@ -103,7 +98,8 @@ pub(super) fn refuse_unknown(
     let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
     if diagnosis.members.iter().all(|member| !member.has_host) {
         let message = format!("the cluster has no quorum, and the disks of {names} cannot be read without `hosts`");
-        return refusal(RefusalCode::NoHost, message, advise_without_hosts(diagnosis));
+        let steps = list_quorum_steps(diagnosis).join("; ");
+        return refusal(RefusalCode::NoHost, message, format!("{CONFIGURE_HOSTS}. By hand: {steps}"));
     }
     let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let best = diagnosis
@@ -125,29 +121,6 @@ pub(super) fn refuse_unknown(
         ),
     };
     refusal(RefusalCode::MemberUnknown, message, remedy)
-}
-
-/// Describes a recovery of the quorum by hand.
-fn advise_without_hosts(diagnosis: &ClusterDiagnosis<'_>) -> String {
-    let waiting =
-        diagnosis.members.iter().find(|it| it.view.as_ref().is_some_and(|view| view.known_status().is_some()));
-    let keep = waiting.map(|it| {
-        format!(
-            "Leave {} running, and save its data with `snapshot save FILE --member {}`. ",
-            it.name,
-            quote_argument(&it.name)
-        )
-    });
-    format!(
-        "configure `hosts` in the profile, and run `cluster recover`. By hand: {}On each host without a running etcd, check the disk \
-         with `snapshot verify DATA_DIR`, and compare the last term and index that `wal list DATA_DIR` shows. If at least {} \
-         voters are running or usable, start the one with the newest log first, and then the others, each with `systemctl start etcd`; \
-         never start a member with an empty data directory. Otherwise stop all members, and follow \
-         `snapshot restore plan DATA_DIR --skip-hash-check` for the newest one. That loses the last writes, which only its WAL \
-         has, and which only `cluster recover` with `hosts` keeps",
-        keep.unwrap_or_default(),
-        diagnosis.evidence.view.quorum_size()
-    )
 }
 
 pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
@@ -213,7 +186,7 @@ pub(super) fn refuse_without_best(
 }
 
 /// Suggests the repair of a member that cannot start.
-fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
+pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
     let (name, argument) = (&member.name, quote_argument(&member.name));
     match member.state {
         MemberState::DiskFull => format!("free space on the disk of {name}, and run `cluster recover` again"),
@@ -226,19 +199,6 @@ fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
              `rolling-restart --members {argument}`"
         ),
     }
-}
-
-/// Lists the commands that replace a member without a host driver.
-fn list_replacement(member: &DiagnosedMember<'_>) -> String {
-    let (name, urls) = (quote_argument(&member.name), quote_argument(&member.peer_urls.join(",")));
-    let readd = match member.view.as_ref().filter(|view| view.member.has_started()) {
-        Some(_) => format!("`member remove {name}` and `member add {name} --peer-urls {urls}`"),
-        None => format!("`member add NAME --peer-urls {urls}`"),
-    };
-    format!(
-        "on its host, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`; here, run {readd}; on its host, start \
-         etcd with the settings that this prints; here, run `member promote {name}`"
-    )
 }
 
 /// Says what to do about a member that a plan leaves alone.
@@ -259,6 +219,7 @@ pub(crate) fn advise_on_member(
         closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
     let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
     let learner = learner.map(|it| quote_argument(&it.name));
+    let by_hand = list_member_steps(member);
     match member.state {
         _ if member.view.is_none() => format!(
             "it is not a member: stop it, or let it join with `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
@@ -283,18 +244,11 @@ pub(crate) fn advise_on_member(
         MemberState::Unstarted => {
             format!("start it with the settings that `member add` printed, or remove it with `member remove {name}`")
         }
-        MemberState::Unknown if !member.has_host => format!(
-            "on its host, read its log and run `snapshot verify DATA_DIR`. If its data is usable, run `systemctl start etcd`. If it is \
-             missing, outdated or corrupt: {}. With `hosts` in the profile, `cluster recover` does all this",
-            list_replacement(member)
-        ),
+        _ if !by_hand.is_empty() => format!("{CONFIGURE_HOSTS}. By hand: {}", by_hand.join("; ")),
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
             format_lost(diagnosis, request, &[member])
         ),
-        _ if !member.has_host => {
-            format!("{}. With `hosts` in the profile, `cluster recover` does all this", list_replacement(member))
-        }
         _ if !obstacles.is_empty() => format!("repair {obstacles} first, and then run `cluster recover`"),
         _ if learner.is_some() => {
             let learner = learner.unwrap_or_default();
@@ -311,7 +265,7 @@ pub(crate) fn advise_on_member(
 }
 
 /// Describes what a plan does with a member, or with the cluster.
-fn describe_plan(
+pub(super) fn describe_plan(
     diagnosis: &ClusterDiagnosis<'_>,
     plan: &RecoveryPlan,
     member: Option<&DiagnosedMember<'_>>,
@@ -329,62 +283,4 @@ fn describe_plan(
         _ => "repairs the cluster".to_owned(),
     };
     format!("run `cluster recover`, which {effect}; `--dry-run` shows the steps")
-}
-
-/// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
-fn advise_on_cluster(evidence: &ClusterEvidence) -> ClusterAdvice {
-    let (diagnosis, request) = (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest::default());
-    let plan = plan_recovery(&diagnosis, &request);
-    // A quick look leaves out large disks, and `cluster recover` reads them.
-    let is_unread = |member: &DiagnosedMember<'_>| member.has_host && member.state == MemberState::Unknown;
-    let whole = match plan.refusals.first() {
-        Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
-        Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
-            "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),
-        ),
-        Some(refused) => Some(format!("{}; {}", refused.message, refused.remedy)),
-        None => None,
-    };
-    let advise = |member: &DiagnosedMember<'_>| match &whole {
-        _ if member.state.is_blocked() => suggest_repair(member),
-        Some(_) if member.state == MemberState::Waiting => {
-            "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
-        }
-        Some(_) => RECOVER_ADVICE.to_owned(),
-        None if is_unread(member) => {
-            "run `cluster recover --dry-run`, which reads the member's disk if it can".to_owned()
-        }
-        None if plan.left_alone.contains(&member.at) => advise_on_member(&diagnosis, member, &request),
-        None => describe_plan(&diagnosis, &plan, Some(member)),
-    };
-    let first_left =
-        plan.left_alone.iter().filter_map(|at| diagnosis.members.get(*at)).min_by_key(|it| it.state.can_run());
-    let remedy = whole.clone().unwrap_or_else(|| match first_left.filter(|_| plan.steps.is_empty()) {
-        Some(member) => format!("{}: {}", member.name, advise(member)),
-        None => describe_plan(&diagnosis, &plan, None),
-    });
-    let build = |member: &DiagnosedMember<'_>| {
-        let (id, state, reason) = (member.view.as_ref()?.member.id, member.state, member.reason.clone());
-        let was_serving = member.view.as_ref()?.is_serving();
-        Some(MemberAdvice { id, was_serving, state, reason, remedy: advise(member) })
-    };
-    let may_vote = |it: &&DiagnosedMember<'_>| {
-        it.is_voter() && (it.is_serving || matches!(it.state, MemberState::Waiting | MemberState::Unknown))
-    };
-    let voters = || diagnosis.members.iter().filter(may_vote);
-    let is_down =
-        voters().count() < evidence.view.quorum_size() || voters().all(|it| matches!(it.peer_port, Some(Err(_))));
-    ClusterAdvice { members: diagnosis.members.iter().filter_map(build).collect(), remedy, is_down }
-}
-
-/// Adds the states of the members and their remedies to an observed cluster, as far as the time limit of a call allows.
-///
-/// # Errors
-/// The call was interrupted.
-pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
-    view.diagnosis = match ctx.replay() {
-        Some(replay) => replay.lock().facts.view.diagnosis.clone(),
-        None => gather_quickly(ctx, view).await.as_ref().map(advise_on_cluster),
-    };
-    ctx.check_cancelled()
 }

@@ -2,8 +2,11 @@
 //! answers cannot differ.
 
 mod advice;
+pub(crate) mod by_hand;
 #[cfg(test)]
 mod model;
 pub(crate) mod planner;
+mod remedies;
 
-pub(crate) use advice::{add_diagnosis, advise_on_member};
+pub(crate) use advice::advise_on_member;
+pub(crate) use remedies::{add_diagnosis, observe_and_diagnose};

@@ -240,6 +240,25 @@ pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) ->
     Some(tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence)
 }
 
+/// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile has no hosts.
+pub(crate) async fn observe_briefly(ctx: &CallContext<'_>) -> Option<ClusterView> {
+    let profile = ctx.cluster.as_ref()?.profile();
+    profile.hosts.as_ref().filter(|_| ctx.replay().is_none())?;
+    let timeout = profile.timeout.min(profile.connect_timeout) / 4;
+    sleep_cancellable(ctx, timeout).await.ok()?;
+    let cluster = Cluster::new(Profile { timeout, connect_timeout: timeout, ..profile.clone() }).ok()?;
+    observe_cluster(&Arc::new(cluster), ObserveDepth::Reads).await.ok()
+}
+
+/// Returns true if two observations lead to the same evidence.
+pub(crate) fn has_same_faults(one: &ClusterView, other: &ClusterView) -> bool {
+    let describe = |view: &ClusterView| {
+        let members = view.members.iter().map(|it| (it.member.clone(), view.assess_member(it), it.is_serving()));
+        (view.cluster_id, view.confirmed, view.alarms.clone(), may_differ(view), members.collect::<Vec<_>>())
+    };
+    describe(one) == describe(other)
+}
+
 fn may_differ(view: &ClusterView) -> bool {
     view.inputs.comparison.is_some() || view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
 }

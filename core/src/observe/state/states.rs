@@ -237,9 +237,10 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
             (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"))
         }
         (_, _, Some((ExitCause::DiskFull, quote))) => (MemberState::DiskFull, format!("its disk is full ({quote})")),
-        (_, _, Some((ExitCause::Settings, quote))) => {
-            (MemberState::CannotStart, format!("it cannot start with its etcd version or its settings ({quote})"))
-        }
+        (_, _, Some((ExitCause::Settings, quote))) => (
+            MemberState::CannotStart,
+            format!("its last start failed because of its etcd version or its settings ({quote})"),
+        ),
         _ => (MemberState::Stopped, format!("it is stopped, and its data is intact{held}")),
     }
 }

@@ -7,8 +7,8 @@ use crate::change::actions::recover_cluster::{REPLACED_DATA, RecoveryStep};
 use crate::change::actions::restore_cluster::RestoreStep;
 use crate::change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
 use crate::change::engine::ClusterChanged;
-use crate::change::engine::journal::{RunRecord, list_runs};
-use crate::change::recovery::planner::{JoiningMember, ReplacedData};
+use crate::change::engine::journal::{RunRecord, StepRecord, list_runs};
+use crate::change::recovery::planner::{JoiningMember, RecoveryRequest, ReplacedData};
 use crate::observe::revision_samples::descendants;
 use crate::observe::state::evidence::ClusterEvidence;
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
@@ -45,18 +45,27 @@ pub(super) fn list_joining(run: &RunRecord) -> Vec<JoiningMember> {
     actions.iter().filter_map(describe).collect()
 }
 
-/// Finds the snapshot that a run has begun to install. The disk that it came from may be archived by now.
-pub(super) fn find_installed(run: &RunRecord) -> Option<(PathBuf, ReplacedData)> {
-    let is_install =
-        |step: &serde_json::Value| matches!(RestoreStep::deserialize(step), Ok(RestoreStep::InstallDataDirs { .. }));
-    let install = run.steps.iter().find(|step| is_install(&step.action));
-    if install.is_some_and(|step| step.outcome.as_deref() == Some("done")) {
-        return None;
-    }
-    let (request, file) = run.planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
+/// Finds the request and the snapshot with which a run has planned a new cluster.
+pub(super) fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
+    run.planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
         Ok(RecoveryStep::ChooseSource { request, file, .. }) => Some((request, file)),
         _ => None,
-    })?;
+    })
+}
+
+fn find_install(run: &RunRecord) -> Option<&StepRecord> {
+    run.steps
+        .iter()
+        .find(|step| matches!(RestoreStep::deserialize(&step.action), Ok(RestoreStep::InstallDataDirs { .. })))
+}
+
+pub(super) fn has_installed(run: &RunRecord) -> bool {
+    find_install(run).is_some_and(|step| step.outcome.as_deref() == Some("done"))
+}
+
+/// Finds the snapshot that a run has begun to install. The disk that it came from may be archived by now.
+pub(super) fn find_installed(run: &RunRecord) -> Option<(PathBuf, ReplacedData)> {
+    let (install, (request, file)) = (find_install(run), find_source(run).filter(|_| !has_installed(run))?);
     let own = run
         .steps
         .iter()

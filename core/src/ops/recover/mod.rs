@@ -17,6 +17,7 @@ use crate::change::engine::{ClusterChanged, run_on_hosts};
 use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::advise_on_member;
+use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps};
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
@@ -136,6 +137,18 @@ impl RecoveryRun {
         let ctx = resumed.as_ref().unwrap_or(&connected);
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.is_some())?;
+            // The interrupted run has printed no result.
+            if let Some((request, _)) = interrupted.as_ref().and_then(interrupted::find_source) {
+                if interrupted.as_ref().is_some_and(interrupted::has_installed) {
+                    self.advice.push(
+                        "an interrupted run has built a new cluster from a single copy, which may lack later writes"
+                            .to_owned(),
+                    );
+                    self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
+                    self.has_new_cluster = !self.options.dry_run;
+                }
+                self.advice.extend(warn_of_lost(&request.lost));
+            }
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
@@ -375,12 +388,12 @@ impl RecoveryRun {
             .iter()
             .filter_map(|at| diagnosis.get(Some(*at)))
             .map(|member| {
-                format!(
-                    "{} is left alone, because {}: {}",
-                    member.name,
-                    member.reason,
-                    advise_on_member(diagnosis, member, request)
-                )
+                let (problem, steps) =
+                    (format!("{} is left alone, because {}", member.name, member.reason), list_member_steps(member));
+                match steps.is_empty() {
+                    true => format!("{problem}: {}", advise_on_member(diagnosis, member, request)),
+                    false => format!("{problem}: {CONFIGURE_HOSTS}. {}", format_steps(&steps)),
+                }
             })
             .collect();
         if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
@@ -429,12 +442,7 @@ impl RecoveryRun {
         };
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
-        let lost = (!request.lost.is_empty()).then(|| {
-            format!(
-                "never start {} on the old data: it could serve outdated data, or form a second cluster",
-                request.lost.join(" or ")
-            )
-        });
+        let lost = warn_of_lost(&request.lost).filter(|line| !self.advice.contains(line));
         let lines = [first].into_iter().chain(states).chain(problems).chain(self.advice.drain(..)).chain(lost);
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }
@@ -456,9 +464,18 @@ fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<St
     shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason)).collect()
 }
 
-fn report_refusal(plan: ChangePlan, diagnosis: &ClusterDiagnosis<'_>, refused: PlanRefused) -> ChangeReport {
+fn format_steps(steps: &[String]) -> String {
+    (1..).zip(steps).fold("By hand:".to_owned(), |text, (number, step)| format!("{text}\n{number}. {step}"))
+}
+
+fn report_refusal(plan: ChangePlan, diagnosis: &ClusterDiagnosis<'_>, mut refused: PlanRefused) -> ChangeReport {
     let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
-    let summary = [vec![first], describe_states(diagnosis, &[])].concat().join("\n");
+    let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
+    for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
+        lines.push(format_steps(&list_quorum_steps(diagnosis)));
+        refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
+    }
+    let summary = lines.join("\n");
     ChangeReport {
         ok: false,
         summary,
@@ -478,16 +495,25 @@ fn describe_new_cluster(ctx: &CallContext<'_>, new: &ClusterRestore, recovery: &
             "the cluster was rebuilt from a single copy, which may lack later writes; that copy is saved in {file}"
         ),
     };
-    let mut lines = vec![
-        origin,
-        format!("it has the new ID {id}, new member IDs, and revision {revision}; restart clients that cache data"),
-    ];
-    lines.extend(new.progress.checks.borrow().iter().filter_map(ClusterCheck::describe_failure));
-    let pinned = ctx.require_settings().ok().and_then(|profile| profile.cluster_id);
+    let checks = new.progress.checks.borrow();
+    let failures = checks.iter().filter_map(ClusterCheck::describe_failure);
+    [origin].into_iter().chain(describe_new_ids(ctx, id, Some(revision))).chain(failures).collect()
+}
+
+fn describe_new_ids(ctx: &CallContext<'_>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
+    let revision = revision.map_or("a raised revision".to_owned(), |revision| format!("revision {revision}"));
+    let mut lines =
+        vec![format!("it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data")];
+    let pinned = ctx.require_settings().ok().and_then(|profile| profile.cluster_id).filter(|old| *old != id);
     lines.extend(pinned.map(|old| {
         format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
     }));
     lines
+}
+
+fn warn_of_lost(lost: &[String]) -> Option<String> {
+    let names = Some(lost.join(" or ")).filter(|_| !lost.is_empty())?;
+    Some(format!("never start {names} on the old data: it could serve outdated data, or form a second cluster"))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -213,6 +213,7 @@ fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
         .run_shell(3, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl reset-failed; systemctl start etcd");
     assert_eq!(machines.read_result("doctor")[0]["severity"], "error");
     let health = machines.read_result("health");
-    carry_out(&machines, find_command(&health[0]["error"], "etcdsh member replace").trim_start_matches("etcdsh"));
+    carry_out(&machines, find_command(&health[0]["error"], "etcdsh cluster recover").trim_start_matches("etcdsh"));
+    carry_out(&machines, "member promote infra3");
     machines.wait_for_one_cluster();
 }

@@ -159,7 +159,8 @@ fn members_without_a_host_must_be_declared_lost() {
     profile.hosts = None;
     let by_hand = cluster.caller.call(&profile, "cluster recover", json!({ "dry_run": true })).unwrap();
     assert!(
-        by_hand["ok"] == false && by_hand["refusals"].to_string().contains("snapshot verify DATA_DIR"),
+        by_hand["ok"] == false
+            && read_summary(&by_hand).contains(". on infra2, if etcd is not running, run `snapshot verify DATA_DIR`"),
         "{by_hand:#}"
     );
     let report = broken.recover(json!({ "lost": ["infra2", "infra3"] })).unwrap();
@@ -227,4 +228,49 @@ fn restore_refuses_to_drop_newer_users() {
     cluster.run_etcdctl(&["role", "add", "reader"]);
     cluster.call("sandbox stop", json!({ "keep": true })).unwrap();
     assert_eq!(cluster.call("restore cluster", json!({ "file": file })).unwrap_err().code(), "newer_data");
+}
+
+/// The wiped members form a quorum with the old IDs, pass the old revision, and compact what could be compared.
+#[test]
+fn quorum_with_the_same_ids_does_not_replace_the_only_copy() {
+    let restarted = MemberFault { kind: Wiped, is_started: true };
+    let broken = BrokenCluster::start("3.6", 0, &[Killed.into(), restarted, restarted]).unwrap();
+    let run = |args: &[&str]| broken.cluster.run_etcdctl_on("infra2", args);
+    (0..30).for_each(|number| drop(run(&["put", &format!("/other/{number}"), "v"])));
+    run(&["compact", "30", "--physical"]);
+    let refusal = broken.recover(json!({})).unwrap_err();
+    assert!(refusal.help().unwrap().contains("--source infra1"), "{refusal:?}");
+    assert_eq!(broken.recover(json!({ "source": "infra1" })).unwrap()["ok"], true);
+    broken.check_recovered();
+}
+
+#[test]
+fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster() {
+    let broken = break_cluster("3.6", &[Killed; 3]);
+    let cluster = &broken.cluster;
+    broken.recover(json!({ "lost": ["infra2", "infra3"] })).unwrap();
+    cluster.run_etcdctl_on("infra1", &["put", "/new", "v"]);
+    for member in ["infra2", "infra3"] {
+        cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+    }
+    cluster.run_etcdctl_on("infra2", &["put", "/old", "v"]);
+    etcdsh_tests::wait_until("the disks were read", || {
+        let health = cluster.call("health", json!({})).map_err(|error| error.to_string())?;
+        if get_row(&health, "infra2")["state"] == "removed" { Ok(()) } else { Err(health.to_string()) }
+    });
+    assert_eq!(broken.recover(json!({})).unwrap_err().code(), "histories_differ");
+    broken.recover(json!({ "source": "infra1" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/new", "--print-value-only"]), "v\n");
+    let rows = cluster.sandbox.member_rows().unwrap();
+    assert_eq!(rows.iter().filter(|row| row.pid.is_some()).count(), 1, "{rows:?}");
+}
+
+#[test]
+fn backup_of_another_cluster_in_the_profile_is_not_restored() {
+    let (broken, other) = (break_cluster("3.6", &[Wiped]), TestCluster::start_three("3.6").unwrap());
+    let backups = other.home().join("backups");
+    other.call("backup run", json!({ "folder": backups })).unwrap();
+    let mut profile = broken.cluster.profile();
+    profile.backups = Some(backups);
+    assert_eq!(broken.cluster.caller.call(&profile, "cluster recover", json!({})).unwrap_err().code(), "other_cluster");
 }

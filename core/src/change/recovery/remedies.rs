@@ -1,0 +1,118 @@
+//! Gives `health`, `quorum`, `can` and `doctor` the state of each member, with the remedies from the plan of `cluster recover`.
+
+use std::cell::OnceCell;
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
+
+use super::advice::{advise_on_member, describe_plan, suggest_repair};
+use super::planner::{RecoveryRequest, plan_recovery};
+use crate::context::CallContext;
+use crate::error::Result;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::revision_samples::descendants;
+use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use crate::observe::state::gather::{gather_quickly, has_same_faults, observe_briefly};
+use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
+use crate::observe::view::ClusterView;
+
+/// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
+fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> ClusterAdvice {
+    let (diagnosis, request) = (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest::default());
+    let plan = plan_recovery(&diagnosis, &request);
+    // A quick look leaves out large disks, and `cluster recover` reads them.
+    let is_unread = |member: &DiagnosedMember<'_>| member.has_host && member.state == MemberState::Unknown;
+    let whole = match plan.refusals.first() {
+        Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
+        Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
+            "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),
+        ),
+        Some(refused) => Some(format!("{}; {}", refused.message, refused.remedy)),
+        None => None,
+    };
+    let advise = |member: &DiagnosedMember<'_>| match &whole {
+        _ if member.state.is_blocked() => suggest_repair(member),
+        Some(_) if member.state == MemberState::Waiting => {
+            "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
+        }
+        Some(_) => RECOVER_ADVICE.to_owned(),
+        None if is_unread(member) => {
+            "run `cluster recover --dry-run`, which reads the member's disk if it can".to_owned()
+        }
+        None if plan.left_alone.contains(&member.at) => advise_on_member(&diagnosis, member, &request),
+        None => describe_plan(&diagnosis, &plan, Some(member)),
+    };
+    let first_left =
+        plan.left_alone.iter().filter_map(|at| diagnosis.members.get(*at)).min_by_key(|it| it.state.can_run());
+    let remedy = whole.clone().unwrap_or_else(|| match first_left.filter(|_| plan.steps.is_empty()) {
+        Some(member) => format!("{}: {}", member.name, advise(member)),
+        None => describe_plan(&diagnosis, &plan, None),
+    });
+    // Members that were declared lost can come back, and outnumber those of the rebuilt cluster.
+    let find_successor = |member: &MemberEvidence| {
+        let other =
+            member.find_other_cluster(evidence.view.cluster_id).filter(|_| member.process == ProcessFact::Running)?;
+        descendants(ctx.caller_dirs(), vec![evidence.view.cluster_id.to_string()])
+            .contains(&other.to_string())
+            .then_some(other)
+    };
+    let successor = evidence.members.iter().find_map(find_successor);
+    let build = |member: &DiagnosedMember<'_>| {
+        let id = member.view.as_ref()?.member.id;
+        let (state, reason) = match successor.filter(|_| member.is_serving) {
+            Some(new) => (MemberState::Removed, format!("it serves old data: cluster {new} has replaced its cluster")),
+            None => (member.state, member.reason.clone()),
+        };
+        let was_serving = member.view.as_ref()?.is_serving();
+        Some(MemberAdvice { id, was_serving, state, reason, remedy: advise(member) })
+    };
+    let may_vote = |it: &&DiagnosedMember<'_>| {
+        it.is_voter() && (it.is_serving || matches!(it.state, MemberState::Waiting | MemberState::Unknown))
+    };
+    let voters = || diagnosis.members.iter().filter(may_vote);
+    let is_down =
+        voters().count() < evidence.view.quorum_size() || voters().all(|it| matches!(it.peer_port, Some(Err(_))));
+    ClusterAdvice { members: diagnosis.members.iter().filter_map(build).collect(), remedy, is_down }
+}
+
+/// Adds the states of the members and their remedies to an observed cluster, as far as the time limit of a call allows.
+///
+/// # Errors
+/// The call was interrupted.
+pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    view.diagnosis = match ctx.replay() {
+        Some(replay) => replay.lock().facts.view.diagnosis.clone(),
+        None => diagnose_view(ctx, view).await,
+    };
+    ctx.check_cancelled()
+}
+
+async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
+    Some(advise_on_cluster(ctx, &gather_quickly(ctx, view).await?))
+}
+
+/// Makes an observation, and adds the diagnosis. While it waits for a member that hangs, the disks are already read.
+///
+/// # Errors
+/// The observation fails, or the call was interrupted.
+pub(crate) async fn observe_and_diagnose(
+    ctx: &CallContext<'_>,
+    observe: impl Future<Output = Result<ClusterView>>,
+) -> Result<ClusterView> {
+    let brief = OnceCell::new();
+    let early = Box::pin(async {
+        let view = observe_briefly(ctx).await?;
+        diagnose_view(ctx, brief.get_or_init(|| view)).await
+    });
+    let (mut view, early) = match select(pin!(observe), early).await {
+        Either::Left((view, early)) => (view?, Either::Left(early)),
+        Either::Right((early, observe)) => (observe.await?, Either::Right(std::future::ready(early))),
+    };
+    if brief.get().is_some_and(|brief| has_same_faults(brief, &view)) {
+        view.diagnosis = early.await;
+        return ctx.check_cancelled().map(|()| view);
+    }
+    drop(early);
+    add_diagnosis(ctx, &mut view).await.map(|()| view)
+}
