@@ -17,8 +17,7 @@
 
 // BASE@TIME and BASE@rREVISION name one state, like a file.
 fn names_state(path) {
-    let name = path.split("/").pop();
-    name.contains(".db@") || name.contains(".age@")
+    path.regex_match(`(\.(db|age)@|@r\d+$|@\d\d\d\d-\d\d-\d\dT)[^/]*$`)
 }
 
 let params = options(["folder"], #{ at: (), revision: (), etcd: (), members: 1, wait: "2min", dry_run: false });

@@ -12,7 +12,7 @@
 # Distinguishes a snapshot file from a backup location, including in object storage.
 def is-file [location: string]: nothing -> bool {
     # BASE@TIME and BASE@rREVISION name one state, like a file.
-    if $location =~ '\.(db|age)@[^/]*$' { return true }
+    if $location =~ '(\.(db|age)@|@r\d+$|@\d{4}-\d\d-\d\dT)[^/]*$' { return true }
     if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
     try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
 }

@@ -224,13 +224,13 @@ impl BackupCatalog {
         found
     }
 
-    /// Lists the histories that ran at the same URLs before one, and that no restore has replaced.
+    /// Lists the histories that ran before one at the same URLs, or at unknown ones, and that no restore has replaced.
     pub(super) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
         let (histories, replaced) = (self.list_histories(), self.list_replaced_by(dirs, id));
         let (own, mut others): (Vec<_>, Vec<_>) = histories.into_iter().partition(|history| history.id == id);
         let Some(own) = own.first() else { return Vec::new() };
         others.retain(|old| {
-            let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_known_same(&own.find_origin());
+            let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_same(&own.find_origin());
             let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
             is_own && has_ended && !replaced.contains_key(&old.id)
         });
@@ -280,7 +280,7 @@ impl BackupCatalog {
             .filter(|(_, is_in_place)| !is_in_place);
         for source in moved.filter_map(|(history, _)| self.find_newest_of(history)) {
             ctx.warn(format!(
-                "this is the state of cluster {}, which was restored from cluster {} at other URLs. If it is only a clone, pass {} for \
+                "this is the state of cluster {}, which was restored from cluster {}. If it is only a clone, pass {} for \
                  the last state of the original",
                 route.cluster_id,
                 source.cluster_id,

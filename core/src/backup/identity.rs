@@ -376,8 +376,10 @@ async fn is_restore_of(
     (snapshot, revision): (&Path, Revision),
 ) -> bool {
     // Unrelated Kubernetes clusters create the same first keys. A revision bump, as restores make it, tells them apart.
-    let older =
-        history.backups.iter().filter(|old| old.metadata.revision <= revision && old.metadata.history.is_some());
+    let older = history
+        .backups
+        .iter()
+        .filter(|old| old.metadata.revision <= revision && (old.metadata.history.is_some() || old.is_plain_file()));
     for old in older.take(MAX_RESTORE_SOURCES) {
         match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
             Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) => return true,

@@ -10,6 +10,7 @@ use super::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
 use super::log::{ChangeLog, RecoveryRoute};
 use super::metadata::{BackupFile, BackupFileName, to_timestamp};
 use super::prelude::*;
+use super::retention::check_earlier_histories;
 use crate::observe::ClusterView;
 use crate::observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
 
@@ -96,7 +97,7 @@ pub(crate) async fn read_backup_facts(
             && catalog.check_plaintext(view.cluster_id).is_err(),
         damage,
         fullest: fullest.map(describe_route),
-        abandoned: newest.and_then(|newest| find_abandoned(ctx, &catalog, newest, log)).map(describe_route),
+        abandoned: list_abandoned(ctx, &catalog, newest, view).await,
     };
     let valid = select_valid_backups(own, view.cluster_id, now);
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
@@ -107,16 +108,29 @@ fn describe_route(route: RecoveryRoute) -> ValidBackup {
     ValidBackup { path, time: route.time, revision: route.revision, started: None }
 }
 
-/// Finds the end of the last history that the newest backup does not continue.
-fn find_abandoned(
+/// Lists the last states of the earlier histories that the cluster is not shown to continue, the oldest first.
+async fn list_abandoned(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
-    newest: &BackupFile,
-    continued: Option<&ChangeLog>,
-) -> Option<RecoveryRoute> {
-    let earlier = catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id());
-    let abandoned = earlier.iter().filter(|old| continued.is_none_or(|log| log.manifest.history_id != old.id));
-    abandoned.filter_map(|old| catalog.find_newest_of(old.id)).max_by_key(|end| end.time)
+    newest: Option<&BackupFile>,
+    view: &ClusterView,
+) -> Vec<ValidBackup> {
+    let (Some(newest), Ok(cluster)) = (newest, ctx.require_cluster()) else { return Vec::new() };
+    let live = LiveCluster::new(cluster, view);
+    let lost =
+        match tokio::time::timeout(MATCH_TIMEOUT, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live))
+            .await
+        {
+            Ok((lost, _)) => lost,
+            Err(_) => catalog
+                .list_earlier_histories(ctx.caller_dirs(), newest.history_id())
+                .iter()
+                .map(|old| old.id)
+                .collect(),
+        };
+    let mut ends: Vec<_> = lost.into_iter().filter_map(|id| catalog.find_newest_of(id)).map(describe_route).collect();
+    ends.sort_by_key(|end| end.time);
+    ends
 }
 
 /// Finds the change log that the cluster continues. If the cluster cannot be read, its origin decides.

@@ -66,9 +66,12 @@ pub(crate) async fn apply_rules(
         None => ctx.run_cancellable(repository.read_catalog()).await?,
     };
     let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
-    let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot), live).await;
-    if !outcome.has_lost && !lost.is_empty() {
-        ctx.warn(describe_lost_histories(&catalog, &lost));
+    let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot.path()), live).await;
+    if !lost.is_empty() {
+        // The warning of a lower revision names one history.
+        if !outcome.has_lost || lost.len() > 1 {
+            ctx.warn(describe_lost_histories(&catalog, &lost));
+        }
         outcome.has_lost = true;
         outcome.removed.retain(|backup| !backup.metadata.verified || !lost.contains(&backup.history_id()));
     }
@@ -251,17 +254,17 @@ pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b Back
 }
 
 /// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and the others.
-async fn check_earlier_histories(
+pub(super) async fn check_earlier_histories(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
-    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    (newest, content): (&BackupFile, &Path),
     live: &dyn LiveHistory,
 ) -> (Vec<HistoryId>, Vec<HistoryId>) {
     let (mut lost, mut intact) = (Vec::new(), Vec::new());
     for old in &catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()) {
         let revision = newest.metadata.revision;
         // Without evidence it may have lost data: a compaction removes what has once shown the difference.
-        let is_intact = match_history(ctx, old, live, (snapshot.path(), revision)).await == TipMatch::Verified;
+        let is_intact = match_history(ctx, old, live, (content, revision)).await == TipMatch::Verified;
         if is_intact { &mut intact } else { &mut lost }.push(old.id);
     }
     (lost, intact)

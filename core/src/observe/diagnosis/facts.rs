@@ -107,9 +107,9 @@ pub(crate) struct BackupStatus {
     pub(crate) damage: Vec<String>,
     /// The last state of the history with the highest revision, including its change log.
     pub(crate) fullest: Option<ValidBackup>,
-    /// The last state of an earlier history of the cluster, if no restore has replaced it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) abandoned: Option<ValidBackup>,
+    /// The last states of the earlier histories that the cluster is not shown to continue, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) abandoned: Vec<ValidBackup>,
 }
 
 /// A backup that was verified when it was saved.

@@ -456,6 +456,26 @@ fn cluster_that_restarted_empty_and_passed_its_old_revision_is_reported() {
     assert!(output.stderr.contains("several histories") && output.stderr.contains(&old), "{output:?}");
 }
 
+/// The first backup is one of an earlier version, and the cluster loses its data twice.
+#[test]
+fn every_lost_history_is_named() {
+    let mut member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    member.put("/real", "1");
+    let real = host.save_backup("");
+    let path = Path::new(&real).with_extension("json");
+    let mut metadata: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    metadata.as_object_mut().unwrap().remove("lineage").unwrap();
+    std::fs::write(path, metadata.to_string()).unwrap();
+    for (key, writes) in [("/first", 5), ("/second", 1)] {
+        member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+        (0..writes).for_each(|_| drop(member.put(key, "v")));
+        let output = host.run("backup run");
+        assert!(output.status.code() == Some(3) && output.stderr.contains(&real), "{output:?}");
+        assert_eq!(host.find_finding("revision_lost").unwrap()["evidence"]["backup"], real);
+    }
+}
+
 #[test]
 fn twins_whose_locations_an_earlier_version_began_stay_apart_in_one_copy() {
     let (first, twin) = start_twins();

@@ -3,7 +3,7 @@
 use crate::id::Revision;
 use crate::observe::diagnosis::facts::{BackupFacts, BackupStatus, ClusterFacts, RecoveryWindow, ValidBackup};
 use crate::observe::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
-use crate::releases::ReleaseSeverity::{Error, Info, Warning};
+use crate::releases::ReleaseSeverity::{self, Error, Info, Warning};
 use crate::units::{ElapsedTime, UtcTimestamp, format_minutes, quote_argument};
 use crate::value::Value;
 
@@ -143,6 +143,27 @@ fn find_higher_backup<'b>(
     pairs.filter(|(backup, later)| backup.revision > *later).max_by_key(|(backup, later)| (backup.revision, -later.0))
 }
 
+/// Names each history that may have data that the cluster lacks.
+fn describe_abandoned(ends: &[ValidBackup], severity: ReleaseSeverity) -> Option<ClusterFinding> {
+    let (first, plan) =
+        (ends.first()?, |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path)));
+    let describe = |end: &ValidBackup| {
+        format!("{} (revision {}, {})", quote_argument(&end.path), end.revision, format_minutes(end.time.0))
+    };
+    let (earlier, plans) = (
+        ends.iter().map(describe).collect::<Vec<_>>().join(" or "),
+        ends.iter().map(plan).collect::<Vec<_>>().join(" or "),
+    );
+    let message = format!(
+        "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump"
+    );
+    let remedy = format!(
+        "`keys --db FILE` shows what a backup has. If the cluster lacks it, {plans} shows how to restore it; otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory below `changes`"
+    );
+    let finding = ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy);
+    Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
+}
+
 /// Checks that the revision has never gone back. A member that starts without its data directory begins at 1, with the
 /// same cluster ID.
 fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
@@ -152,6 +173,12 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     if let BackupFacts::Listed { valid, status, .. } = &facts.backups
         && let Some((highest, later)) = find_higher_backup(facts, valid, current)
     {
+        // After several losses, the highest revision may be that of a cluster that began empty.
+        if status.abandoned.iter().any(|end| status.fullest.as_ref().is_none_or(|fullest| fullest.path != end.path)) {
+            let mut ends = status.abandoned.clone();
+            ends.extend(status.fullest.clone().filter(|fullest| ends.iter().all(|end| end.path != fullest.path)));
+            return describe_abandoned(&ends, Error);
+        }
         // The change log may have more of the lost history than any snapshot.
         let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > highest.revision).unwrap_or(highest);
         let (path, had) = (quote_argument(&highest.path), highest.revision);
@@ -176,17 +203,9 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
         );
     }
     if let BackupFacts::Listed { status, .. } = &facts.backups
-        && let Some(ValidBackup { path, revision, .. }) = &status.abandoned
+        && let Some(finding) = describe_abandoned(&status.abandoned, Warning)
     {
-        let file = quote_argument(path);
-        let message = format!(
-            "the newest backup does not continue {file} (revision {revision}): the cluster may have lost data, or was restored without a revision bump"
-        );
-        let remedy = format!(
-            "if the cluster lacks data, `snapshot restore plan {file}` shows how to restore it; otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory below `changes`"
-        );
-        let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
-        return Some(finding.with_evidence("backup", path.as_str()).with_evidence("revision_before", revision.0));
+        return Some(finding);
     }
     // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
     let (time, had) = facts.last_seen_revision.filter(|(_, seen)| *seen > current)?;
