@@ -33,6 +33,14 @@ pub(crate) struct DiskCopy {
 }
 
 impl MemberDriver {
+    /// Returns true if the profile names no WAL directory, and the default one does not exist.
+    pub(crate) async fn lacks_default_wal_dir(&self, ctx: &CallContext<'_>) -> Result<bool> {
+        let dirs = self.resolve_dirs(ctx).await?;
+        Ok(!self.is_sandbox()
+            && dirs.wal.is_none()
+            && self.site().machine.list_dir(ctx, &dirs.wal_dir()).await??.is_none())
+    }
+
     /// Copies the member's files into a new directory.
     ///
     /// # Errors

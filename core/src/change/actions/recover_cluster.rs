@@ -42,7 +42,7 @@ pub enum RecoveryStep {
     /// Starts members with their own data, and waits until `serving` are a quorum.
     StartWithData { members: Vec<String>, serving: Vec<MemberId> },
     /// Reads the disks of the stopped members again. For a rebuild, it saves the best copy in `file`.
-    ChooseSource { source: String, request: RecoveryRequest, file: PathBuf, etcd: Option<String> },
+    ChooseSource { source: String, request: Box<RecoveryRequest>, file: PathBuf, etcd: Option<String> },
 }
 
 impl RecoveryStep {
@@ -203,7 +203,7 @@ async fn choose_source(
     etcd: Option<&str>,
 ) -> Result<StepEffect> {
     let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
-    let gathered = gather_evidence(ctx, request.source.as_deref()).await?;
+    let gathered = gather_evidence(ctx, request.source.as_deref(), request.pinned).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.source.as_deref(), &request.lost);
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {
@@ -223,7 +223,7 @@ async fn choose_source(
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
     let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
     let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);
-    let replaced = ReplacedData { clusters: restore.replaces.clone(), term };
+    let replaced = ReplacedData { clusters: restore.replaces.clone(), term, lost: request.lost.clone() };
     let replaced = serde_json::to_string(&replaced).map_err(Error::internal)?;
     Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(replaced))]))
 }

@@ -78,7 +78,7 @@ pub(super) fn refuse_later_writes(
 ) -> StepRefusal {
     let file = quote_argument(&backup.file.to_string_lossy());
     let message = format!(
-        "an interrupted recovery was installing {file} (revision {}), and members have accepted writes since: {}",
+        "an interrupted recovery was installing {file} (revision {}), and members may have writes that it lacks: {}",
         backup.revision,
         describe_holdings(members.iter().copied())
     );
@@ -109,7 +109,12 @@ pub(super) fn refuse_unknown(
         format!("{names} may still serve or have newer data ({}){}", reasons.join("; "), best.unwrap_or_default());
     let (responding, silent): (Vec<&DiagnosedMember<'_>>, Vec<_>) =
         unknown.iter().partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
+    let without_wal = silent.iter().filter(|member| member.may_have_wal_elsewhere);
     let remedy = match responding.first() {
+        _ if let Some(member) = without_wal.max_by_key(|member| member.copy.map(|copy| copy.position())) => format!(
+            "if etcd uses --wal-dir, set `wal_dir` under `hosts` in the profile. If the WAL is lost, run {}",
+            format_source(request, member)
+        ),
         Some(member) => format!(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
             quote_argument(&member.name)

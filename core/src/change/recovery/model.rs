@@ -240,6 +240,7 @@ impl ModelCluster {
                 exit: host.exit.map(|cause| (cause, String::new())),
                 peer_port: None,
                 is_superseded: false,
+                may_have_wal_elsewhere: false,
             }
         };
         let read = |(at, host): (usize, &ModelHost)| {

@@ -30,6 +30,9 @@ pub struct RecoveryRequest {
     pub(crate) backup: Option<BackupCopy>,
     /// The members that an interrupted run has begun to replace.
     pub(crate) joining: Vec<JoiningMember>,
+    /// The `cluster_id` of the profile.
+    #[serde(default)]
+    pub(crate) pinned: Option<ClusterId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,16 +62,18 @@ pub(crate) struct ReplacedData {
     pub(crate) clusters: Vec<ClusterId>,
     /// The last term on any disk. A later one shows that the old members have formed a quorum again.
     pub(crate) term: u64,
+    /// The members whose disks were not compared with the new data.
+    #[serde(default)]
+    pub(crate) lost: Vec<String>,
 }
 
 impl ReplacedData {
-    fn has_later_write(&self, copy: &DataCopy) -> bool {
+    fn may_have_later_write(&self, member: &DiagnosedMember<'_>) -> bool {
+        let Some(copy) = member.copy() else { return false };
         let is_old = copy.log.owner.is_none_or(|owner| self.clusters.contains(&owner.cluster));
-        copy.log
-            .list_writes()
-            .next()
-            .and_then(|index| copy.log.get(index))
-            .is_some_and(|it| !is_old || it.term > self.term)
+        let last = copy.log.list_writes().next().and_then(|index| copy.log.get(index));
+        self.lost.contains(&member.name) && !copy.holds_nothing()
+            || last.is_some_and(|it| !is_old || it.term > self.term)
     }
 }
 
@@ -122,18 +127,20 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(backup) = &request.backup
         && let Some(replaced) = &backup.installed_over
     {
-        let has_later = |member: &DiagnosedMember<'_>| member.copy().is_some_and(|copy| replaced.has_later_write(copy));
-        if !diagnosis.members.iter().any(has_later) {
+        let later = planner.select(|member| replaced.may_have_later_write(member));
+        if later.is_empty() {
             return planner.plan_new_cluster(NewData::Backup(backup.clone()));
         }
         if request.source.is_none() {
-            return RecoveryPlan::refused(advice::refuse_later_writes(&planner.select(has_later), backup, request));
+            return RecoveryPlan::refused(advice::refuse_later_writes(&later, backup, request));
         }
     }
     if let Some(conflict) = &diagnosis.conflict {
         return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));
     }
-    if let Some(backup) = request.backup.as_ref().filter(|backup| planner.is_better(backup)) {
+    if let Some(backup) =
+        request.backup.as_ref().filter(|backup| backup.installed_over.is_none() && planner.is_better(backup))
+    {
         return planner.plan_new_cluster(NewData::Backup(backup.clone()));
     }
     if !planner.needs_rebuild() {

@@ -64,10 +64,15 @@ pub(crate) struct GatheredEvidence {
 }
 
 /// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
+/// `pinned` is the `cluster_id` that the operator has set.
 ///
 /// # Errors
 /// No member responds and the profile has no hosts, or the call was interrupted.
-pub(crate) async fn gather_evidence(ctx: &CallContext<'_>, source: Option<&str>) -> Result<GatheredEvidence> {
+pub(crate) async fn gather_evidence(
+    ctx: &CallContext<'_>,
+    source: Option<&str>,
+    pinned: Option<ClusterId>,
+) -> Result<GatheredEvidence> {
     let (profile, hosts) = (ctx.require_cluster()?.profile(), inspect_hosts(ctx, &[]).await?);
     let claim = |host: &HostObservation| {
         let (name, cluster) = (host.view.name.clone(), find_owner(host)?.cluster);
@@ -87,14 +92,20 @@ pub(crate) async fn gather_evidence(ctx: &CallContext<'_>, source: Option<&str>)
     if chosen != first {
         gathered = gather_for(ctx, chosen, &hosts).await?;
     }
-    if !is_bootstrapped_alone(&gathered.evidence, profile) {
+    if !is_bootstrapped_alone(&gathered.evidence, profile) || pinned == Some(gathered.evidence.view.cluster_id) {
         return Ok(gathered);
     }
     // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
+    for (member, host) in gathered.evidence.members.iter_mut().zip(&hosts) {
+        // The member list of such a cluster may have the default peer URL.
+        let of_settings = async { find_driver(ctx, &host.view.name).ok()??.read_peer_urls(ctx).await };
+        member.peer_urls =
+            host.peer_urls.clone().or(of_settings.await).unwrap_or(std::mem::take(&mut member.peer_urls));
+    }
     let id = if source.is_some() { gathered.evidence.view.cluster_id } else { UNKNOWN_CLUSTER };
     read_evidence(
         &ctx.with_cluster(gathered.cluster),
-        list_hosts_as_members(id, &gathered.evidence),
+        list_hosts_as_members(id, &gathered.evidence, source),
         hosts,
         EvidenceDepth::Full,
     )
@@ -112,16 +123,17 @@ fn is_bootstrapped_alone(evidence: &ClusterEvidence, profile: &Profile) -> bool 
         database.is_some_and(|database| database.revision.0 > RAISED_REVISION)
     };
     view.members.len() * 2 < hosts.min(profile.endpoints.len())
-        && profile.cluster_id != Some(view.cluster_id)
         && !evidence.members.iter().any(|member| is_former(member) || is_rebuilt(member))
 }
 
-/// Returns a cluster that has all hosts as its members.
-fn list_hosts_as_members(cluster_id: ClusterId, evidence: &ClusterEvidence) -> ClusterView {
+/// Returns a cluster that has all hosts as its members. Of several hosts with one ID, the source keeps it.
+fn list_hosts_as_members(cluster_id: ClusterId, evidence: &ClusterEvidence, source: Option<&str>) -> ClusterView {
     let databases = evidence.members.iter().filter_map(|member| member.copy()?.database.as_ref().ok());
     let stored: Vec<_> = databases.flat_map(|database| &database.members).collect();
     let mut members: Vec<MemberView> = Vec::new();
-    for (number, host) in (1..).zip(evidence.members.iter().filter(|member| member.has_host)) {
+    let mut hosts: Vec<_> = evidence.members.iter().filter(|member| member.has_host).collect();
+    hosts.sort_by_key(|host| Some(&*host.name) != source);
+    for (number, host) in (1..).zip(hosts) {
         let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|known| known.member.id != *id));
         let known = stored.iter().find(|member| member.name == host.name).filter(|_| host.peer_urls.is_empty());
         let (name, peer_urls) = (host.name.clone(), known.map_or(&host.peer_urls, |member| &member.peer_urls).clone());
@@ -326,7 +338,7 @@ async fn read_evidence(
     mark_other_histories(ctx, &mut evidence, &databases).await;
     // The logs of serving members are read last, so that they have whatever another disk had.
     let has_other_copy = evidence.members.iter().any(|member| !member.is_serving && member.copy().is_some());
-    if has_other_copy || evidence.comparisons.values().any(|is_same| !is_same) {
+    if depth == EvidenceDepth::Full || has_other_copy || evidence.comparisons.values().any(|is_same| !is_same) {
         let serving =
             evidence.members.iter_mut().enumerate().filter(|(_, member)| member.is_serving && member.has_host);
         join_all(serving.map(async |(at, member)| add_serving_log(ctx, member, &directory(at)).await)).await;
@@ -375,6 +387,7 @@ fn describe_member(name: String, member: Option<&MemberView>) -> MemberEvidence 
         process: ProcessFact::Unknown,
         owner: None,
         is_superseded: false,
+        may_have_wal_elsewhere: false,
         disk: Err("the profile has no host for it".to_owned()),
         exit: None,
         peer_port: None,
@@ -468,6 +481,11 @@ async fn read_host(
         {
             known.exit = None;
         }
+    }
+    if disk.as_ref().is_ok_and(|(copy, files)| copy.is_some() && files.wal.is_none())
+        && host.view.configured_name.is_none()
+    {
+        known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
     match disk {
         Ok((copy, files)) => (MemberEvidence { disk: Ok(copy), ..known }, files),

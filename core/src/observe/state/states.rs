@@ -248,9 +248,16 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
 impl<'e> ClusterDiagnosis<'e> {
     /// Diagnoses all members. `source` is the member whose data the operator has chosen, and the data of the `lost` ones do not count.
     pub(crate) fn new(evidence: &'e ClusterEvidence, source: Option<&str>, lost: &[String]) -> Self {
+        // The WAL of another member shows that the profile is right about its place.
+        let is_wal_missing =
+            source.is_none() && evidence.members.iter().all(|it| it.copy().is_none_or(|copy| copy.log.owner.is_none()));
         let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
             let (state, reason) = match lost.contains(&member.name) {
                 true => (MemberState::Unknown, "it was declared lost".to_owned()),
+                false if is_wal_missing && member.may_have_wal_elsewhere => (
+                    MemberState::Unknown,
+                    "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned(),
+                ),
                 false => judge_data(evidence, member).unwrap_or_else(|| judge_process(evidence, member)),
             };
             let counts =

@@ -48,7 +48,7 @@ pub(super) fn list_joining(run: &RunRecord) -> Vec<JoiningMember> {
 /// Finds the request and the snapshot with which a run has planned a new cluster.
 pub(super) fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
     run.planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
-        Ok(RecoveryStep::ChooseSource { request, file, .. }) => Some((request, file)),
+        Ok(RecoveryStep::ChooseSource { request, file, .. }) => Some((*request, file)),
         _ => None,
     })
 }

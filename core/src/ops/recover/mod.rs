@@ -128,7 +128,9 @@ struct RecoveryRun {
 impl RecoveryRun {
     /// Diagnoses the cluster, and carries out the plan. Returns the report if no other round follows.
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
-        let gathered = gather_evidence(outer, self.args.source.as_deref()).await.map_err(Error::mark_not_sent)?;
+        let pinned = outer.require_cluster()?.profile().cluster_id;
+        let gathered =
+            gather_evidence(outer, self.args.source.as_deref(), pinned).await.map_err(Error::mark_not_sent)?;
         let (connected, view) = (outer.with_cluster(Arc::clone(&gathered.cluster)), &gathered.evidence.view);
         let interrupted = interrupted::find_run(outer, &gathered.evidence)?;
         let resumed = interrupted
@@ -151,7 +153,18 @@ impl RecoveryRun {
             }
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
-        let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
+        let request =
+            RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
+        let source = self.args.source.as_ref().and_then(|name| diagnosis.get(gathered.evidence.find(name)));
+        if let Some(source) = source.filter(|it| it.copy.is_none() && self.plans.is_empty() && interrupted.is_none()) {
+            let problem = format!("names {}, whose data cannot be used: {}", source.name, source.reason);
+            return Err(BadArgument::invalid(
+                "source",
+                problem,
+                "`cluster recover --dry-run` shows what each member has",
+            )
+            .into());
+        }
         let recovery = plan_recovery(&diagnosis, &request);
         let steps: Vec<_> =
             recovery.steps.iter().map(|it| format!("{} {}", it.action.word(), it.action.target_label(view))).collect();
@@ -266,6 +279,7 @@ impl RecoveryRun {
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             backup,
             joining: interrupted.map(interrupted::list_joining).unwrap_or_default(),
+            pinned: None,
         })
     }
 
@@ -340,7 +354,8 @@ impl RecoveryRun {
         };
         let mut initial_cluster = Vec::new();
         for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
-            let mut peer_urls = member.peer_urls.clone();
+            let joining = request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
+            let mut peer_urls = joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone();
             if let (true, NewData::Backup(backup)) = (peer_urls.is_empty(), data) {
                 let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
                 peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
@@ -357,7 +372,7 @@ impl RecoveryRun {
         let data =
             RecoveredData { file: &file, revision, size, initial_cluster, replaces: replaces.into_iter().collect() };
         let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
-        let choose = RecoveryStep::ChooseSource { source, request: request.clone(), file, etcd };
+        let choose = RecoveryStep::ChooseSource { source, request: Box::new(request.clone()), file, etcd };
         // The journal stays under the old cluster, which the hosts have until the new data are installed.
         *plan = ChangePlan { cluster_id: view.cluster_id, ..new.plan_steps(plan.clone().with_step(choose, reason)) };
         Ok(Some(new))

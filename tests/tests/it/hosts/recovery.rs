@@ -27,7 +27,7 @@ fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case
         fleet.kill(name);
     };
     for (key, wiped, step) in
-        [("first", &["infra3"][..], "start_with_data"), ("last", &["infra2", "infra3"], "choose_source")]
+        [("first", &["infra3"][..], "add_member"), ("last", &["infra2", "infra3"], "choose_source")]
     {
         fleet.cluster.run_etcdctl_on("infra1", &["put", key, "v"]);
         signal("infra1", Signal::STOP);

@@ -274,3 +274,40 @@ fn backup_of_another_cluster_in_the_profile_is_not_restored() {
     profile.backups = Some(backups);
     assert_eq!(broken.cluster.caller.call(&profile, "cluster recover", json!({})).unwrap_err().code(), "other_cluster");
 }
+
+#[test]
+fn interrupted_rebuild_does_not_replace_lost_members_that_have_come_back() {
+    let broken = break_cluster("3.6", &[Stale, Killed, Killed]);
+    let args = json!({ "lost": ["infra2", "infra3"] });
+    let is_installing = || {
+        let journals = std::fs::read_dir(broken.cluster.caller.dirs.state.join("changes")).unwrap();
+        let mut lines = journals.flat_map(|file| std::fs::read_to_string(file.unwrap().path()));
+        lines.any(|text| text.lines().any(|line| line.contains("\"intent\"") && line.contains("install_data_dirs")))
+    };
+    for at in 1.. {
+        let outcome = broken.cluster.run_until_crash("sandbox", &["intent"], Some(at), "cluster recover", &args);
+        assert_eq!(outcome, CrashOutcome::Crashed);
+        if is_installing() {
+            break;
+        }
+    }
+    let refusal = broken.recover(json!({})).unwrap_err();
+    assert_eq!(broken.follow_refusal(&refusal).unwrap()["ok"], true);
+    broken.check_recovered();
+}
+
+#[test]
+fn restore_refuses_to_replace_a_newer_database_without_its_wal() {
+    let broken = break_cluster("3.6", &[Killed, Wiped, Wiped]);
+    std::fs::remove_dir_all(broken.cluster.member("infra1").data_dir().join("member/wal")).unwrap();
+    let error = broken.cluster.call("restore cluster", json!({ "file": broken.backups })).unwrap_err();
+    assert_eq!(error.code(), "newer_data", "{error:?}");
+}
+
+#[test]
+fn members_that_each_run_alone_are_joined_on_the_chosen_data() {
+    let own = MemberFault { kind: OwnCluster, is_started: true };
+    let broken = BrokenCluster::start("3.6", 0, &[own; 3]).unwrap();
+    assert_eq!(broken.cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap()["ok"], true);
+    assert_eq!(broken.read_healthy_keys()["/own"], "infra2");
+}

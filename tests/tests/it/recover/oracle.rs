@@ -20,6 +20,8 @@ pub(super) fn expect_outcome(faults: &[MemberFault]) -> Expected {
     match () {
         // A client has written to a cluster that a member bootstrapped.
         () if count_started(Fault::OwnCluster) > 0 => Expected::Refusal,
+        // The only member serves, and a backup replaces no quorum.
+        () if faults.len() == 1 && count(&[Fault::OwnCluster]) == 1 => Expected::Refusal,
         // An empty member may have received the true value, or may have exited.
         () if changed > 0 && started_empty > 0 => Expected::Either,
         () if changed > 0 && true_databases < quorum && changed + true_databases > 1 => Expected::Refusal,

@@ -96,14 +96,19 @@ impl PlannedRestore {
 
     /// Reads a member's data from its disk; none without data, or if its revisions are not comparable.
     async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<MemberData>> {
-        let DataOwner::Member { member, cluster } = host.inspect_member(ctx).await?.data else { return Ok(None) };
-        let Some(limit) = self.find_limit(ctx, member, cluster) else { return Ok(None) };
+        let (limit, has_log) = match host.inspect_member(ctx).await?.data {
+            DataOwner::None => (None, false),
+            DataOwner::Member { member, cluster } => (self.find_limit(ctx, member, cluster), true),
+            // Only a WAL names the cluster. A database without one may be the last copy.
+            DataOwner::Unknown(_) => (Some(Revision(self.checked.span.newest_revision())), false),
+        };
+        let Some(limit) = limit else { return Ok(None) };
         let (stored, mut pending) = (host.read_stored_state(ctx).await?, 0);
         let ahead = stored.revision.0 - limit.0;
         // A database that cannot be copied has its revision all the same.
         let is_ahead = ahead > MAX_OWN_REVISIONS
             || ahead > 0 && count_own_revisions(ctx, host, limit).await.ok() != usize::try_from(ahead).ok();
-        if !is_ahead {
+        if !is_ahead && has_log {
             let (writes, behind) = (host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?, -ahead);
             pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
         }
