@@ -133,6 +133,8 @@ pub struct OperationCall<'a> {
     pub secrets: SecretFn<'a>,
     /// Cancelled by Ctrl-C.
     pub cancel: CancellationToken,
+    /// True if a dry run also fills in what a real run would have created, so that a script can go on.
+    pub predicts_result: bool,
 }
 
 impl<'a> OperationCall<'a> {
@@ -149,6 +151,7 @@ impl<'a> OperationCall<'a> {
             output: None,
             secrets: &refuse_secret,
             cancel: CancellationToken::new(),
+            predicts_result: false,
         }
     }
 }
@@ -211,7 +214,19 @@ impl OperationRunner {
     }
 
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
-        let OperationCall { entry, mut args, source, dirs, closures, events, input, output, secrets, cancel } = call;
+        let OperationCall {
+            entry,
+            mut args,
+            source,
+            dirs,
+            closures,
+            events,
+            input,
+            output,
+            secrets,
+            cancel,
+            predicts_result,
+        } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
         // Below this path nothing can be read or written, so a replay neither reads nor writes local state.
         let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..dirs.clone() });
@@ -249,6 +264,7 @@ impl OperationRunner {
                 input,
                 output,
                 secrets,
+                predicts_result,
                 new_password: OnceLock::new(),
                 resume_state: None,
                 unpacked: UnpackedFiles::default(),

@@ -137,6 +137,8 @@ pub struct CallContext<'a> {
     /// Standard output, if it takes the place of the file that the call writes.
     pub(crate) output: Option<&'a std::fs::File>,
     pub(crate) secrets: SecretFn<'a>,
+    /// True if a dry run also fills in what a real run would have created.
+    pub(crate) predicts_result: bool,
     /// New password of a user. Only the request that sets it gets it.
     pub(crate) new_password: OnceLock<SecretText>,
     /// State of the interrupted run that this call resumes.
@@ -165,6 +167,7 @@ impl<'a> CallContext<'a> {
             input: None,
             output: None,
             secrets: &refuse_secret,
+            predicts_result: false,
             new_password: OnceLock::new(),
             resume_state: None,
             unpacked: UnpackedFiles::default(),
@@ -320,6 +323,7 @@ impl CallContext<'_> {
             input: self.input,
             output: self.output,
             secrets: self.secrets,
+            predicts_result: self.predicts_result,
             new_password: OnceLock::new(),
             resume_state: None,
             unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),

@@ -121,6 +121,16 @@ fn begins_with(words: &[String], name: &str) -> bool {
 
 /// Translates the arguments after the name of the binary. Returns none if they name no operation.
 pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
+    if let [program, command, rest @ ..] = words
+        && (program.as_str(), command.as_str()) == ("kubectl", "get")
+    {
+        return translate_words(&[&["kube".to_owned(), command.clone()], rest].concat()).map(|translation| {
+            match translation {
+                WordTranslation::Accepted(words) => WordTranslation::Suggested("kube get", words),
+                other => other,
+            }
+        });
+    }
     let (_, operands) = split_words(words, None, false);
     if let Some(advice) = find_advice(&operands) {
         return Some(WordTranslation::Advice(advice));

@@ -85,6 +85,8 @@ crate::choice! {
         Exec = "exec",
         /// Writing files on this host.
         Files = "files",
+        /// Reading environment variables.
+        Env = "env",
     }
 }
 

@@ -1,7 +1,7 @@
 //! Text files in UTF-8 or UTF-16, with or without a byte order mark, and with the line ends of any system. All files that users write for
 //! etcdsh are read here.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 use zeroize::Zeroizing;
@@ -22,6 +22,19 @@ enum EncodingError {
 /// The file cannot be read, or is neither UTF-8 nor UTF-16.
 pub fn read_text(path: &Path) -> io::Result<String> {
     decode_text(&std::fs::read(path)?)
+}
+
+/// Reads a text file like [`read_text`], unless it has more than a number of MiB.
+///
+/// # Errors
+/// The file is too large, cannot be read, or is neither UTF-8 nor UTF-16.
+pub fn read_text_up_to(path: &Path, mebibytes: u64) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take((mebibytes << 20) + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > mebibytes << 20 {
+        return Err(io::Error::other(format!("the file is larger than {mebibytes} MiB")));
+    }
+    decode_text(&bytes)
 }
 
 /// Decodes the bytes of a text file.

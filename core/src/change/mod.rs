@@ -362,8 +362,12 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
     let report = ChangeReport::new(&plan, view, None);
     let after = plan.steps.iter().fold(view.clone(), |predicted, step| predicted.predict_after(&step.action));
+    let predict_start = |action: &ChangeAction| {
+        if let ChangeAction::AddMember(add) = action { add.predict_start(&after) } else { None }
+    };
+    let start = plan.actions().find_map(predict_start);
     let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
-    ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
+    ChangeReport { ok: refusals.is_empty(), refusals, start, after: QuorumReport::from_view(&after), ..report }
 }
 
 /// Plans a change, or returns the plan of the interrupted run if all of it is done.

@@ -1,5 +1,6 @@
 //! Runs the command line.
 
+mod checking;
 mod scripts;
 mod testing;
 
@@ -250,9 +251,9 @@ impl CommandRunner {
             Some(CliCommand::Test { options, allow, .. }) => {
                 self.run_tests(&connection, &options, &granted.merge_with(allow))
             }
-            Some(CliCommand::Docs { format, .. }) => self.write_reference(format),
-            Some(CliCommand::Check { files, allow, .. }) => {
-                self.check_files(&files, &connection, &granted.merge_with(allow))
+            Some(CliCommand::Docs { name, format, .. }) => self.write_reference(&name.join(" "), format),
+            Some(CliCommand::Check { files, allow, output, .. }) => {
+                self.check_files(&files, &connection, &granted.merge_with(allow), output)
             }
             Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
                 .map_or_else(|error| self.report_write_error(&error), |()| 0)),
@@ -262,7 +263,7 @@ impl CommandRunner {
                 job.show = Some(output);
                 Ok(self.run_script(connection, job))
             }
-            Some(CliCommand::Run { allow, set, print_result, script, .. }) => {
+            Some(CliCommand::Run { allow, set, print_result, quiet, script, .. }) => {
                 let mut words = script.into_iter();
                 let file = words.next().unwrap_or_default();
                 if file.starts_with("--") {
@@ -272,7 +273,7 @@ impl CommandRunner {
                 }
                 let (source, text) = read_script(&file)?;
                 let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_capabilities());
-                (job.args, job.opts) = (words.collect(), set);
+                (job.args, job.opts, job.is_quiet) = (words.collect(), set, quiet);
                 job.script_path = Some(file).filter(|file| file != "-");
                 job.show = print_result.then_some(OutputFormat::Table);
                 Ok(self.run_script(connection, job))

@@ -1,23 +1,19 @@
-//! Runs, checks and documents scripts for the command line.
+//! Runs and documents scripts for the command line.
 
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use etcdsh_core::foreign_words::find_advice;
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::text_file::{decode_text, read_text};
-use etcdsh_core::units::escape_text;
-use etcdsh_core::value::Record;
 use rhai::{AST, Dynamic, Scope, Stmt};
 
 use super::{CommandRunner, EXIT_BROKEN_PIPE, EXIT_FAILURE, EXIT_USAGE};
-use crate::commands::cli::{AllowFlag, ReferenceFormat};
-use crate::render::cli_syntax::translate_text;
+use crate::commands::cli::ReferenceFormat;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::repl::cli_line::find_command;
-use crate::script::check;
-use crate::script::check::ScriptFinding;
+use crate::repl::help::find_help;
 use crate::script::docs;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::options::find_script_help;
@@ -38,12 +34,24 @@ pub(super) struct ScriptJob {
     pub(super) show: Option<OutputFormat>,
     /// True for a script from standard input. Then the value of a single expression is printed.
     pub(super) is_piped: bool,
+    /// True if warnings are the only events that are shown.
+    pub(super) is_quiet: bool,
 }
 
 impl ScriptJob {
     pub(super) fn new(source: &str, text: String, capabilities: GrantedCapabilities) -> Self {
         let (source, args, opts) = (source.to_owned(), Vec::new(), Vec::new());
-        ScriptJob { source, text, capabilities, args, opts, script_path: None, show: None, is_piped: false }
+        ScriptJob {
+            source,
+            text,
+            capabilities,
+            args,
+            opts,
+            script_path: None,
+            show: None,
+            is_piped: false,
+            is_quiet: false,
+        }
     }
 }
 
@@ -51,6 +59,14 @@ impl CommandRunner {
     pub(super) fn run_script(&self, connection: etcdsh_core::value::Record, job: ScriptJob) -> i32 {
         let mut setup = self.session_setup(connection, job.capabilities);
         (setup.args, setup.opts, setup.script_path) = (job.args, job.opts, job.script_path);
+        if job.is_quiet {
+            let show = setup.events;
+            setup.events = Box::new(move |event| {
+                if matches!(event, OperationEvent::Warning { .. }) {
+                    show(event);
+                }
+            });
+        }
         let interpreter = Interpreter::new(self.open_session(setup));
         let done = interpreter.compile(&job.source, &job.text).and_then(|script| {
             if let Some(help) = find_script_help(&interpreter.session.setup, &script, &job.text) {
@@ -112,13 +128,13 @@ impl CommandRunner {
         let code = match &failure {
             ScriptFailure::Syntax { .. } => EXIT_USAGE,
             ScriptFailure::Thrown { .. } => EXIT_FAILURE,
-            ScriptFailure::Stopped(StopReason::Exit(code)) => i32::from(*code),
-            ScriptFailure::Stopped(StopReason::Interrupted(_)) => {
+            ScriptFailure::Stopped(StopReason::Exit(code), _) => i32::from(*code),
+            ScriptFailure::Stopped(StopReason::Interrupted(_), _) => {
                 self.output.mark_echoed_keys();
                 self.received.exit_code()
             }
-            ScriptFailure::Stopped(StopReason::OutputClosed) => EXIT_BROKEN_PIPE,
-            ScriptFailure::Stopped(StopReason::OutputFailed(_) | StopReason::MemoryExceeded) => EXIT_FAILURE,
+            ScriptFailure::Stopped(StopReason::OutputClosed, _) => EXIT_BROKEN_PIPE,
+            ScriptFailure::Stopped(StopReason::OutputFailed(_) | StopReason::MemoryExceeded, _) => EXIT_FAILURE,
         };
         if let Some(report) = interpreter.describe_failure(failure) {
             let report = help.into_iter().fold(report, FailureReport::with_help);
@@ -129,49 +145,14 @@ impl CommandRunner {
         code
     }
 
-    /// Checks scripts. Without `--allow`, a capability that is missing from the `#!` line is only a warning.
-    pub(super) fn check_files(&self, files: &[PathBuf], connection: &Record, allow: &AllowFlag) -> Result<i32, String> {
-        let mut worst = 0;
-        for file in files {
-            let (source, text) = match read_script(&file.to_string_lossy()) {
-                Ok(found) => found,
-                Err(problem) => {
-                    worst = EXIT_USAGE;
-                    let advice = find_advice(&["check".to_owned(), file.display().to_string()]);
-                    let problem = advice.map_or(problem, translate_text);
-                    let _ = self.output.write_message(&format!("error: {problem}"));
-                    continue;
-                }
-            };
-            let granted = if allow.is_empty() { AllowFlag::from_shebang(&text) } else { Some(allow.clone()) };
-            let capabilities = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_capabilities());
-            let session =
-                ScriptSession::new(self.session_setup(connection.clone(), capabilities), Arc::clone(&self.interrupt));
-            let interpreter = Interpreter::with_setup(session, check::keep_all_code);
-            for finding in check::lint_script(&interpreter, &source, &text) {
-                if allow.is_empty() && finding.code == check::NOT_ALLOWED {
-                    let ScriptFinding { source, problem, help, pos, .. } = finding;
-                    let (line, help) = (pos.line().unwrap_or_default(), help.unwrap_or_default());
-                    let warning = format!("warning: {source}:{line}: according to the #! line, {problem}; {help}");
-                    let _ = self.output.write_message(&escape_text(&warning));
-                    continue;
-                }
-                worst = worst.max(if finding.code == check::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
-                let report = interpreter.describe_finding(finding);
-                let _ =
-                    self.output.write_message(&interpreter.format_report(&report, self.output.has_coloured_errors()));
-            }
-        }
-        Ok(worst)
-    }
-
-    pub(super) fn write_reference(&self, format: ReferenceFormat) -> Result<i32, String> {
+    pub(super) fn write_reference(&self, name: &str, format: ReferenceFormat) -> Result<i32, String> {
         let session = ScriptSession::new(
             self.session_setup(Default::default(), GrantedCapabilities::all()),
             Arc::clone(&self.interrupt),
         );
         let engine = Interpreter::with_documentation(session).engine;
         let text = match format {
+            _ if !name.is_empty() => find_help(&engine, name, self.output.text_layout(usize::MAX))?,
             ReferenceFormat::Markdown => docs::reference_page(&engine),
             ReferenceFormat::Json => engine.gen_fn_metadata_to_json(true).map_err(|error| error.to_string())?,
         };
@@ -202,4 +183,21 @@ pub(super) fn read_script(file: &str) -> Result<(String, String), String> {
     };
     let name = if file == "-" { "stdin" } else { file };
     text.map(|text| (name.to_owned(), text)).map_err(|error| format!("cannot read {name}: {error}"))
+}
+
+/// Adds a file, or the scripts below a directory. Hidden directories and links to directories are skipped.
+pub(super) fn list_scripts(path: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    if !path.is_dir() {
+        files.push(path.to_owned());
+        return Ok(());
+    }
+    let mut entries = std::fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    for entry in entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
+        let path = entry.path();
+        if entry.file_type()?.is_dir() || (path.is_file() && path.extension().is_some_and(|end| end == "rhai")) {
+            list_scripts(&path, files)?;
+        }
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! `etcdsh test`: runs the functions `test_…` of scripts, each with its own engine, state directory and cluster.
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use etcdsh_core::value::Record;
 use nu_ansi_term::Color;
 use rhai::{AST, ASTFlags, EvalAltResult, Scope, Stmt};
 
-use super::scripts::read_script;
+use super::scripts::{list_scripts, read_script};
 use super::{CommandRunner, EXIT_FAILURE, EXIT_USAGE};
 use crate::commands::cli::{AllowFlag, TestOptions};
 use crate::render::cli_syntax::translate_text;
@@ -191,7 +191,7 @@ impl CommandRunner {
 /// Calls a test. The top level of its script is the procedure itself, so only the imports and constants there run.
 fn call_test(interpreter: &Interpreter, test: &ScriptTest) -> Result<(), ScriptFailure> {
     if interpreter.session.interrupt.is_cancelled() {
-        return Err(ScriptFailure::Stopped(StopReason::Interrupted(None)));
+        return Err(ScriptFailure::Stopped(StopReason::Interrupted(None), None));
     }
     let script = interpreter.compile(&test.source, &test.text)?;
     let call = interpreter.compile("etcdsh test", &format!("{}()", test.name))?;
@@ -211,21 +211,4 @@ fn call_test(interpreter: &Interpreter, test: &ScriptTest) -> Result<(), ScriptF
         },
         other => other,
     })
-}
-
-/// Adds a file, or the scripts below a directory. Hidden directories and links to directories are skipped.
-fn list_scripts(path: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    if !path.is_dir() {
-        files.push(path.to_owned());
-        return Ok(());
-    }
-    let mut entries = std::fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_by_key(std::fs::DirEntry::file_name);
-    for entry in entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
-        let path = entry.path();
-        if entry.file_type()?.is_dir() || (path.is_file() && path.extension().is_some_and(|end| end == "rhai")) {
-            list_scripts(&path, files)?;
-        }
-    }
-    Ok(())
 }

@@ -57,6 +57,9 @@ pub enum CliCommand {
         /// Print the value of the last expression.
         #[arg(long)]
         print_result: bool,
+        /// Hide the progress and the summaries of operations. Warnings, errors and what the script prints are still shown.
+        #[arg(short, long, help_heading = OUTPUT_HEADING)]
+        quiet: bool,
         /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
         /// thrown map.
         #[arg(long, help_heading = OUTPUT_HEADING)]
@@ -84,7 +87,8 @@ pub enum CliCommand {
     },
     /// Check Rhai scripts for mistakes without running them.
     ///
-    /// The check finds unknown names, fields, options and codes, and values of the wrong type.
+    /// The check finds unknown names, fields, options and codes, and values of the wrong type. It also warns about
+    /// code that is probably wrong, which does not change the exit code.
     ///
     /// With --allow, it also reports calls that need a capability that is not listed. `--allow read` reports every call
     /// that needs more than read access.
@@ -95,8 +99,11 @@ pub enum CliCommand {
         /// Capabilities of the scripts.
         #[command(flatten)]
         allow: AllowFlag,
-        /// Script files.
-        #[arg(required = true, value_name = "FILE")]
+        /// Print the findings to standard output in this format, such as json.
+        #[arg(short, long, value_enum, value_name = "FORMAT", help_heading = OUTPUT_HEADING)]
+        output: Option<OutputFormat>,
+        /// Script files, or directories that contain them.
+        #[arg(required = true, value_name = "PATH")]
         files: Vec<PathBuf>,
     },
     /// Run the tests of Rhai scripts against a recording or a sandbox.
@@ -116,8 +123,11 @@ pub enum CliCommand {
         #[command(flatten)]
         options: TestOptions,
     },
-    /// Print the reference of all Rhai functions.
+    /// Print the reference of all Rhai functions, or the help of one.
     Docs {
+        /// Function, operation or topic, such as `defer`, `member_add` or `member add`.
+        #[arg(value_name = "NAME", conflicts_with = "format")]
+        name: Vec<String>,
         /// Connection flags.
         #[command(flatten)]
         connection: ConnectionFlags,
@@ -247,7 +257,7 @@ impl FromArgMatches for ConnectionFlags {
 #[derive(Debug, Clone, Default, Args)]
 pub struct AllowFlag {
     /// Capabilities of the script in addition to read access: snapshot, maintain, write, repair, membership, auth, restore,
-    /// sandbox, exec, files, or all. Each webhook host needs its own webhook=HOST. The interactive shell and `eval` have all
+    /// sandbox, exec, files, env, or all. Each webhook host needs its own webhook=HOST. The interactive shell and `eval` have all
     /// capabilities.
     #[arg(long, value_delimiter = ',', value_name = "CAPABILITY,…", value_parser = capability)]
     allow: Vec<AllowValue>,

@@ -7,8 +7,10 @@ use clap::ArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use etcdsh_core::error::find_similar_name;
 use etcdsh_core::foreign_words::{WordTranslation, translate_words};
+use etcdsh_core::spec::OperationEffect;
 
 use super::PROGRAM;
+use super::call::CliCall;
 use super::grammar::build_grammar;
 use super::help::{OPTIONS_COMMAND, apply_help_layout};
 use super::params::GrammarOptions;
@@ -43,7 +45,25 @@ pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
         parts.sort();
         parts
     };
+    let program = typed
+        .as_deref()
+        .and_then(<[_]>::split_first)
+        .filter(|(first, _)| ["etcdctl", "etcdutl"].contains(&first.as_str()));
+    if let Some((_, rest)) = program.filter(|(_, rest)| !rest.is_empty()) {
+        let matches = parse_words(
+            &[PROGRAM].into_iter().chain(rest.iter().map(String::as_str)).map(OsString::from).collect::<Vec<_>>(),
+        )?;
+        // A change of the same name may differ from that of etcdctl.
+        if CliCall::from_matches(&matches)
+            .is_ok_and(|call| call.is_some_and(|call| call.entry.spec.effect == OperationEffect::Reads))
+        {
+            return Ok(matches);
+        }
+    }
     let tip = match (error.get(ContextKind::InvalidSubcommand), typed.as_deref().and_then(translate_words)) {
+        _ if let Some((_, rest)) = program.filter(|(_, rest)| !rest.is_empty()) => {
+            format!("did you mean `etcdsh {}`?", shell_words::join(hide_password(rest.to_vec())))
+        }
         (Some(ContextValue::String(word)), None) if Path::new(word).is_file() => {
             format!("to run a script, use 'etcdsh run {word}'")
         }

@@ -65,7 +65,15 @@ impl CommandTemplate {
         let record = if let Value::Record(record) = record { record } else { Record::new() };
         let words = self.fill(&record);
         let env = start_variables(&record).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        let args = ProgramArgs { words: words.clone(), stdin: None, cwd: None, timeout: None, dry_run: false };
+        let args = ProgramArgs {
+            words: words.clone(),
+            stdin: None,
+            cwd: None,
+            env: None,
+            live: false,
+            timeout: None,
+            dry_run: false,
+        };
         let result = session.driver()?.block_on(run_program(session, args, env))?;
         if !result.success {
             return Err(Error::from(CommandFailed {

@@ -176,8 +176,8 @@ impl InteractiveShell<'_> {
     pub(super) fn report_failure<T>(&self, failure: ScriptFailure) -> InputResult<T> {
         let stop = if matches!(failure, ScriptFailure::Syntax { .. }) { InputStop::Misused } else { InputStop::Failed };
         match failure {
-            ScriptFailure::Stopped(StopReason::Exit(code)) => return Err(InputStop::Exit(code.into())),
-            ScriptFailure::Stopped(StopReason::Interrupted(_)) => self.output.mark_echoed_keys(),
+            ScriptFailure::Stopped(StopReason::Exit(code), _) => return Err(InputStop::Exit(code.into())),
+            ScriptFailure::Stopped(StopReason::Interrupted(_), _) => self.output.mark_echoed_keys(),
             _ => {}
         }
         if let Some(report) = self.interpreter.describe_failure(failure) {
@@ -233,10 +233,12 @@ impl InteractiveShell<'_> {
             }
             return self.run_script_command(words);
         }
-        let (typed, matches) = self.parse_command(words)?;
+        let (typed, matches) = self.parse_command(words.clone())?;
         let Some(matches) = matches else { return Ok(()) };
         let call = CliCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
-        let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else { return Ok(()) };
+        let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else {
+            return self.run_script_command(words);
+        };
         call.is_multi_cluster |= call.entry.spec.multi_cluster.is_some()
             && self.find_cluster().is_ok_and(|it| it.is_multi_cluster(&call.connection));
         // A change is not made if its result has nowhere to go.
@@ -310,7 +312,12 @@ impl InteractiveShell<'_> {
             self.show_text(&text);
             return Ok((typed, None));
         }
+        let is_unknown = error.kind() == ErrorKind::InvalidSubcommand && !text.contains("tip:");
         match text.strip_prefix("error: ") {
+            Some(problem) if is_unknown => {
+                let help = "`help` lists the commands, and a line that begins with ! runs a program";
+                self.fail(&format!("{}\n  = help: {help}", problem.lines().next().unwrap_or_default()))
+            }
             Some(problem) => self.fail(problem),
             None => {
                 let _ = self.output.write_message(&text);

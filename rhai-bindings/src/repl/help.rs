@@ -47,29 +47,42 @@ pub(super) fn help_text(engine: &Engine, topic: &str, layout: TextLayout) -> Str
             wrap_text(about, layout.width, 0)
         );
     }
+    find_help(engine, topic, layout).unwrap_or_else(|problem| problem)
+}
+
+/// Returns the help of an operation, a variable or a function, or the operations of a topic.
+///
+/// # Errors
+/// There is none.
+pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<String, String> {
+    let topic = topic.trim_start_matches("etcd.").trim_end_matches("()");
     if let Some(entry) = docs::find_operation(topic).or_else(|| find_entry(topic)) {
-        return format!(
-            "{}\n\n{}",
-            bold_text(&docs::call_usage(entry), layout),
-            format_markdown(&docs::operation_page(entry), layout)
-        );
+        let page = format_markdown(&docs::operation_page(entry), layout);
+        return Ok(format!("{}\n\n{page}", bold_text(&docs::call_usage(entry), layout)));
     }
     if let Some((name, about)) = PREDEFINED_VARIABLES.iter().find(|(name, _)| *name == topic) {
-        return format!("{}: {about}", bold_text(name, layout));
+        return Ok(format!("{}: {about}", bold_text(name, layout)));
     }
     let functions = docs::function_docs(engine, topic, true);
     if !functions.is_empty() {
-        let shown = functions
-            .iter()
-            .map(|(signature, page)| format!("{}\n\n{}", bold_text(signature, layout), format_markdown(page, layout)));
-        return shown.collect::<Vec<_>>().join("\n\n");
+        // The forms of a function often share their help.
+        let shown = functions.chunk_by(|a, b| a.1 == b.1).map(|forms| {
+            let signatures: Vec<_> =
+                forms.iter().map(|(signature, _)| bold_text(&signature.replace("&mut ", ""), layout)).collect();
+            format!(
+                "{}\n\n{}",
+                signatures.join("\n"),
+                format_markdown(forms.first().map_or("", |(_, page)| page), layout)
+            )
+        });
+        return Ok(shown.collect::<Vec<_>>().join("\n\n"));
     }
     let about = list_operations(layout, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
     if !about.is_empty() {
-        return about;
+        return Ok(about);
     }
     let near = docs::find_similar_operation(topic).map(|near| format!("; did you mean {near}?"));
-    format!("there is no help for {topic}{}", near.unwrap_or_else(|| "; run .help to list the commands".to_owned()))
+    Err(format!("there is no help for {topic}{}", near.unwrap_or_else(|| "; `help` lists the commands".to_owned())))
 }
 
 /// Reports whether a word of an operation's name, summary or search terms matches a topic. The details are not

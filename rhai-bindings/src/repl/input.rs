@@ -10,6 +10,7 @@ use super::cli_line::{WordsEnd, find_command, scan_words, split_name};
 use super::dot_commands::find_dot_command;
 use crate::script::docs::find_operation;
 use crate::script::predefined::PREDEFINED_VARIABLES;
+use crate::script::report::function_names;
 use crate::script::tokens::{ScannedToken, TokenKind, tokenize};
 
 /// One input.
@@ -142,6 +143,15 @@ impl InputParser<'_> {
             // Users of other shells type these words. A variable of the same name has priority.
             "quit" | "exit" if !self.scope.contains(line) => return ShellInput::Dot(".quit", ""),
             "help" if !self.scope.contains(line) => return ShellInput::Help(""),
+            _ if let Some(topic) = line.strip_prefix("help ").filter(|_| !self.scope.contains("help")) => {
+                let is_command = find_command(topic, &Scope::new()).is_some();
+                return if is_command {
+                    ShellInput::Command(line, Destination::Screen)
+                } else {
+                    ShellInput::Help(topic)
+                };
+            }
+            _ if let Some(profile) = line.strip_prefix("use ") => return ShellInput::Dot(".use", profile.trim_start()),
             _ if line.starts_with('.') => {
                 let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
                 return ShellInput::Dot(name, rest.trim_start());
@@ -163,7 +173,10 @@ impl InputParser<'_> {
             .strip_suffix(';')
             .filter(|name| find_entry(name).is_some() && !self.scope.contains(name))
             .unwrap_or(text);
-        match find_command(text, self.scope).filter(|_| find_leading_operation(line).is_none()) {
+        match find_command(text, self.scope)
+            .or_else(|| self.find_other_command(text))
+            .filter(|_| find_leading_operation(line).is_none())
+        {
             Some(command) => match scan_words(command, None).1 {
                 WordsEnd::Operator(at) => {
                     ShellInput::Command(command.split_at(at).0, parse_destination(command.split_at(at).1))
@@ -172,6 +185,28 @@ impl InputParser<'_> {
             },
             None => self.split_rhai(text),
         }
+    }
+
+    /// Returns a line that has a word and its arguments, such as `del /k`. In Rhai, that word would be an unknown variable.
+    fn find_other_command(self, text: &str) -> Option<&str> {
+        let line = text.trim_start();
+        let (word, rest) = line.split_once([' ', '\t'])?;
+        let (name, argument) = (split_name(word).0, rest.split_whitespace().next()?);
+        let is_argument = argument != "in"
+            && (argument.starts_with(|c: char| c.is_alphanumeric() || "\"'".contains(c))
+                || argument.starts_with('/')
+                    && !argument.starts_with("//")
+                    && !argument.starts_with("/*")
+                    && (argument != "/" || rest.trim() == "/")
+                || argument.trim_start_matches('-').starts_with(char::is_alphabetic));
+        let is_word = !name.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+        let is_rhai = || {
+            self.scope.contains(name)
+                || PREDEFINED_VARIABLES.iter().any(|(known, _)| *known == name)
+                || self.engine.compile(format!("let {name};")).is_err()
+                || function_names(self.engine).iter().any(|known| known == name)
+        };
+        (is_argument && is_word && !is_rhai()).then_some(line)
     }
 
     /// Splits `let name = value;` into the value and the variable.

@@ -9,7 +9,7 @@ mod editor;
 mod every;
 mod execute;
 mod fields;
-mod help;
+pub mod help;
 mod history;
 mod input;
 mod lookup;

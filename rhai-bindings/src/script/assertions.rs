@@ -156,8 +156,8 @@ fn run_script(
     std::mem::forget(test.interrupt.resume_evaluation());
     let exit_code = match &ended {
         None => 0,
-        Some(ScriptFailure::Stopped(StopReason::Exit(code))) => i64::from(*code),
-        Some(ScriptFailure::Stopped(reason)) => return Err(reason.clone().into_error()),
+        Some(ScriptFailure::Stopped(StopReason::Exit(code), _)) => i64::from(*code),
+        Some(ScriptFailure::Stopped(reason, _)) => return Err(reason.clone().into_error()),
         Some(ScriptFailure::Thrown { .. }) => 1,
         Some(ScriptFailure::Syntax { .. }) => 2,
     };

@@ -1,20 +1,25 @@
 //! The Rhai engine with all functions of etcdsh, and with limits on what scripts can do.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 
 use etcdsh_core::catalogue::CATALOGUE;
-use rhai::{AST, Dynamic, Engine, EvalAltResult, LexError, ParseError, Scope, Token};
+use rhai::{AST, Dynamic, Engine, EvalAltResult, ParseError, Position, Scope};
 
+use crate::script::caught::CaughtValues;
+use crate::script::cleanup::DeferredCalls;
 use crate::script::cluster::Cluster;
 use crate::script::error::EngineResult;
 use crate::script::field_help::{MapFields, map_fields};
+use crate::script::parsing::{compile_script, watch_tokens};
 use crate::script::predefined::{PredefinedVariables, resolve_variables};
 use crate::script::resolver::ScriptModuleResolver;
 use crate::script::session::ScriptSession;
 use crate::script::source::SourceTexts;
 use crate::script::stop_reason::StopReason;
 use crate::script::{
-    functions, json, memory, operations, options, quantities, script_io, sized_functions, stream, tables,
+    aggregates, functions, json, memory, operations, options, patterns, quantities, script_io, sized_functions, stream,
+    tables,
 };
 
 /// Stack size of the thread that runs scripts. In a debug build, each nested Rhai call needs tens of kilobytes.
@@ -36,6 +41,7 @@ pub struct Interpreter {
     /// Source texts of compiled scripts.
     pub sources: Arc<SourceTexts>,
     predefined: Arc<PredefinedVariables>,
+    deferred: Arc<DeferredCalls>,
 }
 
 /// Reason why a script did not finish.
@@ -57,15 +63,15 @@ pub enum ScriptFailure {
         /// Variables that held a map, if the error is about a missing field.
         maps: Vec<MapFields>,
     },
-    /// The script was stopped.
-    Stopped(StopReason),
+    /// The script was stopped, perhaps at a known position in a script.
+    Stopped(StopReason, Option<(String, Position)>),
 }
 
 impl ScriptFailure {
     /// Creates a failure from an error of the engine, which may be a stop.
     pub fn from_engine_error(source: &str, error: Box<EvalAltResult>) -> Self {
         match StopReason::find_in_error(&error) {
-            Some(stop) => ScriptFailure::Stopped(stop),
+            Some(stop) => ScriptFailure::Stopped(stop, Some((source.to_owned(), error.position()))),
             None => ScriptFailure::Thrown { source: source.to_owned(), error, maps: Vec::new() },
         }
     }
@@ -93,7 +99,7 @@ impl Interpreter {
         let sources = Arc::new(SourceTexts::default());
         let predefined = Arc::new(PredefinedVariables::new(&session));
         set_limits(&mut engine);
-        refuse_long_numbers(&mut engine);
+        watch_tokens(&mut engine);
         engine.register_type_with_name::<Cluster>("Cluster");
         operations::register_operations(&mut engine, CATALOGUE, documented);
         stream::register_rows(&mut engine, &finished);
@@ -105,15 +111,20 @@ impl Interpreter {
         functions::register_functions(&mut engine, &session);
         options::register_options(&mut engine, &session);
         sized_functions::register_sized_functions(&mut engine);
-        json::register_parse_json(&mut engine, &session);
+        json::register_conversions(&mut engine, &session);
+        aggregates::register_aggregates(&mut engine, &session);
+        patterns::register_patterns(&mut engine, &session);
+        let (deferred, caught) = (Arc::<DeferredCalls>::default(), Arc::<CaughtValues>::default());
+        deferred.register(&mut engine, &finished);
+        caught.register_fields(&mut engine);
         engine.set_module_resolver(ScriptModuleResolver::new(&session.setup, Arc::clone(&sources)));
         connect_output(&mut engine, &session);
         watch_interrupt(&mut engine, &session);
-        resolve_variables(&mut engine, &predefined);
+        resolve_variables(&mut engine, &predefined, caught);
         set_up(&mut engine);
         let engine = Arc::new(engine);
         finished.get_or_init(|| Arc::downgrade(&engine));
-        Interpreter { engine, session, sources, predefined }
+        Interpreter { engine, session, sources, predefined, deferred }
     }
 
     /// Compiles a script and stores its text for error messages. A first line that starts with `#!` is ignored.
@@ -123,8 +134,8 @@ impl Interpreter {
     pub fn compile(&self, source: &str, text: &str) -> Result<AST, ScriptFailure> {
         let text = strip_shebang(text);
         self.sources.store_text(source, text);
-        let mut ast =
-            self.engine.compile(text).map_err(|error| ScriptFailure::Syntax { source: source.to_owned(), error })?;
+        let mut ast = compile_script(&self.engine, text)
+            .map_err(|error| ScriptFailure::Syntax { source: source.to_owned(), error })?;
         ast.set_source(source);
         Ok(ast)
     }
@@ -138,25 +149,54 @@ impl Interpreter {
         self.evaluate(&mut Scope::new(), &ast)
     }
 
-    /// Evaluates a compiled script.
+    /// Evaluates a compiled script, and then calls the closures that it has deferred.
     ///
     /// # Errors
-    /// The script threw an error or was stopped.
+    /// The script or one of those closures threw an error or was stopped.
     pub fn evaluate(&self, scope: &mut Scope<'_>, ast: &AST) -> Result<Dynamic, ScriptFailure> {
         self.predefined.begin_evaluation(scope, ast);
-        let _running = self.session.interrupt.begin_evaluation();
-        let _watched = memory::watch_memory(&self.session);
-        let value = self.engine.eval_ast_with_scope::<Dynamic>(scope, ast).map_err(|error| {
-            let mut failure = ScriptFailure::from_engine_error(ast.source().unwrap_or_default(), error);
-            if let ScriptFailure::Thrown { error, maps, .. } = &mut failure
-                && matches!(error.unwrap_inner(), EvalAltResult::ErrorPropertyNotFound(..))
-            {
-                *maps = map_fields(scope);
-            }
-            failure
-        })?;
+        let (source, _running) = (ast.source().unwrap_or_default(), self.session.interrupt.begin_evaluation());
+        let mut result = self.run_guarded(source, || self.engine.eval_ast_with_scope::<Dynamic>(scope, ast));
+        if let Err(ScriptFailure::Thrown { error, maps, .. }) = &mut result
+            && matches!(error.unwrap_inner(), EvalAltResult::ErrorPropertyNotFound(..))
+        {
+            *maps = map_fields(scope);
+        }
+        let value = self.run_deferred(source, result)?;
         // The engine checks for lost output before each operation, but not after the last one.
-        self.session.lost_output_reason().map_or(Ok(value), |lost| Err(ScriptFailure::Stopped(lost)))
+        self.session.lost_output_reason().map_or(Ok(value), |lost| Err(ScriptFailure::Stopped(lost, None)))
+    }
+
+    /// Runs code within the memory limit. A panic of Rhai becomes an error.
+    fn run_guarded(&self, source: &str, run: impl FnOnce() -> EngineResult<Dynamic>) -> Result<Dynamic, ScriptFailure> {
+        let _watched = memory::watch_memory(&self.session);
+        let result = catch_unwind(AssertUnwindSafe(run))
+            .unwrap_or_else(|_| Err("internal error: the Rhai engine panicked".into()));
+        result.map_err(|error| ScriptFailure::from_engine_error(source, error))
+    }
+
+    /// Calls the deferred closures. The first failure is returned, and later ones are reported.
+    fn run_deferred(&self, source: &str, mut result: Result<Dynamic, ScriptFailure>) -> Result<Dynamic, ScriptFailure> {
+        let (mut cleanup, mut skipped) = (None, 0);
+        while let Some(call) = self.deferred.pop() {
+            cleanup.get_or_insert_with(|| self.session.interrupt.begin_cleanup());
+            if self.session.interrupt.is_cancelled() {
+                skipped += 1;
+            } else if let Err(failure) = self.run_guarded(source, call) {
+                match result {
+                    Ok(_) | Err(ScriptFailure::Stopped(StopReason::Exit(0), _)) => result = Err(failure),
+                    Err(_) => self.describe_failure(failure).iter().for_each(|report| {
+                        self.session.debug(&format!("the cleanup failed too:\n{}", self.format_report(report, false)));
+                    }),
+                }
+            }
+        }
+        if skipped > 0 {
+            self.session
+                .debug(&format!("warning: the cleanup is incomplete; deferred closures that did not run: {skipped}"));
+            return result.and(Err(ScriptFailure::Stopped(StopReason::Interrupted(None), None)));
+        }
+        result
     }
 
     /// Sets and returns `etcd` for the next line of the shell.
@@ -188,21 +228,6 @@ fn set_limits(engine: &mut Engine) {
         .set_max_operations(0)
         .set_fail_on_invalid_map_property(true)
         .disable_symbol("eval");
-}
-
-/// Refuses an integer that is too large. Rhai would read it as a float, and a rounded id could name another member.
-#[expect(deprecated, reason = "rhai marks this function as unstable, and the version is pinned")]
-fn refuse_long_numbers(engine: &mut Engine) {
-    engine.on_parse_token(|token, _, _| match &token {
-        Token::FloatConstant(number) if number.1.chars().all(|c| c.is_ascii_digit() || c == '-') => {
-            let problem = format!(
-                "{} does not fit in an integer; write IDs as strings, and floats with a decimal point",
-                number.1
-            );
-            Token::LexError(LexError::Runtime(problem).into())
-        }
-        _ => token,
-    });
 }
 
 fn connect_output(engine: &mut Engine, session: &Arc<ScriptSession>) {

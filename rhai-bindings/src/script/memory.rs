@@ -1,6 +1,7 @@
 //! Memory limit for scripts. Rhai's own size limits are off. With any of them, Rhai measures the whole value after
 //! every change, so that building a list takes quadratic time.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
@@ -9,9 +10,9 @@ use crate::script::session::ScriptSession;
 
 /// Interval for checking the memory of the process. How much a script can allocate in between depends on the speed of
 /// the host.
-const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Divisor of the free memory: a script may use a quarter. A script that doubles a value briefly needs three times its
+/// Divisor of the memory that the host, the cgroup and `ulimit` leave: a script may use a quarter. A script that doubles a value briefly needs three times its
 /// size, and members of the cluster may run on the same host.
 const MEMORY_DIVISOR: u64 = 4;
 
@@ -39,7 +40,38 @@ pub fn watch_memory(session: &Arc<ScriptSession>) -> Option<Sender<()>> {
 }
 
 fn default_memory_limit() -> u64 {
-    read_memory_field("/proc/meminfo", "MemAvailable:").map_or(MAX_MEMORY, |free| MAX_MEMORY.min(free / MEMORY_DIVISOR))
+    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let find_unused = |(limit, used): (&str, &str)| {
+        let limit: u64 =
+            limits.lines().find_map(|line| line.strip_prefix(limit))?.split_whitespace().next()?.parse().ok()?;
+        Some(limit.saturating_sub(read_memory_field("/proc/self/status", used)?))
+    };
+    let of_process =
+        [("Max address space", "VmSize:"), ("Max data size", "VmData:")].into_iter().filter_map(find_unused);
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let free = of_process.chain(read_memory_field("/proc/meminfo", "MemAvailable:"));
+    let free = free.chain(find_free_in_cgroups(&groups, Path::new("/sys/fs/cgroup"))).min();
+    free.map_or(MAX_MEMORY, |free| MAX_MEMORY.min(free / MEMORY_DIVISOR))
+}
+
+/// Returns the least memory that is left in the cgroups of the process and their parents. Their page cache counts as free.
+fn find_free_in_cgroups(groups: &str, root: &Path) -> Option<u64> {
+    let list = |line: &str| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let (root, limit, used) = match controllers {
+            "" => (root.to_owned(), "memory.max", "anon "),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
+            _ => return None,
+        };
+        let find_free = |group: &Path| {
+            let read = |file: &str| std::fs::read_to_string(root.join(group).join(file)).ok();
+            let used =
+                read("memory.stat").and_then(|text| text.lines().find_map(|it| it.strip_prefix(used)?.parse().ok()));
+            Some(read(limit)?.trim().parse::<u64>().ok()?.saturating_sub(used.unwrap_or(0)))
+        };
+        Path::new(path.trim_start_matches('/')).ancestors().filter_map(find_free).min()
+    };
+    groups.lines().filter_map(list).min()
 }
 
 /// Reads a field of a file in `/proc`, converted from kilobytes to bytes.
@@ -47,4 +79,22 @@ fn read_memory_field(file: &str, name: &str) -> Option<u64> {
     let text = std::fs::read_to_string(file).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tightest_cgroup_decides() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(root.path().join("a/b")).unwrap();
+        for (file, text) in
+            [("a/memory.max", "1000\n"), ("a/memory.stat", "anon 100\nfile 800\n"), ("a/b/memory.max", "max\n")]
+        {
+            std::fs::write(root.path().join(file), text).unwrap();
+        }
+        assert_eq!(find_free_in_cgroups("0::/a/b\n", root.path()), Some(900));
+        assert_eq!(find_free_in_cgroups("0::/\n", root.path()), None);
+    }
 }

@@ -1,8 +1,11 @@
 //! The Rhai runtime. Read [`engine`] first, then [`session`] for the state that functions share, and [`functions`] for
 //! those that are not operations. [`check`] finds mistakes without running a script.
 
+pub mod aggregates;
 pub mod assertions;
+pub mod caught;
 pub mod check;
+pub mod cleanup;
 pub mod cluster;
 pub mod docs;
 pub mod engine;
@@ -13,6 +16,8 @@ pub mod json;
 pub mod memory;
 pub mod operations;
 pub mod options;
+pub mod parsing;
+pub mod patterns;
 pub mod predefined;
 pub mod program;
 pub mod quantities;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
-use etcdsh_core::args::{BadArgument, Kind, ParamList};
+use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::selects_multiple_clusters;
@@ -25,6 +25,9 @@ use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::terminal::secret_input::read_secret;
+
+/// The parameter with which an operation replaces a file.
+const FORCE: &str = "force";
 
 /// Registers operations, once for each number of arguments, because Rhai selects functions by that number. Building
 /// their documentation takes longer than many scripts run, so it is optional.
@@ -73,11 +76,24 @@ fn run_operation(
 ) -> Result<Dynamic> {
     let session = cluster.session();
     let mut closures = ArgumentClosures::default();
-    let args = read_arguments(entry.spec.name, entry.param_list, values, &mut closures)?;
+    let mut args = read_arguments(entry.spec.name, entry.param_list, values, &mut closures)?;
     if selects_multiple_clusters(&args) {
         return Err(refuse_selection(entry).into());
     }
-    check_allowed(session, entry.required_capability(&session.setup.dirs, &args), &entry.spec.to_identifier())?;
+    let (function, is_dry_run) = (entry.spec.to_identifier(), session.is_dry_run() && !session.ignores_dry_run());
+    if is_dry_run && entry.has_dry_run() && args.get(DRY_RUN).is_none_or(|given| *given == Value::Null) {
+        args.insert(DRY_RUN, true);
+    }
+    let capability = entry.required_capability(&session.setup.dirs, &args);
+    check_allowed(session, capability, &function)?;
+    if is_dry_run && capability != Capability::Read && !entry.has_dry_run() {
+        // An existing file may be a backup.
+        if args.remove(FORCE) == Some(Value::Bool(true)) {
+            args.insert(FORCE, false);
+            session.debug(&format!("dry run: {function} replaces no file"));
+        }
+        session.debug(&format!("dry run: {function} runs anyway, because it changes only local files or sandboxes"));
+    }
     let closures = closures.into_inner();
     let closures: Vec<ClosureFn<'_>> = closures.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
     let source = entry
@@ -91,6 +107,7 @@ fn run_operation(
         events: &*session.setup.events,
         secrets: &|what| read_secret(&session.interrupt, what),
         cancel: session.interrupt.stop_token(),
+        predicts_result: is_dry_run,
         ..OperationCall::new(entry, args, &session.setup.dirs)
     })?;
     Ok(match answer {
@@ -160,7 +177,7 @@ pub fn check_allowed(session: &ScriptSession, capability: Capability, function: 
     if !session.setup.capabilities.contains(capability) {
         return Err(CapabilityMissing { capability, function: function.to_owned() }.into());
     }
-    if capability != Capability::Read && session.ignores_dry_run() {
+    if !matches!(capability, Capability::Read | Capability::Env) && session.ignores_dry_run() {
         return Err(DryRunIgnored.into());
     }
     Ok(())

@@ -17,7 +17,7 @@ const REST_SUFFIX: &str = "...";
 
 /// Returns the options of `etcdsh run`, which users often write after the script by mistake.
 pub fn list_run_options() -> impl Iterator<Item = String> {
-    let own = ["allow", "at", "events", "print-result", "set"].map(str::to_owned);
+    let own = ["allow", "at", "events", "print-result", "quiet", "set"].map(str::to_owned);
     list_source_params().map(|param| param.name.replace('_', "-")).chain(own)
 }
 
@@ -31,7 +31,7 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
                  /// options in `defaults`. All other arguments are refused.\n///\n\
                  /// Users pass an option after the script as `--name VALUE` or `--name=VALUE`, or before it as `--set NAME=VALUE`.\n\
                  /// On the command line, a `_` in the name may be written `-`. The default sets the type: `true` or `false` for a\n\
-                 /// switch (`--name` or `--name=false`), an integer, or a string. Use `()` for an optional string.\n///\n\
+                 /// switch (`--name` or `--name=false`), an integer, a float, or a string. Use `()` for an optional string.\n///\n\
                  /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
                  /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
                  /// The argument `--` ends the options of the script.\n///\n\
@@ -86,6 +86,7 @@ struct ScriptOption {
 enum OptionType {
     Switch,
     Int,
+    Float,
     Text,
 }
 
@@ -360,10 +361,12 @@ impl ScriptOption {
             OptionType::Switch
         } else if value.is_int() {
             OptionType::Int
+        } else if value.is_float() {
+            OptionType::Float
         } else if value.is_string() || value.is_unit() {
             OptionType::Text
         } else {
-            let (expected, found) = ("true, false, an integer, a string or ()", value.type_name());
+            let (expected, found) = ("true, false, a number, a string or ()", value.type_name());
             let (expected, found) = (expected.to_owned(), format!("a value of type {found}"));
             return Err(BadArgument::Type { name: Some(name.to_owned()), expected, found });
         };
@@ -373,7 +376,9 @@ impl ScriptOption {
     fn usage(&self) -> String {
         match self.takes {
             OptionType::Switch => flag_name(&self.name),
-            OptionType::Int | OptionType::Text => format!("{} {}", flag_name(&self.name), placeholder_name(&self.name)),
+            OptionType::Int | OptionType::Float | OptionType::Text => {
+                format!("{} {}", flag_name(&self.name), placeholder_name(&self.name))
+            }
         }
     }
 
@@ -390,6 +395,9 @@ impl ScriptOption {
         let value = match self.takes {
             OptionType::Switch => text.parse::<bool>().map_err(|_| "true or false").map(Dynamic::from),
             OptionType::Int => text.parse::<i64>().map_err(|_| "an integer").map(Dynamic::from),
+            OptionType::Float => {
+                text.parse::<f64>().ok().filter(|it| it.is_finite()).ok_or("a number").map(Dynamic::from)
+            }
             OptionType::Text => Ok(Dynamic::from(text.to_owned())),
         };
         self.value = value.map_err(|expected| ScriptOptionError::Value { option, expected, found: text.to_owned() })?;

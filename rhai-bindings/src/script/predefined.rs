@@ -3,10 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use etcdsh_core::error::ErrorInfo;
-use rhai::{AST, ASTNode, Dynamic, Engine, EvalContext, Expr, Scope, Stmt};
+use rhai::{AST, ASTNode, Dynamic, Engine, EvalAltResult, EvalContext, Expr, Position, Scope, Stmt};
 
+use crate::script::caught::CaughtValues;
 use crate::script::cluster::Cluster;
-use crate::script::error::to_engine_error;
+use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::parsing::{CAUGHT_SUFFIX, COPY_SUFFIX, strip_suffix};
 use crate::script::session::ScriptSession;
 use crate::script::stream;
 
@@ -105,12 +107,26 @@ fn assigns_etcd(script: &AST) -> bool {
     found
 }
 
-/// Resolves the predefined variables, and copies captured handles.
+/// Resolves the predefined variables and those that [`crate::script::parsing`] has renamed, and copies captured handles.
 #[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
-pub(crate) fn resolve_variables(engine: &mut Engine, predefined: &Arc<PredefinedVariables>) {
+pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<PredefinedVariables>, caught: Arc<CaughtValues>) {
     let values = Arc::clone(predefined);
-    engine.on_var(move |name, index, context| {
-        if let Some(handle) = captured_handle(name, index, &context) {
+    engine.on_var(move |name, index, mut context| {
+        let own = strip_suffix(name);
+        if name.ends_with(CAUGHT_SUFFIX) {
+            context.scope_mut().get_mut(name).into_iter().for_each(|value| caught.complete_value(value));
+        }
+        if name.ends_with(COPY_SUFFIX) {
+            // A closure has the variable itself if it also uses it in another way.
+            return match context.scope().get(own).or(context.scope().get(name)) {
+                Some(value) => check_unlocked(own, value).map(|()| Some(value.flatten_clone())),
+                None => values
+                    .find_value(own)
+                    .map(Some)
+                    .ok_or_else(|| EvalAltResult::ErrorVariableNotFound(own.to_owned(), Position::NONE).into()),
+            };
+        }
+        if let Some(handle) = captured_handle(name, index, &context)? {
             return Ok(Some(handle));
         }
         if index > 0 || context.scope().contains(name) {
@@ -132,17 +148,24 @@ pub(crate) fn resolve_variables(engine: &mut Engine, predefined: &Arc<Predefined
 
 /// Returns a copy of a captured handle. Rhai locks a captured variable while one of its methods runs, so a closure
 /// passed to that method could not use the handle.
-fn captured_handle(name: &str, index: usize, context: &EvalContext<'_, '_, '_, '_, '_, '_>) -> Option<Dynamic> {
+fn captured_handle(
+    name: &str,
+    index: usize,
+    context: &EvalContext<'_, '_, '_, '_, '_, '_>,
+) -> EngineResult<Option<Dynamic>> {
     let mut variables = context.scope().iter_raw();
-    let value = match index {
-        0 => variables.find(|(known, ..)| *known == name)?.2,
-        _ => variables.nth(index - 1)?.2,
-    };
-    if !value.is_shared() {
-        return None;
+    let found = if index == 0 { variables.find(|(known, ..)| *known == name) } else { variables.nth(index - 1) };
+    let Some((.., value)) = found.filter(|(.., value)| value.is_shared()) else { return Ok(None) };
+    check_unlocked(strip_suffix(name), value)?;
+    Ok((value.is::<Cluster>() || value.is::<stream::Rows>()).then(|| value.flatten_clone()))
+}
+
+/// Rhai panics if it is asked for the type of a locked value.
+fn check_unlocked(name: &str, value: &Dynamic) -> EngineResult<()> {
+    match value.is_shared() && value.is_locked() {
+        true => Err(EvalAltResult::ErrorDataRace(name.to_owned(), Position::NONE).into()),
+        false => Ok(()),
     }
-    let copy = value.flatten_clone();
-    (copy.is::<Cluster>() || copy.is::<stream::Rows>()).then_some(copy)
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

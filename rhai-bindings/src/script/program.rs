@@ -5,13 +5,16 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use etcdsh_core::args;
+use etcdsh_core::args::BadArgument;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::units::ElapsedTime;
+use etcdsh_core::value::Value;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::script::session::ScriptSession;
+use crate::script::webhook::AnyValue;
 
 /// Time between SIGTERM and SIGKILL for a program that is stopped.
 const TERMINATION_GRACE: Duration = Duration::from_secs(5);
@@ -26,6 +29,10 @@ args! {
         stdin: Option<String>,
         /// Working directory.
         cwd: Option<std::path::PathBuf>,
+        /// Additional environment variables.
+        env: Option<AnyValue>,
+        /// Also show the program's output while it runs.
+        live: bool,
         /// Time limit.
         timeout: Option<ElapsedTime>,
         /// Print the command instead of running it, and return success. No capability is required.
@@ -65,6 +72,26 @@ enum RunProgramError {
     Timeout { program: String, limit: ElapsedTime },
 }
 
+/// Reads the argument `env`.
+pub(super) fn list_variables(env: Option<&Value>) -> Result<Vec<(String, String)>, BadArgument> {
+    let help = "pass a map from names to strings or numbers: #{ LANG: \"C\" }";
+    let convert = |(name, value): (&str, &Value)| {
+        let text = match value {
+            Value::Text(text) => Some(text.clone()),
+            Value::Int(number) | Value::Elapsed(number) => Some(number.to_string()),
+            Value::Bool(flag) => Some(flag.to_string()),
+            _ => None,
+        };
+        let text = text.filter(|_| !name.is_empty() && !name.contains('='));
+        Ok((
+            name.to_owned(),
+            text.ok_or_else(|| BadArgument::invalid("env", format!("has an invalid entry, {name:?}"), help))?,
+        ))
+    };
+    let Some(env) = env.filter(|env| **env != Value::Null) else { return Ok(Vec::new()) };
+    env.as_record().ok_or_else(|| BadArgument::invalid("env", "is not a map", help))?.iter().map(convert).collect()
+}
+
 /// Runs a program with additional environment variables, and waits for it.
 ///
 /// # Errors
@@ -92,7 +119,7 @@ pub(crate) async fn run_program(
     let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     let limit = options.timeout.map(ElapsedTime::to_duration);
     let (stop, abandon) = (session.interrupt.stop_token(), session.interrupt.kill_token());
-    let mut work = std::pin::pin!(wait_for_exit(child, options.stdin));
+    let mut work = std::pin::pin!(wait_for_exit(child, options.stdin, options.live.then_some(session)));
     let ended = tokio::select! {
         done = &mut work => return to_program_result(program, done),
         () = stop.cancelled() => CallInterrupted.into(),
@@ -118,13 +145,29 @@ async fn wait_until_elapsed(limit: Option<Duration>) -> ElapsedTime {
 }
 
 /// Writes the input and waits until the program exits.
-async fn wait_for_exit(mut child: Child, input: Option<String>) -> std::io::Result<std::process::Output> {
+async fn wait_for_exit(
+    mut child: Child,
+    input: Option<String>,
+    shown_in: Option<&ScriptSession>,
+) -> std::io::Result<std::process::Output> {
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         // This needs its own task, because a program may write output before it has read all input. It may also ignore
         // its input, so write errors are ignored.
         tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
     }
-    child.wait_with_output().await
+    let stdout = read_lines(child.stdout.take(), |line| shown_in.iter().for_each(|session| session.print(line)));
+    let stderr = read_lines(child.stderr.take(), |line| shown_in.iter().for_each(|session| session.debug(line)));
+    let (status, stdout, stderr) = tokio::try_join!(child.wait(), stdout, stderr)?;
+    Ok(std::process::Output { status, stdout, stderr })
+}
+
+/// Reads all output of a program, and passes on each line when it is complete.
+async fn read_lines(pipe: Option<impl AsyncRead + Unpin>, show: impl Fn(&str)) -> std::io::Result<Vec<u8>> {
+    let (Some(mut pipe), mut all) = (pipe.map(BufReader::new), Vec::new()) else { return Ok(Vec::new()) };
+    while let length @ 1.. = pipe.read_until(b'\n', &mut all).await? {
+        show(String::from_utf8_lossy(all.get(all.len() - length..).unwrap_or_default()).trim_end_matches(['\r', '\n']));
+    }
+    Ok(all)
 }
 
 fn to_program_result(program: &str, done: std::io::Result<std::process::Output>) -> Result<ProgramResult> {

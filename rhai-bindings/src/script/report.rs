@@ -6,7 +6,7 @@ use etcdsh_core::catalogue::{find_entry, suggest_operation};
 use etcdsh_core::error::{Error, find_similar_name};
 use etcdsh_core::units::escape_text;
 use nu_ansi_term::Style;
-use rhai::{Dynamic, Engine, EvalAltResult, ImmutableString, LexError, Map, ParseErrorType, Position};
+use rhai::{Dynamic, Engine, EvalAltResult, ImmutableString, LexError, Map, ParseError, ParseErrorType, Position};
 use serde_json::Value as Json;
 
 use crate::render::display::ColourRole;
@@ -17,6 +17,7 @@ use crate::script::docs;
 use crate::script::engine::{Interpreter, MAX_CALL_LEVELS, ScriptFailure};
 use crate::script::error::{ETCD_ERROR, describe_error};
 use crate::script::field_help::{MapFields, suggest_field};
+use crate::script::parsing::parse_script;
 use crate::script::predefined::PREDEFINED_VARIABLES;
 use crate::script::source::SourceTexts;
 use crate::script::stop_reason::StopReason;
@@ -29,6 +30,7 @@ const MAX_FRAMES: usize = 8;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FailureReport {
     headline: String,
+    is_warning: bool,
     place: Option<SourcePosition>,
     /// Labelled lines below the source line.
     notes: Vec<(&'static str, String)>,
@@ -102,11 +104,13 @@ impl FailureReport {
 impl Interpreter {
     /// Describes a failure. Returns `None` if the script ended itself.
     pub fn describe_failure(&self, failure: ScriptFailure) -> Option<FailureReport> {
+        let locate =
+            |place: Option<(String, Position)>| place.and_then(|(source, at)| SourcePosition::new(&source, at));
         match failure {
             ScriptFailure::Syntax { source, error } => Some(FailureReport {
                 headline: error.err_type().to_string(),
                 place: SourcePosition::new(&source, error.position()),
-                notes: wrong_character_help(error.err_type()).into_iter().map(|help| ("help", help)).collect(),
+                notes: self.suggest_syntax(&source, &error).into_iter().map(|help| ("help", help)).collect(),
                 ..FailureReport::default()
             }),
             ScriptFailure::Thrown { source, error, maps } => {
@@ -114,28 +118,49 @@ impl Interpreter {
                     EvalAltResult::ErrorPropertyNotFound(field, _) => Some(field.clone()),
                     _ => None,
                 };
-                let mut report = describe_thrown_error(&self.engine, source, *error);
+                let mut report = describe_thrown_error(self, source, *error);
                 let help = field.and_then(|field| self.suggest_field(&report, &field, &maps));
                 report.notes.splice(0..0, help.map(|help| ("help", help)));
                 Some(report)
             }
-            ScriptFailure::Stopped(StopReason::Interrupted(map)) => {
-                let mut report = FailureReport::from_message("interrupted");
+            ScriptFailure::Stopped(StopReason::Interrupted(map), place) => {
+                let mut report = FailureReport { place: locate(place), ..FailureReport::from_message("interrupted") };
                 if let Some(map) = map {
                     describe_thrown_map(&mut report, &map);
                 }
                 Some(report)
             }
-            ScriptFailure::Stopped(StopReason::OutputFailed(reason)) => {
+            ScriptFailure::Stopped(StopReason::OutputFailed(reason), _) => {
                 Some(FailureReport::from_message(&format!("cannot write the output: {reason}")))
             }
-            ScriptFailure::Stopped(StopReason::MemoryExceeded) => Some(FailureReport {
+            ScriptFailure::Stopped(StopReason::MemoryExceeded, place) => Some(FailureReport {
+                place: locate(place),
                 headline: "the script was stopped because it used too much memory".to_owned(),
                 notes: vec![("help", "process rows in a loop, and keep only the data that you need".to_owned())],
                 ..FailureReport::default()
             }),
-            ScriptFailure::Stopped(StopReason::Exit(_) | StopReason::OutputClosed) => None,
+            ScriptFailure::Stopped(StopReason::Exit(_) | StopReason::OutputClosed, _) => None,
         }
+    }
+
+    /// Suggests what to write in place of the syntax of other languages.
+    pub(super) fn suggest_syntax(&self, source: &str, error: &ParseError) -> Option<String> {
+        let (line, column) = (error.position().line(), error.position().position().unwrap_or(1));
+        let text = line.and_then(|line| self.sources.find_line(source, line)).unwrap_or_default();
+        let (before, rest) =
+            text.split_at(text.char_indices().nth(column.saturating_sub(1)).map_or(text.len(), |(at, _)| at));
+        let help = match error.err_type() {
+            ParseErrorType::Reserved(word) if matches!(word.as_str(), "null" | "nil") => {
+                "the missing value is written ()"
+            }
+            ParseErrorType::Reserved(word) if word == "var" => "declare a variable with let",
+            _ if rest.starts_with("finally") || before.trim_end().ends_with("finally") => {
+                "there is no finally; call defer(|| …) before the code that needs the cleanup"
+            }
+            _ if rest.starts_with(':') && !before.contains("#{") => "a map begins with #{, as in #{ prefix: \"/a\" }",
+            other => return wrong_character_help(other),
+        };
+        Some(help.to_owned())
     }
 
     /// Suggests a field in place of a missing one.
@@ -143,16 +168,19 @@ impl Interpreter {
         let place = report.place.as_ref()?;
         let line = self.sources.find_line(&place.source, place.line)?;
         let before: String = line.chars().take(place.column?.saturating_sub(1)).collect();
-        let lines = (1..).map_while(|line| self.sources.find_line(&place.source, line));
-        suggest_field(field, &before, &lines.collect::<Vec<_>>().join("\n"), maps)
+        suggest_field(field, &before, &self.read_source(&place.source), maps)
+    }
+
+    fn read_source(&self, source: &str) -> String {
+        (1..).map_while(|line| self.sources.find_line(source, line)).collect::<Vec<_>>().join("\n")
     }
 
     /// Describes a mistake found by `check`.
     pub fn describe_finding(&self, finding: ScriptFinding) -> FailureReport {
-        let mut notes = vec![("code", finding.code.to_owned())];
+        let (is_warning, mut notes) = (finding.is_warning(), vec![("code", finding.code.to_owned())]);
         notes.extend(finding.help.map(|help| ("help", help)));
         let place = SourcePosition::new(&finding.source, finding.pos);
-        FailureReport { headline: finding.problem, place, notes, ..FailureReport::default() }
+        FailureReport { headline: finding.problem, is_warning, place, notes, ..FailureReport::default() }
     }
 
     /// Formats a report with its source line.
@@ -164,8 +192,10 @@ impl Interpreter {
 /// Formats a report. The line of its position comes from the texts of compiled scripts.
 pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool) -> String {
     let paint = |style: Style, text: &str| if colour { style.paint(text).to_string() } else { text.to_owned() };
-    let (red, dim) = (ColourRole::Error.style(), ColourRole::Comment.style());
-    let mut text = format!("{} {}", paint(red, "error:"), escape_text(&report.headline));
+    let (role, label) =
+        if report.is_warning { (ColourRole::Warning, "warning:") } else { (ColourRole::Error, "error:") };
+    let (red, dim) = (role.style(), ColourRole::Comment.style());
+    let mut text = format!("{} {}", paint(red, label), escape_text(&report.headline));
     let width = report.place.as_ref().map_or(0, |place| place.line.to_string().len());
     let margin = " ".repeat(width);
     if let Some(place) = &report.place {
@@ -213,11 +243,12 @@ fn underline_word(line: &str, column: usize) -> String {
     format!("{blanks}{}", "^".repeat(word.max(1)))
 }
 
-fn describe_thrown_error(engine: &Engine, mut source: String, mut error: EvalAltResult) -> FailureReport {
-    let mut frames = Vec::new();
+fn describe_thrown_error(interpreter: &Interpreter, mut source: String, mut error: EvalAltResult) -> FailureReport {
+    let (mut frames, mut caller) = (Vec::new(), None);
     let mut inner = loop {
         match error {
             EvalAltResult::ErrorInFunctionCall(name, inside, next, position) => {
+                caller = SourcePosition::new(&source, position).or(caller);
                 let name = if name.starts_with("anon$") { "a closure" } else { &name };
                 frames.extend(SourcePosition::new(&source, position).map(|place| format!("{name}, called at {place}")));
                 if !inside.is_empty() {
@@ -226,6 +257,7 @@ fn describe_thrown_error(engine: &Engine, mut source: String, mut error: EvalAlt
                 error = *next;
             }
             EvalAltResult::ErrorInModule(module, next, position) => {
+                caller = SourcePosition::new(&source, position).or(caller);
                 frames.extend(
                     SourcePosition::new(&source, position).map(|place| format!("{module}, imported at {place}")),
                 );
@@ -235,9 +267,16 @@ fn describe_thrown_error(engine: &Engine, mut source: String, mut error: EvalAlt
             other => break other,
         }
     };
+    if let EvalAltResult::ErrorDataRace(what, Position::NONE) = &inner
+        && let Some(method) = what.split('\'').nth(1)
+        && let Ok((_, tokens)) = parse_script(&interpreter.engine, &interpreter.read_source(&source))
+        && let Some((name, position)) = tokens.find_locked(method)
+    {
+        inner = EvalAltResult::ErrorDataRace(name.to_owned(), position);
+    }
     let mut report =
-        FailureReport { place: SourcePosition::new(&source, inner.position()), ..FailureReport::default() };
-    describe_engine_error(&mut report, engine, &mut inner, !frames.is_empty());
+        FailureReport { place: SourcePosition::new(&source, inner.position()).or(caller), ..FailureReport::default() };
+    describe_engine_error(&mut report, &interpreter.engine, &mut inner, !frames.is_empty());
     let more = frames.len().saturating_sub(MAX_FRAMES);
     report.notes.extend(frames.into_iter().rev().take(MAX_FRAMES).map(|frame| ("in", frame)));
     if more > 0 {
@@ -281,16 +320,23 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
         EvalAltResult::ErrorStackOverflow(_) => {
             report.headline = format!("function calls are more than {MAX_CALL_LEVELS} levels deep");
         }
-        EvalAltResult::ErrorDataRace(..) => {
-            report.headline = "a closure uses a value that is locked by the method that calls the closure".to_owned();
-            let help = "call it as a plain function, and use the closure's parameter instead of the captured variable";
-            report.notes.push(("help", help.to_owned()));
+        EvalAltResult::ErrorDataRace(name, _) => {
+            let name = if name.is_empty() || name.contains(' ') { "VARIABLE" } else { name };
+            report.headline = format!("a closure uses {name} while a method of {name} is running");
+            report.notes.push(("help", suggest_copy(name)));
         }
         other => {
             other.clear_position();
             report.headline = other.to_string();
         }
     }
+}
+
+/// Shows how to call a method whose closure uses the receiver.
+pub(super) fn suggest_copy(name: &str) -> String {
+    format!(
+        "let the closure use a copy, made before with let copy = {name}; a closure that calls itself must write call({name}, …)"
+    )
 }
 
 fn describe_thrown_value(report: &mut FailureReport, value: &Dynamic) {
@@ -333,7 +379,7 @@ fn to_json(value: &Dynamic) -> Json {
 
 fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signature: &str) {
     let (name, arguments) = signature.split_once(" (").unwrap_or((signature, ""));
-    let arguments = arguments.trim_end_matches(')');
+    let arguments = arguments.strip_suffix(')').unwrap_or(arguments);
     let on_cluster = arguments.starts_with("Cluster");
     if name.starts_with("anon$") {
         report.headline = "a closure was called with the wrong number of arguments".to_owned();
@@ -341,6 +387,11 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
     }
     let arguments =
         arguments.split(", ").map(script_type_name).filter(|kind| *kind != "Cluster").collect::<Vec<_>>().join(", ");
+    if !on_cluster && name.starts_with(char::is_alphabetic) && (arguments == "()" || arguments.starts_with("(), ")) {
+        report.headline = format!("{name} was called on (), which stands for a missing value");
+        report.notes.push(("help", "test for it with != () first".to_owned()));
+        return;
+    }
     if let Some(entry) = docs::find_operation(name) {
         report.headline = format!("{name} does not accept the argument types ({arguments})");
         report.notes.push(("help", docs::call_usage(entry)));
@@ -387,6 +438,7 @@ fn describe_missing_field(report: &mut FailureReport, problem: &str) {
     let operation = docs::find_operation(name).filter(|_| kind == "Cluster");
     report.notes.extend(match (operation, kind) {
         (Some(entry), _) => Some(("help", format!("{name} is a function: {}", docs::call_usage(entry)))),
+        (None, "()") => Some(("help", format!("the value is missing; test for it with != (), or write ?.{name}"))),
         (None, "array" | "Rows") => Some(("help", format!("use a loop, and read .{name} of each item"))),
         _ => None,
     });

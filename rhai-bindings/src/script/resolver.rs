@@ -9,6 +9,7 @@ use rhai::{Engine, EvalAltResult, Module, ModuleResolver, Position, Scope, Share
 
 use crate::script::engine::strip_shebang;
 use crate::script::error::EngineResult;
+use crate::script::parsing::compile_script;
 use crate::script::session::SessionSetup;
 use crate::script::source::SourceTexts;
 
@@ -84,7 +85,7 @@ impl ScriptModuleResolver {
         let text = read_text(file).map_err(|error| inside(format!("cannot read the file: {error}").into()))?;
         let text = strip_shebang(&text);
         self.sources.store_text(name, text);
-        let mut ast = engine.compile(text).map_err(|error| inside(Box::new(error.into())))?;
+        let mut ast = compile_script(engine, text).map_err(|error| inside(Box::new(error.into())))?;
         ast.set_source(name);
         Ok(Module::eval_ast_as_new(Scope::new(), &ast, engine).map_err(inside)?.into())
     }

@@ -3,7 +3,7 @@
 
 use std::any::TypeId;
 use std::fs::{File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use etcdsh_core::args;
 use etcdsh_core::args::{Args, BadArgument, DRY_RUN, Kind, ParamList, Typed, complete_args};
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::spec::Capability;
-use etcdsh_core::text_file::decode_text;
+use etcdsh_core::text_file::read_text_up_to;
 use etcdsh_core::units::{ByteSize, ClosureId, ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_core::value::{Record, Value, to_value};
 use rhai::{
@@ -24,14 +24,14 @@ use rhai::{
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::operations::{check_allowed, read_arguments};
-use crate::script::program::{ProgramArgs, ProgramResult, run_program};
+use crate::script::program::{ProgramArgs, ProgramResult, list_variables, run_program};
 use crate::script::session::ScriptSession;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
 use crate::terminal::secret_input::ask_line;
 
 /// Limit for a file that a script reads.
-const MAX_FILE_SIZE: u64 = 64 << 20;
+const MAX_FILE_MIB: u64 = 64;
 
 /// Replaces the real clock, files, programs, network and user input, as in a replay.
 pub trait ScriptIo: Send + Sync {
@@ -41,7 +41,7 @@ pub trait ScriptIo: Send + Sync {
     /// Moves the clock without waiting. Returns false if the time has to pass for real.
     fn skip_time(&self, span: Duration) -> bool;
 
-    /// Returns the result for a validated and allowed call of `run`, `read_file`, `file_exists`, `write_file`,
+    /// Returns the result for a validated and allowed call of `run`, `env`, `read_file`, `file_exists`, `write_file`,
     /// `webhook`, `ask` or `confirm`. With `None`, the real call is made.
     fn intercept_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>>;
 }
@@ -77,6 +77,15 @@ pub const IO_FUNCTIONS: &[IoFunction] = &[
         result: Some(ProgramResult::KIND),
         capability: Capability::Exec,
         body: run,
+    },
+    IoFunction {
+        name: "env",
+        about: "Returns an environment variable, or `()` if it is not set.",
+        example: "let region = env(\"AWS_REGION\") ?? \"us-east-1\";",
+        params: ParamList::for_args::<VariableArgs>(),
+        result: Some(Kind::Text),
+        capability: Capability::Env,
+        body: read_variable,
     },
     IoFunction {
         name: "read_file",
@@ -151,6 +160,14 @@ args! {
     pub struct FilePathArgs(
         /// Path of the file.
         path: PathBuf,
+    ) {}
+}
+
+args! {
+    /// Arguments of `env`.
+    pub struct VariableArgs(
+        /// Name of the variable.
+        name: String,
     ) {}
 }
 
@@ -295,13 +312,17 @@ impl IoCall<'_> {
 }
 
 fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
-    let program = ProgramArgs::read(args.clone())?;
+    let (program, env) = (ProgramArgs::read(args.clone())?, list_variables(args.get("env"))?);
     if program.dry_run && call.skip_effect(&format!("run {}", shell_words::join(&program.words))) {
         let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
         return to_value(&skipped).map_err(Error::internal);
     }
     call.execute(&args, || {
-        let result = call.session.driver()?.block_on(run_program(call.session, program, Vec::new()))?;
+        if call.dry_run.is_none() && call.session.is_dry_run() {
+            let name = program.words.first().map_or("", String::as_str);
+            call.session.debug(&format!("dry run: {name} runs anyway, because the call of run has no dry_run"));
+        }
+        let result = call.session.driver()?.block_on(run_program(call.session, program, env))?;
         to_value(&result).map_err(Error::internal)
     })
 }
@@ -318,6 +339,11 @@ fn webhook(call: &IoCall<'_>, args: Record) -> Result<Value> {
         let result = call.session.driver()?.block_on(send_webhook(call.session, &url, request, timeout))?;
         to_value(&result).map_err(Error::internal)
     })
+}
+
+fn read_variable(call: &IoCall<'_>, args: Record) -> Result<Value> {
+    let VariableArgs { name } = VariableArgs::read(args.clone())?;
+    call.execute(&args, || Ok((call.session.setup.env)(&name).map_or(Value::Null, Value::Text)))
 }
 
 fn file_exists(call: &IoCall<'_>, args: Record) -> Result<Value> {
@@ -338,14 +364,9 @@ fn read_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
 }
 
 fn read_limited(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
     // Ctrl-C could not end the wait for a pipe or a device.
     check_regular_file(&path.metadata()?)?;
-    File::open(path)?.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_SIZE {
-        return Err(io::Error::other("the file is larger than 64 MiB"));
-    }
-    decode_text(&bytes)
+    read_text_up_to(path, MAX_FILE_MIB)
 }
 
 fn check_regular_file(file: &std::fs::Metadata) -> io::Result<()> {

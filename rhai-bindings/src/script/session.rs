@@ -307,7 +307,7 @@ impl ScriptSession {
         } else if self.exhausted.load(Ordering::Relaxed) == self.evaluation.load(Ordering::Relaxed).max(1) {
             Some(StopReason::MemoryExceeded)
         } else {
-            self.lost_output_reason()
+            self.lost_output_reason().filter(|_| !self.interrupt.is_cleaning())
         }
     }
 

@@ -69,7 +69,7 @@ enum SimulationError {
 }
 
 /// The functions that can be given an answer.
-const ASSUMABLE_FUNCTIONS: [&str; 6] = ["run", "webhook", "read_file", "file_exists", "ask", "confirm"];
+const ASSUMABLE_FUNCTIONS: [&str; 7] = ["run", "webhook", "env", "read_file", "file_exists", "ask", "confirm"];
 
 fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
@@ -162,7 +162,8 @@ impl ScriptIo for Simulation {
             answers.iter().position(|(name, _)| name == function).map(|at| answers.remove(at).1)
         };
         Some(Ok(match (function, assumed) {
-            ("read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => answer,
+            ("env" | "read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => answer,
+            ("env", None) => return None,
             ("read_file", None) => self.find_written(args.get("path"))?.into(),
             ("file_exists", None) => self.find_written(args.get("path")).is_some().then_some(true)?.into(),
             ("ask" | "confirm", None) => return self.is_test.then(|| Err(SimulationError::NoAnswer(function).into())),
@@ -238,7 +239,7 @@ const FUNCTIONS: &[SimulationFunction] = &[
     (
         "assume_answer",
         &["function: string", "answer: any"],
-        "Sets the result of the next call of `run`, `webhook`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
+        "Sets the result of the next call of `run`, `webhook`, `env`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
          `run` and `webhook`, pass a map with the fields that differ from a successful result.",
         |call| {
             let (function, answer) =

@@ -189,15 +189,15 @@ pub(crate) type FinishedEngine = Arc<OnceLock<Weak<Engine>>>;
 
 /// Returns a function that calls a closure after the call that passed it has ended.
 #[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
-fn keep_closure(
+pub(super) fn keep_closure(
     engine: &FinishedEngine,
     ctx: &NativeCallContext<'_>,
     closure: FnPtr,
-) -> impl Fn(Dynamic) -> EngineResult<Dynamic> + Send + Sync + use<> {
+) -> impl Fn(Array) -> EngineResult<Dynamic> + Send + Sync + use<> {
     let (engine, context) = (engine.get().cloned().unwrap_or_default(), ctx.store_data());
-    move |row| {
+    move |args| {
         let engine = engine.upgrade().ok_or("the script that defined this closure has ended")?;
-        closure.call_within_context(&context.create_context(&engine), (row,))
+        closure.call_within_context(&context.create_context(&engine), args)
     }
 }
 
@@ -238,7 +238,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
     )
     .register_into_engine(engine, move |ctx: NativeCallContext<'_>, rows: &mut Rows, convert: FnPtr| {
         let convert = keep_closure(&shared, &ctx, convert);
-        rows.with_step(Arc::new(move |row| convert(row).map(Some)))
+        rows.with_step(Arc::new(move |row| convert(vec![row]).map(Some)))
     });
     let shared = Arc::clone(finished);
     describe("filter", &["keep: closure", "Rows"], "Returns a stream of the rows for which the closure returns true.")
@@ -246,7 +246,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
             let (keep, session) = (keep_closure(&shared, &ctx, keep), Arc::clone(&rows.source.session));
             rows.with_step(Arc::new(move |row| {
                 let fail = |found| to_engine_error(RowsError::NoBoolean(found).into(), &session, None);
-                Ok(keep(row.clone())?.as_bool().map_err(fail)?.then_some(row))
+                Ok(keep(vec![row.clone()])?.as_bool().map_err(fail)?.then_some(row))
             }))
         });
 }

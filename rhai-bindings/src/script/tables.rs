@@ -66,12 +66,12 @@ impl ColumnChoice {
     }
 }
 
-fn read_cell(row: &Dynamic, column: &str) -> Dynamic {
+pub(super) fn read_cell(row: &Dynamic, column: &str) -> Dynamic {
     row.read_lock::<Map>().and_then(|row| row.get(column).cloned()).unwrap_or_default()
 }
 
 /// Checks that the rows are maps, and that one of them has a column.
-fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgument> {
+pub(super) fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgument> {
     if !rows.iter().all(Dynamic::is_map) {
         return Err(BadArgument::invalid(
             "rows",
@@ -127,7 +127,7 @@ fn sort_rows(rows: Array, column: &str) -> Result<Array, BadArgument> {
 }
 
 /// Returns the rows of an array or a stream; a map is one row.
-fn collect_rows(rows: Dynamic) -> EngineResult<Array> {
+pub(super) fn collect_rows(rows: Dynamic) -> EngineResult<Array> {
     match rows.flatten().try_cast_result::<Rows>() {
         Ok(stream) => stream.take(usize::MAX),
         Err(other) => Ok(other.try_cast_result::<Array>().unwrap_or_else(|row| vec![row])),

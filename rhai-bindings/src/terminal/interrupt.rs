@@ -14,6 +14,8 @@ pub struct InterruptState {
     running: AtomicBool,
     cancelled: AtomicBool,
     presses: AtomicUsize,
+    /// True while deferred closures run. They ignore the first interrupt.
+    is_cleaning: AtomicBool,
 }
 
 impl InterruptState {
@@ -36,12 +38,38 @@ impl InterruptState {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// Records an interrupt and returns the number of interrupts of this evaluation.
+    /// Records an interrupt, and returns the number of those that this evaluation heeds.
     pub fn record_interrupt(&self) -> usize {
-        self.cancelled.store(true, Ordering::Relaxed);
-        let presses = self.presses.fetch_add(1, Ordering::Relaxed) + 1;
-        self.lock_tokens().iter().take(presses).for_each(CancelToken::cancel);
+        let tokens = self.lock_tokens();
+        self.presses.fetch_add(1, Ordering::Relaxed);
+        self.apply_presses(&*tokens)
+    }
+
+    fn apply_presses(&self, tokens: &[CancelToken]) -> usize {
+        let presses = self.presses.load(Ordering::Relaxed).saturating_sub(self.is_cleaning().into());
+        self.cancelled.store(presses > 0, Ordering::Relaxed);
+        tokens.iter().take(presses).for_each(CancelToken::cancel);
         presses
+    }
+
+    /// Starts the cleanup of an evaluation. Dropping the guard ends it.
+    pub fn begin_cleanup(&self) -> CleanupGuard<'_> {
+        self.set_cleaning(true);
+        CleanupGuard(self)
+    }
+
+    fn set_cleaning(&self, is_cleaning: bool) {
+        let mut tokens = self.lock_tokens();
+        // A stream that the script returns still watches the old ones.
+        if self.is_cancelled() {
+            *tokens = Default::default();
+        }
+        self.is_cleaning.store(is_cleaning, Ordering::Relaxed);
+        self.apply_presses(&*tokens);
+    }
+
+    pub fn is_cleaning(&self) -> bool {
+        self.is_cleaning.load(Ordering::Relaxed)
     }
 
     /// Reports whether the evaluation was interrupted.
@@ -72,5 +100,14 @@ pub struct EvaluationGuard<'a>(&'a InterruptState);
 impl Drop for EvaluationGuard<'_> {
     fn drop(&mut self) {
         self.0.running.store(false, Ordering::Relaxed);
+    }
+}
+
+/// Guard of a running cleanup.
+pub struct CleanupGuard<'a>(&'a InterruptState);
+
+impl Drop for CleanupGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set_cleaning(false);
     }
 }

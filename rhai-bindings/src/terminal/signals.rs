@@ -72,6 +72,7 @@ pub fn handle_signals(
                 discard_input();
             }
             match interrupt.record_interrupt() {
+                0 => print_notice("the cleanup is running; interrupt again to skip it"),
                 1 => {}
                 2 => print_notice(
                     "still stopping; interrupt again to exit at once, which leaves the outcome of the operation unknown",

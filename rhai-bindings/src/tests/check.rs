@@ -141,3 +141,36 @@ fn unquoted_strings_get_help(#[case] script: &str) {
     let findings = run_on_deep_stack(move || lint_script(&checking_interpreter(), "test", &script)).unwrap();
     assert!(findings[0].help.as_ref().is_some_and(|help| help.contains(quotes)), "{findings:?}");
 }
+
+#[rstest]
+#[case("for m in etcd.status() { if m.db_in_use / m.db_size > 0.4 { print(1); } }", "integer_division")]
+#[case("let m = etcd.status()[0]; let share = m.db_in_use / m.db_size; print(0.5 < share);", "integer_division")]
+#[case("let m = etcd.status()[0]; print(m.db_in_use / m.db_size * 100);", "integer_division")]
+#[case("let m = etcd.status()[0]; print(m.db_in_use.to_float() / m.db_size > 0.4 && m.db_size / 2 > 1);", "")]
+#[case(r#"let name = 1; print("${name}");"#, "wrong_quotes")]
+#[case(r"let name = 1; print(`${name}\n`);", "wrong_quotes")]
+#[case(r"print(`a\nb`);", "wrong_quotes")]
+#[case(r#"print(run(["sh", "-c", "echo ${HOME}", `%s\n`]).stdout + "a\\n".regex_replace(`\n`, "${1}"));"#, "")]
+#[case(r#"run(["true"]);"#, "ignored_result")]
+#[case(r#"fn f() { run(["true"]); } for a in args { if a == "" { f(); } }"#, "ignored_result")]
+#[case(r#"let done = run(["true"]);"#, "ignored_result")]
+#[case(r#"fn f() { run(["true"]) } let _ignored = run(["true"]); print(f().success); defer(|| run(["true"]));"#, "")]
+#[case(r#"options(#{ dry_run: false }); fn f() { run(["true"]).success } f()"#, "missing_dry_run")]
+#[case(r#"let p = options(#{ dry_run: false }); fn f() { run(["true"]).success } if !p.dry_run { f() }"#, "")]
+#[case(r#"let p = options(#{ dry_run: false }); if p.dry_run { exit(0); } run(["true"]).success"#, "")]
+#[case(r#"options(#{ dry_run: false }); etcd.rolling_restart(|m| run(["true"]).success); run(["a"], #{ dry_run: false }).success"#, "")]
+#[case("fn add(list) { list.push(1); } add([]);", "lost_change")]
+#[case("for row in [#{ a: 1 }] { row.a = 2; }", "lost_change")]
+#[case("fn add(list) { list.push(1); list } for row in [#{ a: 1 }] { row.a = 2; print(add([row])); }", "")]
+#[case("let keys = etcd.keys(); print(keys.len()); for key in keys { print(key); }", "stream_taken")]
+#[case("let keys = etcd.keys(); if args.is_empty() { print(keys.len()); } else { print(keys.first()); }", "")]
+#[case(r#"etcd.get("/a").value > 10"#, "string_as_number")]
+#[case("etcd.member_remove(etcd.health()[0])", "type_mismatch")]
+#[case("let rows = [1]; rows.retain(|it| rows.len() > 1);", "locked_variable")]
+#[case(r#""a".regex_match("(")"#, "invalid_argument")]
+#[case(r#"etcd.status().sum("db_sise")"#, "unknown_field")]
+fn traps_are_found(#[case] script: &str, #[case] expected: &str) {
+    let found = lint_text(script);
+    let codes: Vec<_> = found.iter().filter_map(|line| line.split([' ', ':']).nth(2)).collect();
+    assert_eq!(codes.join(" "), expected, "{found:?}");
+}

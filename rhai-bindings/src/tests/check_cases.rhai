@@ -87,7 +87,7 @@ etcd.space_recover(params);
 
 fn tidy(c, how) { c.defrag(how) }
 tidy(etcd, #{ rulle: "db_free > 1MB" }); //~ invalid_argument did you mean rule?
-options(#{ share: 0.5 }); //~ invalid_argument share
+options(#{ share: [] }); //~ invalid_argument share
 
 const ALLOWED = ["quorum_at_rsk"];
 etcd.defrag(#{ allow: ALLOWED }); //~ invalid_argument did you mean quorum_at_risk?

@@ -30,7 +30,9 @@ fn a_dry_run_needs_no_capability(#[case] options: &str, #[case] expected: &str) 
 #[case("run([\"true\"])", "\"dry_run_ignored\"")]
 #[case("caught = etcd.test_echo(\"a\").text", "\"a\"")]
 #[case("let given = options(#{ dry_run: false }); caught = etcd.test_guarded(given).number", "0")]
-#[case("if args[0] == \"--dry-run\" { caught = etcd.test_guarded().number }", "1")]
+#[case("if args[0] == \"--dry-run\" { caught = etcd.test_guarded().number }", "0")]
+#[case("options(#{ dry_run: false }); caught = etcd.test_guarded(#{ dry_run: () }).number", "0")]
+#[case("options(#{ dry_run: false }); caught = etcd.test_guarded(#{ dry_run: false }).number", "1")]
 fn changes_fail_if_the_script_ignores_dry_run(#[case] call: &str, #[case] expected: &str) {
     let script = catch_script(call, "error.code");
     let done = run_on_deep_stack(move || {
@@ -143,4 +145,14 @@ fn a_missing_field_suggests_existing_fields(#[case] script: &str, #[case] help: 
 fn a_missing_field_is_not_suggested() {
     let shown = error_report("let f = |map| map.role; f.call(#{ a: 1 }); etcd.status()");
     assert!(shown.contains("there is no field named role") && !shown.contains("mean role?"), "{shown}");
+}
+
+/// Any other operation would change a cluster or a backup in the dry run of a script.
+#[test]
+fn only_operations_on_local_files_lack_a_dry_run() {
+    let local = ["report", "record", "snapshot save", "snapshot restore", "snapshot drill", "backup extract"];
+    for entry in etcdsh_core::catalogue::CATALOGUE.iter().filter(|entry| entry.spec.capability != Capability::Read) {
+        let name = entry.spec.name;
+        assert!(entry.has_dry_run() || local.contains(&name) || name.starts_with("sandbox "), "{name}");
+    }
 }

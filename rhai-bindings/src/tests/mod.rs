@@ -2,6 +2,7 @@
 
 mod check;
 mod check_types;
+mod cleanup_and_traps;
 mod clusters_and_dry_runs;
 mod ops;
 mod options;
@@ -200,7 +201,7 @@ fn errors_thrown_by_a_closure_are_unchanged() {
     let thrown = "etcd.test_each([\"a\"], |row| throw #{ my: 1, own: [2] })";
     assert_eq!(script_value(&catch_script(thrown, "error")), "#{\"my\": 1, \"own\": [2]}");
     let exit = run("try { etcd.test_each([\"a\"], |row| exit(3)) } catch { 0 }");
-    assert!(matches!(exit, Err(ScriptFailure::Stopped(StopReason::Exit(3)))), "{exit:?}");
+    assert!(matches!(exit, Err(ScriptFailure::Stopped(StopReason::Exit(3), _))), "{exit:?}");
     let shown = error_report("etcd.test_each([\"a\"], |a, b| 1)");
     assert!(shown.contains("test_each") && shown.contains("|it|"), "{shown}");
     let shown = self::error_report("etcd.test_each([\"a\"], |row| row.itme)");
@@ -267,7 +268,7 @@ fn ctrl_c_stops_everything_at_once(#[case] endless: &str) {
     let pressed = Instant::now();
     interrupt.record_interrupt();
     let (done, ended) = script.unwrap().join().unwrap();
-    assert!(matches!(done, Err(ScriptFailure::Stopped(StopReason::Interrupted(_)))), "{done:?}");
+    assert!(matches!(done, Err(ScriptFailure::Stopped(StopReason::Interrupted(_), _))), "{done:?}");
     assert!(ended - pressed < Duration::from_millis(500), "{:?}", ended - pressed);
     assert_eq!(printed.lock().unwrap().len(), 1);
 }
@@ -331,7 +332,7 @@ fn a_script_that_exceeds_the_memory_limit_is_stopped(#[case] script: &str) {
     let setup = SessionSetup { memory: Some(200 << 20), ..setup(GrantedCapabilities::all(), Arc::default()) };
     let interpreter = Interpreter::new(ScriptSession::new(setup, Arc::new(InterruptState::default())));
     let done = interpreter.run("test", script);
-    assert!(matches!(done, Err(ScriptFailure::Stopped(StopReason::MemoryExceeded))), "{done:?}");
+    assert!(matches!(done, Err(ScriptFailure::Stopped(StopReason::MemoryExceeded, _))), "{done:?}");
     assert_eq!(interpreter.run("test", "1 + 1").unwrap().as_int(), Ok(2), "the next evaluation is not stopped");
 }
 
@@ -392,7 +393,10 @@ fn all_functions_are_listed_and_documented() {
     let mut names: Vec<&str> = Vec::new();
     for function in functions["functions"].as_array().unwrap() {
         let name = function["name"].as_str().unwrap();
-        if !matches!(name, "to_string" | "to_debug" | "get$len") && name.starts_with(char::is_alphabetic) {
+        if !matches!(name, "to_string" | "to_debug")
+            && !name.starts_with("get$")
+            && name.starts_with(char::is_alphabetic)
+        {
             assert!(!function["docComments"].as_array().unwrap().is_empty(), "{name} is not documented");
             names.push(name);
         }

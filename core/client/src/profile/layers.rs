@@ -21,7 +21,7 @@ use crate::caller_dirs::{CallerDirs, is_bucket_url};
 use crate::endpoint::{Endpoint, with_absolute_sockets};
 use crate::error::{Error, ErrorInfo, Result, find_similar_name};
 use crate::format::encryption::is_key;
-use crate::text_file::{read_secret, read_text};
+use crate::text_file::{read_secret, read_text_up_to};
 use crate::units::ElapsedTime;
 use crate::value::{Record, Value};
 
@@ -270,8 +270,10 @@ pub fn read_config_files(dirs: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
     std::iter::once(dirs.config_file()).chain(system).map(|path| Ok((path.clone(), read_file(&path)?))).collect()
 }
 
+const MAX_CONFIG_MIB: u64 = 16;
+
 pub(super) fn read_file(path: &Path) -> Result<Record> {
-    let text = match read_text(path) {
+    let text = match read_text_up_to(path, MAX_CONFIG_MIB) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Record::new()),
         Err(source) => return Err(ProfileError::Unreadable { path: path.to_owned(), source }.into()),

@@ -150,6 +150,12 @@ impl Action for AddMember {
 }
 
 impl AddMember {
+    /// Returns the start settings that the member would get, from the cluster that is predicted after the change.
+    pub(crate) fn predict_start(&self, after: &ClusterView) -> Option<Value> {
+        let added = after.members.iter().rfind(|it| it.member.peer_urls == self.peer_urls)?;
+        Some(Value::Record(build_start_config(&self.name, added.member.id, after)?.to_record()))
+    }
+
     fn build_member(&self, id: MemberId) -> MemberView {
         let (peer_urls, is_learner) = (self.peer_urls.clone(), self.learner);
         MemberView::unasked(Member { id, name: String::new(), peer_urls, client_urls: Vec::new(), is_learner })

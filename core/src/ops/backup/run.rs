@@ -143,7 +143,7 @@ impl Operation for BackupRun {
         if let Some(replay) = ctx.replay() {
             let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
             args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
-            return replay_run(replay, location.path(), rules, args.dry_run);
+            return replay_run(replay, location.path(), rules, (args.dry_run, ctx.predicts_result));
         }
         let (locations, recipients) =
             (list_locations(ctx, location, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
@@ -180,7 +180,17 @@ impl Operation for BackupRun {
             copies: saved.iter().skip(1).map(build_row).collect(),
         };
         let locked = outcomes.iter().map(|outcome| outcome.locked).sum();
-        Ok(BackupReport { summary: summarize_run(&report, locked), ..report })
+        let mut report = BackupReport { summary: summarize_run(&report, locked), ..report };
+        if args.dry_run && ctx.predicts_result {
+            let planned = plan_backup(&view, job.member)?;
+            let size = view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
+            let mut rows = locations.iter().map(|location| {
+                let path = location.path().join("dry-run.db").to_string_lossy().into_owned();
+                BackupRow { path, size, ..build_row(&planned) }
+            });
+            (report.saved, report.copies) = (rows.next(), rows.collect());
+        }
+        Ok(report)
     }
 }
 
@@ -379,7 +389,12 @@ struct BackupIncomplete {
 }
 
 /// Adds a backup to a recording, and deletes the expired ones there.
-fn replay_run(replay: &Replay, directory: &Path, rules: RetentionRules, dry_run: bool) -> Result<BackupReport> {
+fn replay_run(
+    replay: &Replay,
+    directory: &Path,
+    rules: RetentionRules,
+    (dry_run, predicts): (bool, bool),
+) -> Result<BackupReport> {
     let (mut contents, now) = replay.read_backups()?;
     let newest = replay.predict_backup(directory, now);
     contents.backups.retain(|backup| backup.path != newest.path);
@@ -402,7 +417,8 @@ fn replay_run(replay: &Replay, directory: &Path, rules: RetentionRules, dry_run:
         took: ElapsedTime(0),
         copies: Vec::new(),
     };
-    Ok(if dry_run { BackupReport { summary: summarize_run(&report, 0), ..report } } else { report })
+    let summary = if dry_run { summarize_run(&report, 0) } else { report.summary.clone() };
+    Ok(BackupReport { summary, saved: (!dry_run || predicts).then(|| build_row(&newest)), ..report })
 }
 
 fn summarize_run(report: &BackupReport, locked: usize) -> String {

@@ -11,11 +11,12 @@ use rhai::{Expr, Position};
 
 use super::NOT_ALLOWED;
 use super::calls::CallSite;
-use super::flow::{FlowChecker, TypedExpr};
+use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr};
 use super::types::{BOOLEAN, INTEGER, MapType, ScriptType, TextType};
 use crate::script::functions::{connect_settings, find_parameters, parse_exit_code};
 use crate::script::operations::check_allowed;
 use crate::script::options::check_declaration;
+use crate::script::patterns::compile_pattern;
 use crate::script::quantities::NumberUnit;
 use crate::script::script_io::{WEBHOOK, find_io_function};
 use crate::script::value::ArgumentClosures;
@@ -77,6 +78,10 @@ impl<'a> FlowChecker<'a> {
                 if text.is_string() =>
             {
                 self.inspect_conversion(site.name, text, first_pos);
+            }
+            (name, _, [_, pattern, ..]) if name.starts_with("regex_") => {
+                let bad = pattern.value.as_literal().and_then(|pattern| compile_pattern(pattern).err());
+                bad.into_iter().for_each(|bad| self.report_error(bad, pattern.expr.start_position()));
             }
             _ => {
                 let Some((function, params)) = find_parameters(site.name) else { return };
@@ -143,6 +148,16 @@ impl<'a> FlowChecker<'a> {
         // The map may come before or after a closure.
         let map_at = args.iter().enumerate().rposition(|(at, arg)| arg.value.name() == Some("map") && !takes_map(at));
         if let Some(TypedExpr { expr, value: ScriptType::Map(map) }) = map_at.map(|at| positional.remove(at)) {
+            if let Some(source) = map.function.as_deref().filter(|source| *source != "options") {
+                let problem = format!("a whole record from {source} is passed as the named arguments");
+                self.report(
+                    TYPE_MISMATCH,
+                    problem,
+                    Some("pass one of its fields, such as .name".to_owned()),
+                    expr.start_position(),
+                );
+                return named;
+            }
             named = self.list_named_arguments(map, expr, pos);
             may_have = map.others.is_none().then(|| map.fields.keys().map(String::as_str).collect());
         } else if let Some(at) =

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use etcdsh_core::args::{Args, Kind};
+use etcdsh_core::args::{Args, DRY_RUN, Kind};
 use etcdsh_core::data_source::SelectionArgs;
 use rhai::{Expr, FnCallExpr, Ident, Position};
 
@@ -91,6 +91,7 @@ impl<'a> FlowChecker<'a> {
 
     fn call_own_function(&mut self, function: &ScriptFunction, site: &CallSite<'a>) -> StepResult {
         self.called.extend(self.is_running.then(|| address_of(function)));
+        self.traps.unguarded.extend((!self.traps.is_guarded).then(|| address_of(function)));
         let closure =
             ScriptType::Closure(ClosureType { function: address_of(function), params: function.params.len() });
         let types = site.types();
@@ -252,6 +253,9 @@ impl<'a> FlowChecker<'a> {
             self.inspect_own_arguments(site);
         }
         if let Some(function) = find_io_function(site.name) {
+            if site.name == "run" {
+                self.inspect_run(site);
+            }
             let result = match function.result {
                 Some(Kind::Text) => TEXT,
                 Some(kind) => ScriptType::from_kind(kind, site.name),
@@ -267,6 +271,27 @@ impl<'a> FlowChecker<'a> {
             ("now", _) => Some((ScriptType::Text(TextType::Time), None)),
             ("parse_size", _) => Some((ScriptType::Int(None, Some(NumberUnit::Bytes)), None)),
             ("parse_duration", _) => Some((ScriptType::Int(None, Some(NumberUnit::Nanoseconds)), None)),
+            ("defer", [closure]) => {
+                self.inspect_closure(closure, 0..=0, site);
+                None
+            }
+            ("regex_find_all", _) => Some((ScriptType::list_of(TEXT), None)),
+            (
+                "sum" | "group_by",
+                [rows @ (ScriptType::List(item) | ScriptType::Rows(item)), column @ ScriptType::Text(_)],
+            ) => {
+                self.choose_columns(site, rows, column);
+                let cell = column
+                    .as_literal()
+                    .and_then(|name| if let ScriptType::Map(row) = &**item { row.find_field(name) } else { None });
+                let sum = cell
+                    .filter(|cell| matches!(cell, ScriptType::Int(..)))
+                    .map_or(ScriptType::Any, |it| it.without_value());
+                Some((
+                    if site.name == "sum" { sum } else { ScriptType::open_map(ScriptType::list_of((**item).clone())) },
+                    None,
+                ))
+            }
             ("options", _) => Some((self.describe_options(site), None)),
             ("split" | "split_rev", [ScriptType::Text(text), ..]) if *text != TextType::KeyBytes => {
                 Some((ScriptType::list_of(TEXT), None))
@@ -312,6 +337,7 @@ impl<'a> FlowChecker<'a> {
                 "map" | "filter" | "find" | "find_map" | "some" | "all" | "retain" | "drain" | "index_of" => {
                     (vec![item, &INTEGER], (!has_params).then_some(item))
                 }
+                "sum" | "group_by" => (vec![item], None),
                 _ => (Vec::new(), None),
             };
             if !passed.is_empty() {
@@ -338,7 +364,8 @@ impl<'a> FlowChecker<'a> {
         let result = match (site.name, args) {
             ("map", _) => collect(answer),
             ("filter", _) => collect(item.clone()),
-            ("get" | "first" | "pop" | "shift" | "remove" | "find", _) => item.clone(),
+            ("group_by", _) => ScriptType::open_map(ScriptType::list_of(item.clone())),
+            ("get" | "first" | "last" | "pop" | "shift" | "remove" | "find", _) => item.clone(),
             ("to_array" | "extract" | "split" | "drain" | "retain" | "order" | "order_by" | "order_desc", _)
             | ("take", [_]) => ScriptType::list_of(item.clone()),
             ("contains", [_]) => {
@@ -423,6 +450,7 @@ impl<'a> FlowChecker<'a> {
         let Some((ScriptType::Map(defaults), words)) = types.split_last() else {
             return types.last().map_or(ScriptType::Any, |defaults| defaults.derive_unknown());
         };
+        self.traps.has_dry_run |= defaults.fields.contains_key(DRY_RUN);
         let mut options = MapType { function: Some("options".into()), ..(**defaults).clone() };
         for field in options.fields.values_mut() {
             field.value = match &field.value {

@@ -3,9 +3,15 @@
 use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
 
 use super::calls::CallSite;
-use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, suggest_name};
+use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, suggest_name};
 use super::types::{FieldOrigin, INTEGER, MapType, ScriptType, TEXT};
 use crate::script::docs::{call_usage, find_operation};
+
+/// The methods that only change their receiver, and those that read a stream to its end.
+const CHANGING_METHODS: [&str; 10] =
+    ["push", "append", "insert", "set", "clear", "mixin", "sort", "reverse", "trim", "replace"];
+const TAKING_METHODS: [&str; 9] =
+    ["len", "to_array", "sum", "last", "group_by", "sort_by", "table", "to_json", "to_csv"];
 
 /// One step of a chain.
 #[derive(Clone, Copy)]
@@ -52,6 +58,11 @@ fn split_chain<'a>(expr: &'a Expr, links: &mut Vec<ChainLink<'a>>) -> &'a Expr {
     root
 }
 
+/// Reports whether a backslash in the arguments of a call may be meant for a program or a pattern.
+fn has_own_escapes(call: &FnCallExpr) -> bool {
+    call.name == "run" || call.name.starts_with("regex_")
+}
+
 /// Returns the position of the last field or method of an expression.
 pub(super) fn find_last_position(expr: &Expr) -> Position {
     let mut links = Vec::new();
@@ -90,10 +101,33 @@ impl<'a> FlowChecker<'a> {
         let mut links = Vec::new();
         let root = split_chain(expr, &mut links);
         links.extend(call.map(|(call, pos)| ChainLink::Method(call, pos)));
+        let slot = self.find_slot(root).filter(|slot| !matches!(slot, ValueSlot::This(_)));
+        let was_read = slot.is_some_and(|slot| self.traps.read.contains(&slot));
+        let had_own_escapes = self.traps.has_own_escapes;
+        self.traps.has_own_escapes |= call.is_some_and(|(call, _)| has_own_escapes(call));
         let receiver = TypedExpr { expr, value: self.read_value(root) };
+        self.traps.has_own_escapes = had_own_escapes;
+        let is_stream = matches!(receiver.value, ScriptType::Rows(_));
         let (result, changed) = self.follow_links(receiver, &links, call.is_some(), assignment);
         if let Some((slot, changed)) = self.find_slot(root).zip(changed) {
             self.store(slot, &changed);
+        }
+        let names = links.iter().map(|link| match link {
+            ChainLink::Method(call, _) => call.name.as_str(),
+            ChainLink::Field("len", _) => "len",
+            _ => "",
+        });
+        let is_changed = match names.clone().rfind(|name| !name.is_empty()) {
+            Some(method) => CHANGING_METHODS.contains(&method) && matches!(result, ScriptType::Nothing(_)),
+            None => assignment.is_some() && !links.is_empty(),
+        };
+        let first = names.into_iter().find(|name| !matches!(*name, "map" | "filter" | "select"));
+        match slot {
+            Some(slot) if is_stream => {
+                self.traps.taken.extend(first.filter(|it| TAKING_METHODS.contains(it)).map(|_| slot))
+            }
+            Some(slot) if is_changed => self.note_change(slot, was_read, root.position()),
+            _ => {}
         }
         result
     }
@@ -118,10 +152,16 @@ impl<'a> FlowChecker<'a> {
             ChainLink::Method(call, pos) => {
                 let is_method = !(ends_with_function && rest.is_empty());
                 let args = call.args.iter().skip(usize::from(!is_method));
+                let outer = (self.traps.is_guarded, self.traps.has_own_escapes);
+                // A dry run calls no closure of a change.
+                self.traps.is_guarded |= find_operation(&call.name).is_some();
+                self.traps.has_own_escapes |= has_own_escapes(call);
                 let args = args.map(|expr| TypedExpr { expr, value: self.read_value(expr) });
                 let site =
                     CallSite { name: &call.name, args: [receiver].into_iter().chain(args).collect(), is_method, pos };
+                self.traps.is_guarded = outer.0;
                 let (result, changed) = self.call_function(&site);
+                self.traps.has_own_escapes = outer.1;
                 let value = if rest.is_empty() { result } else { self.use_value(result, pos) };
                 return (self.follow_links(TypedExpr { expr, value }, rest, ends_with_function, assignment).0, changed);
             }

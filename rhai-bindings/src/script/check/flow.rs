@@ -11,6 +11,7 @@ use rhai::{ASTFlags, Expr, FlowControl, Ident, Position, Stmt};
 use super::ScriptFinding;
 use super::functions::EngineFunctions;
 use super::script::{ParsedScript, ScriptFunction};
+use super::traps::{TrapState, is_dry_run_exit, mentions_dry_run};
 use super::types::{BOOLEAN, ClosureType, FieldOrigin, FieldType, INTEGER, MapType, ScriptType, TEXT, TextType};
 use crate::render::rhai_syntax::translate_text;
 use crate::script::engine::Interpreter;
@@ -67,6 +68,7 @@ pub(super) struct FlowChecker<'a> {
     loop_result: ScriptType,
     walks: usize,
     has_grown: bool,
+    pub(super) traps: TrapState,
     findings: Vec<ScriptFinding>,
 }
 
@@ -87,6 +89,7 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
         loop_result: ScriptType::Never,
         walks: 0,
         has_grown: false,
+        traps: TrapState::default(),
         findings: Vec::new(),
     };
     checker.walk_until_stable();
@@ -158,19 +161,22 @@ impl<'a> FlowChecker<'a> {
     fn walk_until_stable(&mut self) {
         self.walks = 0;
         loop {
-            let called = self.called.len();
+            let called = self.called.len() + self.traps.unguarded.len();
             (self.has_grown, self.walks, self.findings) = (false, self.walks + 1, Vec::new());
             for (index, script) in self.scripts.iter().enumerate().rev() {
                 (self.script, self.script_index, self.is_running) = (script, index, true);
+                self.traps.is_guarded = false;
                 self.walk_block(&script.statements);
+                script.statements.last().into_iter().for_each(|last| self.inspect_unused(last, 0));
                 let is_library = index + 1 < self.scripts.len();
                 for function in script.functions.iter().filter(|function| !function.is_closure()) {
                     self.is_running =
                         self.called.contains(&address_of(function)) || (!is_library && script.statements.is_empty());
+                    self.traps.is_guarded = !self.traps.unguarded.contains(&address_of(function));
                     self.walk_function(function, 0);
                 }
             }
-            if !self.has_grown && called == self.called.len() {
+            if !self.has_grown && called == self.called.len() + self.traps.unguarded.len() {
                 return;
             }
         }
@@ -193,6 +199,10 @@ impl<'a> FlowChecker<'a> {
         // With `f!()`, a function may change any variable.
         self.store(ValueSlot::Variable(declaration), if self.script.shares_scope { &ScriptType::Any } else { value });
         self.scope.push((name, ValueSlot::Variable(declaration)));
+    }
+
+    pub(super) fn has_variable(&self, name: &str) -> bool {
+        self.scope.iter().any(|(known, _)| *known == name)
     }
 
     /// Returns the slot of a variable or of `this`.
@@ -261,6 +271,7 @@ impl<'a> FlowChecker<'a> {
         let outer = self.function.replace(id);
         let result = self.walk_block(&function.body);
         self.store(ValueSlot::Result(id), &result);
+        params.iter().enumerate().for_each(|(index, name)| self.inspect_copy(name, ValueSlot::Parameter(id, index)));
         self.function = outer;
         self.scope.truncate(variables);
         ScriptType::Closure(ClosureType { function: id, params: params.len() })
@@ -289,8 +300,13 @@ impl<'a> FlowChecker<'a> {
             return closure;
         }
         let (variables, mut result) = (self.scope.len(), ScriptType::Nothing(None));
+        let (was_guarded, taken) = (self.traps.is_guarded, self.traps.taken.len());
         for (index, statement) in statements.iter().enumerate() {
             result = self.walk_statement(statement);
+            self.traps.is_guarded |= is_dry_run_exit(statement);
+            if index + 1 < statements.len() {
+                self.inspect_unused(statement, 0);
+            }
             if matches!(result, ScriptType::Rows(_))
                 && index + 1 < statements.len()
                 && super::chains::ends_with_map(statement)
@@ -304,6 +320,11 @@ impl<'a> FlowChecker<'a> {
                 );
             }
         }
+        statements
+            .iter()
+            .for_each(|statement| self.inspect_unread(statement, ValueSlot::Variable(address_of(statement))));
+        self.traps.is_guarded = was_guarded;
+        self.traps.taken.truncate(taken);
         self.scope.truncate(variables);
         result
     }
@@ -316,7 +337,11 @@ impl<'a> FlowChecker<'a> {
             Stmt::Switch(parts, pos) => return self.walk_switch(&parts.0, &parts.1, *pos),
             Stmt::If(flow, _) => {
                 self.walk_condition(&flow.expr);
-                return self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
+                let was_guarded = self.traps.is_guarded;
+                self.traps.is_guarded |= mentions_dry_run(&flow.expr);
+                let result = self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
+                self.traps.is_guarded = was_guarded;
+                return result;
             }
             Stmt::While(flow, _) | Stmt::Do(flow, ..) => {
                 self.walk_condition(&flow.expr);
@@ -325,7 +350,12 @@ impl<'a> FlowChecker<'a> {
             Stmt::For(parts, _) => return self.walk_for(&parts.0, parts.1.as_ref(), &parts.2),
             Stmt::TryCatch(flow, _) => return self.walk_try(flow),
             Stmt::Var(var, ..) => {
+                // A closure in a variable may be one of a change, which a dry run does not call.
+                let was_guarded = self.traps.is_guarded;
+                self.traps.is_guarded |= matches!(var.1, Expr::Stmt(_) | Expr::DynamicConstant(..));
                 let value = self.read_value(&var.1);
+                self.traps.is_guarded = was_guarded;
+                self.note_assignment(ValueSlot::Variable(address_of(statement)), &var.1);
                 // Elsewhere `exit` may stand for a value, as in `found ?? exit(1)`.
                 if matches!(&var.1, Expr::FnCall(call, _) if call.name == "exit" && value == ScriptType::Never) {
                     self.use_value(ScriptType::Nothing(Some("exit".into())), var.1.position());
@@ -334,6 +364,7 @@ impl<'a> FlowChecker<'a> {
             }
             Stmt::Assignment(parts) => {
                 let value = TypedExpr { expr: &parts.1.rhs, value: self.read_value(&parts.1.rhs) };
+                self.find_slot(&parts.1.lhs).into_iter().for_each(|slot| self.note_assignment(slot, &parts.1.rhs));
                 self.walk_assignment(&parts.1.lhs, parts.0.get_op_assignment_info().map(|info| info.5), value);
             }
             Stmt::BreakLoop(value, ..) => {
@@ -358,7 +389,10 @@ impl<'a> FlowChecker<'a> {
 
     fn walk_loop(&mut self, flow: &'a FlowControl) -> ScriptType {
         let outer = std::mem::replace(&mut self.loop_result, ScriptType::Nothing(None));
+        self.traps.loops += 1;
         self.walk_block(flow.body.statements());
+        flow.body.statements().last().into_iter().for_each(|last| self.inspect_unused(last, 0));
+        self.traps.loops -= 1;
         std::mem::replace(&mut self.loop_result, outer)
     }
 
@@ -384,10 +418,13 @@ impl<'a> FlowChecker<'a> {
                 other.derive_unknown()
             }
         };
+        let stream = self.find_slot(&flow.expr).filter(|slot| matches!(self.load(*slot), ScriptType::Rows(_)));
+        self.traps.taken.extend(stream);
         let variables = self.scope.len();
         self.declare(&variable.name, address_of(variable), &item);
         counter.into_iter().for_each(|counter| self.declare(&counter.name, address_of(counter), &INTEGER));
         let result = self.walk_loop(flow);
+        self.inspect_copy(&variable.name, ValueSlot::Variable(address_of(variable)));
         self.scope.truncate(variables);
         result
     }
@@ -438,7 +475,10 @@ impl<'a> FlowChecker<'a> {
     pub(super) fn walk_expression(&mut self, expr: &'a Expr) -> ScriptType {
         match expr {
             Expr::Variable(variable, _, pos) => match (self.find_slot(expr), variable.2.path.as_slice()) {
-                (Some(slot), _) => self.load(slot),
+                (Some(slot), _) => {
+                    self.note_read(slot, *pos);
+                    self.load(slot)
+                }
                 (None, []) => self.read_unscoped(&variable.1, *pos),
                 (None, [module]) => self.read_module_variable(module, &variable.1),
                 _ => ScriptType::Any,
@@ -456,8 +496,19 @@ impl<'a> FlowChecker<'a> {
                 }
                 map.into()
             }
-            Expr::InterpolatedString(parts, _) => {
-                parts.iter().for_each(|part| drop(self.read_value(part)));
+            Expr::StringConstant(text, pos) => {
+                self.inspect_quotes(text, *pos);
+                ScriptType::from_literal(text)
+            }
+            Expr::InterpolatedString(parts, pos) => {
+                let mut written = String::new();
+                for part in parts {
+                    match part {
+                        Expr::StringConstant(text, _) => written += text,
+                        _ => drop(self.read_value(part)),
+                    }
+                }
+                self.inspect_quotes(&written, *pos);
                 TEXT
             }
             Expr::And(conditions, _) | Expr::Or(conditions, _) => {

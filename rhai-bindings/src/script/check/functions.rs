@@ -77,7 +77,9 @@ impl EngineFunctions {
                 params: function.param_types.to_vec(),
                 result: parse_result(written, &function.name),
             };
-            Some((function.name.to_string(), signature))
+            // Only values that were caught have such a property.
+            let is_of_error = function.name.starts_with("get$") && signature.params == [TypeId::of::<Dynamic>()];
+            (!is_of_error || function.name == "get$tag").then(|| (function.name.to_string(), signature))
         };
         let mut functions: HashMap<_, Vec<_>> = HashMap::new();
         for (name, signature) in engine.collect_fn_metadata(None, read, true) {
@@ -129,7 +131,7 @@ impl EngineFunctions {
     /// Reports whether a function that returns nothing is one of those that change a string, an array or a map.
     pub(super) fn changes_in_place(&self, name: &str) -> bool {
         self.has_name(name)
-            && !matches!(name, "print" | "debug" | "exit")
+            && !matches!(name, "print" | "debug" | "exit" | "defer")
             && crate::script::functions::find_parameters(name).is_none()
     }
 

@@ -8,6 +8,7 @@ mod flow;
 mod functions;
 mod operators;
 mod script;
+mod traps;
 mod types;
 
 use std::collections::HashMap;
@@ -20,8 +21,9 @@ use rhai::{Engine, EvalAltResult, OptimizationLevel, Position};
 #[cfg(test)]
 pub(crate) use self::operators::ERROR_CODES;
 use self::script::{ParsedScript, ScriptImport};
-use crate::script::engine::{Interpreter, ScriptFailure};
-use crate::script::report::wrong_character_help;
+use crate::script::engine::{Interpreter, strip_shebang};
+use crate::script::parsing::parse_script;
+use crate::script::report::suggest_copy;
 use crate::script::resolver::{ScriptModuleResolver, missing_module_message};
 
 /// Code of a call that needs a capability that the session lacks.
@@ -42,6 +44,13 @@ pub struct ScriptFinding {
     pub help: Option<String>,
     /// Position in the script.
     pub pos: Position,
+}
+
+impl ScriptFinding {
+    /// Reports whether the script may be right nevertheless.
+    pub fn is_warning(&self) -> bool {
+        traps::WARNING_CODES.contains(&self.code)
+    }
 }
 
 /// Prepares an engine for [`lint_script`]. The optimizer would remove unreachable code together with its mistakes.
@@ -86,15 +95,20 @@ struct ScriptLoader<'a> {
 impl ScriptLoader<'_> {
     /// Loads a script after its imports, and returns its index.
     fn load_script(&mut self, source: &str, text: &str) -> Option<usize> {
-        let ast = match self.interpreter.compile(source, text) {
-            Ok(ast) => ast,
-            Err(ScriptFailure::Syntax { error, .. }) => {
-                let help = wrong_character_help(error.err_type());
+        let text = strip_shebang(text);
+        self.interpreter.sources.store_text(source, text);
+        let (ast, tokens) = match parse_script(&self.interpreter.engine, text) {
+            Ok(parsed) => parsed,
+            Err(error) => {
+                let help = self.interpreter.suggest_syntax(source, &error);
                 self.add_finding(source, SYNTAX, error.err_type().to_string(), help, error.position());
                 return None;
             }
-            Err(_) => return None,
         };
+        for (name, pos, method) in tokens.list_locked_receivers() {
+            let problem = format!("the closure uses {name} while {method} is changing it");
+            self.add_finding(source, "locked_variable", problem, Some(suggest_copy(name)), pos);
+        }
         let mut script = ParsedScript::from_ast(source, &ast);
         for at in 0..script.imports.len() {
             let module = script.imports.get(at).and_then(|import| self.load_import(source, import));

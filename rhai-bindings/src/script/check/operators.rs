@@ -71,6 +71,9 @@ impl<'a> FlowChecker<'a> {
         let mut read =
             |expr| TypedExpr { expr, value: if is_test { self.walk_expression(expr) } else { self.read_value(expr) } };
         let args: Vec<_> = call.args.iter().map(&mut read).collect();
+        if let [left, right] = args.as_slice() {
+            self.inspect_numbers(&call.name, left, right, pos);
+        }
         match (call.name.as_str(), args.as_slice()) {
             ("!", [condition]) => {
                 self.expect_type(&condition.value, &BOOLEAN, "a condition", condition.expr.start_position());

@@ -1,0 +1,121 @@
+//! `etcdsh check`.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use etcdsh_core::foreign_words::find_advice;
+use etcdsh_core::report::Row;
+use etcdsh_core::units::escape_text;
+use etcdsh_core::value::{Record, to_value};
+
+use super::scripts::{list_scripts, read_script};
+use super::{CommandRunner, EXIT_FAILURE, EXIT_USAGE};
+use crate::commands::cli::AllowFlag;
+use crate::render::cli_syntax::translate_text;
+use crate::render::language::CommandLanguage;
+use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
+use crate::script::check::{self, ScriptFinding};
+use crate::script::engine::Interpreter;
+use crate::script::session::{GrantedCapabilities, ScriptSession};
+
+etcdsh_core::record! {
+    /// A finding of `check`.
+    pub struct FindingRow {
+        /// `error` or `warning`.
+        severity: String,
+        /// The script.
+        source: String,
+        /// The line, from 1.
+        line: Option<i64>,
+        /// The column, from 1.
+        position: Option<i64>,
+        /// The kind of mistake.
+        code: String,
+        /// What is wrong.
+        message: String,
+        /// What to do.
+        hint: Option<String>,
+    }
+}
+
+impl FindingRow {
+    fn new(finding: ScriptFinding, is_warning: bool) -> Self {
+        let ScriptFinding { source, code, problem, help, pos } = finding;
+        let [line, position] = [pos.line(), pos.position()].map(|it| it.and_then(|it| it.try_into().ok()));
+        let severity = if is_warning { "warning" } else { "error" }.to_owned();
+        FindingRow { severity, source, line, position, code: code.to_owned(), message: problem, hint: help }
+    }
+}
+
+impl CommandRunner {
+    /// Checks scripts. Without `--allow`, a capability that is missing from the `#!` line is only a warning.
+    pub(super) fn check_files(
+        &self,
+        paths: &[PathBuf],
+        connection: &Record,
+        allow: &AllowFlag,
+        format: Option<OutputFormat>,
+    ) -> Result<i32, String> {
+        let (mut files, mut seen, mut rows, mut worst) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        for path in paths {
+            list_scripts(path, &mut files).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        }
+        if files.is_empty() {
+            return Err("no scripts found; their names end in .rhai".to_owned());
+        }
+        for file in files {
+            let (source, text) = match read_script(&file.to_string_lossy()) {
+                Ok(found) => found,
+                Err(problem) => {
+                    worst = EXIT_USAGE;
+                    let advice = find_advice(&["check".to_owned(), file.display().to_string()]);
+                    let _ = self.output.write_message(&format!("error: {}", advice.map_or(problem, translate_text)));
+                    continue;
+                }
+            };
+            let granted = if allow.is_empty() { AllowFlag::from_shebang(&text) } else { Some(allow.clone()) };
+            let capabilities = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_capabilities());
+            let session =
+                ScriptSession::new(self.session_setup(connection.clone(), capabilities), Arc::clone(&self.interrupt));
+            let interpreter = Interpreter::with_setup(session, check::keep_all_code);
+            for finding in check::lint_script(&interpreter, &source, &text) {
+                let is_of_shebang = allow.is_empty() && finding.code == check::NOT_ALLOWED;
+                let row = FindingRow::new(finding.clone(), is_of_shebang || finding.is_warning());
+                if !(is_of_shebang || finding.is_warning()) {
+                    worst = worst.max(if finding.code == check::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
+                }
+                // A module is also checked with each script that imports it.
+                if seen.contains(&finding) {
+                    continue;
+                }
+                seen.push(finding.clone());
+                let text = match is_of_shebang {
+                    true => {
+                        let (line, help) = (row.line.unwrap_or_default(), row.hint.as_deref().unwrap_or_default());
+                        escape_text(&format!(
+                            "warning: {}:{line}: according to the #! line, {}; {help}",
+                            row.source, row.message
+                        ))
+                    }
+                    false => interpreter
+                        .format_report(&interpreter.describe_finding(finding), self.output.has_coloured_errors()),
+                };
+                if format.is_none() {
+                    let _ = self.output.write_message(&text);
+                }
+                rows.push(row);
+            }
+        }
+        let Some(format) = format else { return Ok(worst) };
+        let (layout, columns) = (self.output.text_layout(usize::MAX), Some(FindingRow::COLUMNS));
+        let data = ResultData::<()>::Value(to_value(&rows).map_err(|error| error.to_string())?);
+        match (ResultWriter { format, layout, columns, language: CommandLanguage::Rhai })
+            .write(&mut io::stdout().lock(), data)
+        {
+            Err(WriteResultError::Io(error)) => Ok(self.report_write_error(&error)),
+            Err(WriteResultError::Unsuitable(problem)) => Err(problem.to_owned()),
+            Ok(()) | Err(WriteResultError::Failed(())) => Ok(worst),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Warnings about code that runs without an error, and probably does not do what was meant.
+
+use std::collections::{HashMap, HashSet};
+
+use etcdsh_core::args::DRY_RUN;
+use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
+
+use super::calls::CallSite;
+use super::flow::{FlowChecker, TypedExpr, ValueSlot};
+use super::types::{ScriptType, TextType};
+
+const INTEGER_DIVISION: &str = "integer_division";
+const WRONG_QUOTES: &str = "wrong_quotes";
+const IGNORED_RESULT: &str = "ignored_result";
+const MISSING_DRY_RUN: &str = "missing_dry_run";
+const LOST_CHANGE: &str = "lost_change";
+const TEXT_AS_NUMBER: &str = "string_as_number";
+pub(super) const WARNING_CODES: [&str; 6] =
+    [INTEGER_DIVISION, WRONG_QUOTES, IGNORED_RESULT, MISSING_DRY_RUN, LOST_CHANGE, TEXT_AS_NUMBER];
+
+/// The number of functions through which an unused result is followed.
+const MAX_CALL_DEPTH: usize = 4;
+
+/// What a walk has seen so far.
+#[derive(Default)]
+pub(super) struct TrapState {
+    /// The expressions and variables that hold the quotient of two integers.
+    quotients: HashSet<Position>,
+    quotient_slots: HashSet<ValueSlot>,
+    /// True if the script has the option `dry_run`.
+    pub(super) has_dry_run: bool,
+    /// True in code that a dry run may not reach.
+    pub(super) is_guarded: bool,
+    /// The functions that a dry run reaches.
+    pub(super) unguarded: HashSet<usize>,
+    /// True in the arguments of a function that has escape sequences of its own.
+    pub(super) has_own_escapes: bool,
+    pub(super) loops: usize,
+    /// The variables that were read, and those whose last use has changed a part of them.
+    pub(super) read: HashSet<ValueSlot>,
+    changed: HashMap<ValueSlot, Position>,
+    /// The streams that were certainly read to their end.
+    pub(super) taken: Vec<ValueSlot>,
+}
+
+/// Reports whether a condition depends on the dry run, by the names in it.
+pub(super) fn mentions_dry_run(condition: &Expr) -> bool {
+    format!("{condition:?}").to_lowercase().contains("dry")
+}
+
+/// Returns the call of a function without a module that a statement consists of.
+fn find_call(statement: &Stmt) -> Option<(&FnCallExpr, Position)> {
+    let found = match statement {
+        Stmt::FnCall(call, pos) => (&**call, *pos),
+        Stmt::Expr(expr) if let Expr::FnCall(call, pos) = &**expr => (&**call, *pos),
+        _ => return None,
+    };
+    Some(found).filter(|(call, _)| call.namespace.is_empty())
+}
+
+/// Reports whether a statement leaves its block, depending on the dry run.
+pub(super) fn is_dry_run_exit(statement: &Stmt) -> bool {
+    let Stmt::If(flow, _) = statement else { return false };
+    let leaves = |last: &Stmt| {
+        matches!(last, Stmt::Return(..) | Stmt::BreakLoop(..))
+            || find_call(last).is_some_and(|(call, _)| call.name == "exit")
+    };
+    flow.body.statements().last().is_some_and(leaves) && mentions_dry_run(&flow.expr)
+}
+
+impl<'a> FlowChecker<'a> {
+    fn is_quotient(&self, expr: &Expr) -> bool {
+        matches!(expr, Expr::FnCall(_, pos) if self.traps.quotients.contains(pos))
+            || self.find_slot(expr).is_some_and(|slot| self.traps.quotient_slots.contains(&slot))
+    }
+
+    /// Checks an operator with two operands.
+    pub(super) fn inspect_numbers(
+        &mut self,
+        operator: &str,
+        left: &TypedExpr<'a>,
+        right: &TypedExpr<'a>,
+        pos: Position,
+    ) {
+        let is_order = matches!(operator, "<" | "<=" | ">" | ">=");
+        if let ("/", ScriptType::Int(..), ScriptType::Int(..)) = (operator, &left.value, &right.value) {
+            self.traps.quotients.insert(pos);
+        } else if operator == "/" {
+            self.traps.quotients.remove(&pos);
+        }
+        for (one, other) in [(left, right), (right, left)] {
+            let is_fraction =
+                matches!(other.value, ScriptType::Float(number) if number.is_none_or(|it| it.fract() != 0.0));
+            // Rounding down to a multiple divides by a number that is written too.
+            let is_percentage = matches!(other.value, ScriptType::Int(Some(100), _) | ScriptType::Float(Some(100.0)))
+                && !matches!(one.expr, Expr::FnCall(call, _) if call.args.last().is_some_and(Expr::is_constant));
+            if self.is_quotient(one.expr)
+                && (is_fraction && (is_order || operator == "==") || is_percentage && operator == "*")
+            {
+                let help = "convert one operand of the division with .to_float()".to_owned();
+                self.report(INTEGER_DIVISION, "dividing two integers drops the fraction".to_owned(), Some(help), pos);
+            }
+            let is_number = matches!(other.value, ScriptType::Int(_, None) | ScriptType::Float(_));
+            if is_order && is_number && one.value == ScriptType::Text(TextType::KeyBytes) {
+                let help = "convert it first with .to_int() or .to_float()".to_owned();
+                self.report(
+                    TEXT_AS_NUMBER,
+                    "keys and values are strings, and this one is compared with a number".to_owned(),
+                    Some(help),
+                    pos,
+                );
+            }
+        }
+    }
+
+    /// Records a new value of a variable.
+    pub(super) fn note_assignment(&mut self, slot: ValueSlot, value: &Expr) {
+        self.traps.taken.retain(|taken| *taken != slot);
+        match self.is_quotient(value) {
+            true => self.traps.quotient_slots.insert(slot),
+            false => self.traps.quotient_slots.remove(&slot),
+        };
+    }
+
+    /// Checks a string, or a part of one between its `${}`.
+    pub(super) fn inspect_quotes(&mut self, text: &str, start: Position) {
+        if !text.contains(['$', '\\']) {
+            return;
+        }
+        let line = start.line().and_then(|line| self.interpreter.sources.find_line(&self.script.source, line));
+        let quote = line.zip(start.position()).and_then(|(line, column)| line.chars().nth(column.checked_sub(1)?));
+        let names_variable = |after: &str| {
+            let name = after.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+            let rest = after.get(name.len()..).unwrap_or_default();
+            rest.contains('}')
+                && (self.has_variable(name) || name == "etcd" || rest.starts_with('(') && !name.is_empty())
+        };
+        let (problem, help) = match quote {
+            Some('"') if text.split("${").skip(1).any(names_variable) => {
+                ("${…} stays as it is between double quotes", "write the string between backticks")
+            }
+            Some('`')
+                if !self.traps.has_own_escapes
+                    && (text.contains("\\n") || text.contains("\\t"))
+                    && !text.contains(['"', '[']) =>
+            {
+                ("\\n and \\t stay as they are between backticks", "add them in double quotes: `…` + \"\\n\"")
+            }
+            _ => return,
+        };
+        self.report(WRONG_QUOTES, problem.to_owned(), Some(help.to_owned()), start);
+    }
+
+    /// Checks a statement whose value is not used.
+    pub(super) fn inspect_unused(&mut self, statement: &'a Stmt, depth: usize) {
+        let call = find_call(statement);
+        let last: Vec<&Stmt> = match (statement, call) {
+            (_, Some((call, pos))) if call.name == "run" && self.script.find_functions("run").next().is_none() => {
+                let help = "run does not throw if the program fails: test .success, or write let _ignored = run(…)";
+                return self.report(
+                    IGNORED_RESULT,
+                    "the result of run is ignored".to_owned(),
+                    Some(help.to_owned()),
+                    pos,
+                );
+            }
+            (_, Some((call, _))) if depth < MAX_CALL_DEPTH => {
+                self.script.find_functions(&call.name).filter_map(|function| function.body.last()).collect()
+            }
+            (Stmt::If(flow, _) | Stmt::TryCatch(flow, _), _) => {
+                [&flow.body, &flow.branch].into_iter().filter_map(|it| it.statements().last()).collect()
+            }
+            (Stmt::Block(block), _) => block.statements().last().into_iter().collect(),
+            _ => return,
+        };
+        last.into_iter().for_each(|last| self.inspect_unused(last, depth + usize::from(call.is_some())));
+    }
+
+    /// Checks the declarations of a block at its end.
+    pub(super) fn inspect_unread(&mut self, statement: &Stmt, slot: ValueSlot) {
+        if let Stmt::Var(var, flags, _) = statement
+            && matches!(&var.1, Expr::FnCall(call, _) if call.name == "run" && call.namespace.is_empty())
+            && !(var.0.name.starts_with('_')
+                || flags.intersects(ASTFlags::EXPORTED | ASTFlags::CONSTANT)
+                || self.traps.read.contains(&slot))
+        {
+            let help = format!("run does not throw if the program fails: test {}.success", var.0.name);
+            self.report(IGNORED_RESULT, "the result of run is ignored".to_owned(), Some(help), var.0.pos);
+        }
+    }
+
+    pub(super) fn inspect_run(&mut self, site: &CallSite<'a>) {
+        let may_have_dry_run = match site.args.get(1).map(|options| &options.value) {
+            Some(ScriptType::Map(options)) => options.find_field(DRY_RUN).is_some(),
+            other => other.is_some(),
+        };
+        if self.traps.has_dry_run && self.is_running && !self.traps.is_guarded && !may_have_dry_run {
+            let help =
+                "pass #{ dry_run: params.dry_run } if it changes something, and #{ dry_run: false } if it only reads";
+            self.report(
+                MISSING_DRY_RUN,
+                "this program also runs in a dry run of the script".to_owned(),
+                Some(help.to_owned()),
+                site.pos,
+            );
+        }
+    }
+
+    /// Records that a variable is read.
+    pub(super) fn note_read(&mut self, slot: ValueSlot, pos: Position) {
+        self.traps.read.insert(slot);
+        self.traps.changed.remove(&slot);
+        if self.traps.taken.contains(&slot) {
+            let help = "a stream can be read only once; keep its rows with .to_array()".to_owned();
+            self.report("stream_taken", "the rows of this stream were already read".to_owned(), Some(help), pos);
+        }
+    }
+
+    /// Records that a part of a variable is changed. In a loop, an earlier read may see that.
+    pub(super) fn note_change(&mut self, slot: ValueSlot, was_read: bool, pos: Position) {
+        if !was_read {
+            self.traps.read.remove(&slot);
+        }
+        if !was_read || self.traps.loops == 0 {
+            self.traps.changed.insert(slot, pos);
+        }
+    }
+
+    /// Checks a parameter or the variable of a loop at the end of its scope.
+    pub(super) fn inspect_copy(&mut self, name: &str, slot: ValueSlot) {
+        self.traps.read.remove(&slot);
+        if let Some(pos) = self.traps.changed.remove(&slot) {
+            let help = match slot {
+                ValueSlot::Parameter(..) => "a function gets copies of its arguments; return the new value",
+                _ => "a loop gets copies of the items; assign to the array by index, or build a new one with map",
+            };
+            self.report(LOST_CHANGE, format!("this changes only a copy: {name}"), Some(help.to_owned()), pos);
+        }
+    }
+}

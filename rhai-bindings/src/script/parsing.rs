@@ -1,0 +1,219 @@
+//! Compiles a script, and works around three traps of Rhai. A first pass lists the tokens. If a variable needs help, a second pass
+//! renames it there, which keeps all positions, and [`crate::script::predefined`] acts on the suffix of the name.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use rhai::{AST, Engine, LexError, ParseError, Position, Token};
+
+/// The suffix of a variable that is read as a copy.
+pub(super) const COPY_SUFFIX: &str = "$copy";
+/// The suffix of the variable of a `catch`.
+pub(super) const CAUGHT_SUFFIX: &str = "$caught";
+
+/// The methods that call a closure, and leave their receiver as it is.
+const READING_METHODS: &str =
+    "all filter find find_map group_by index_of map order order_by reduce reduce_rev some sum zip";
+/// Those that change it.
+const CHANGING_METHODS: &str = "dedup drain for_each retain sort sort_by";
+
+type Tokens = Vec<(Token, Position)>;
+
+thread_local! {
+    /// The tokens of the running pass so far, and the suffixes for some of them by their numbers.
+    static PASS: RefCell<Option<(Tokens, BTreeMap<usize, &'static str>)>> = const { RefCell::new(None) };
+}
+
+/// Lets the passes see the tokens. It also refuses an integer that is too large: Rhai would read it as a float, and a rounded ID could
+/// name another member.
+#[expect(deprecated, reason = "rhai marks this function as unstable, and the version is pinned")]
+pub(super) fn watch_tokens(engine: &mut Engine) {
+    engine.on_parse_token(|token, position, _| {
+        let suffix = PASS.with_borrow_mut(|pass| {
+            let (tokens, suffixes) = pass.as_mut()?;
+            tokens.push((token.clone(), position));
+            suffixes.get(&(tokens.len() - 1)).copied()
+        });
+        match (&token, suffix) {
+            (Token::Identifier(name), Some(suffix)) => Token::Identifier(Box::new(format!("{name}{suffix}").into())),
+            (Token::FloatConstant(number), _) if number.1.chars().all(|c| c.is_ascii_digit() || c == '-') => {
+                let problem = format!(
+                    "{} does not fit in an integer; write IDs as strings, and floats with a decimal point",
+                    number.1
+                );
+                Token::LexError(LexError::Runtime(problem).into())
+            }
+            _ => token,
+        }
+    });
+}
+
+fn run_pass(
+    engine: &Engine,
+    text: &str,
+    suffixes: BTreeMap<usize, &'static str>,
+) -> Result<(AST, ScriptTokens), ParseError> {
+    PASS.set(Some((Vec::new(), suffixes)));
+    let ast = engine.compile(text);
+    let tokens = PASS.take().map(|(tokens, _)| tokens).unwrap_or_default();
+    Ok((ast?, ScriptTokens::new(tokens)))
+}
+
+/// Parses a script as it is written.
+pub(super) fn parse_script(engine: &Engine, text: &str) -> Result<(AST, ScriptTokens), ParseError> {
+    run_pass(engine, text, BTreeMap::new())
+}
+
+/// Compiles a script to run it.
+pub(super) fn compile_script(engine: &Engine, text: &str) -> Result<AST, ParseError> {
+    let (ast, tokens) = parse_script(engine, text)?;
+    let copies = tokens.list_captured_receivers(READING_METHODS).into_iter().map(|(at, _)| at);
+    let copies = copies.chain(tokens.list_deferred_loop_variables()).map(|at| (at, COPY_SUFFIX));
+    let suffixes: BTreeMap<_, _> =
+        copies.chain(tokens.list_caught().into_iter().map(|at| (at, CAUGHT_SUFFIX))).collect();
+    if suffixes.is_empty() { Ok(ast) } else { Ok(run_pass(engine, text, suffixes)?.0) }
+}
+
+/// Returns the name of a variable as the script has it.
+pub(super) fn strip_suffix(name: &str) -> &str {
+    name.strip_suffix(COPY_SUFFIX).or(name.strip_suffix(CAUGHT_SUFFIX)).unwrap_or(name)
+}
+
+/// The tokens of a script without syntax errors.
+#[derive(Default)]
+pub(super) struct ScriptTokens {
+    tokens: Tokens,
+    /// For each opening bracket, the number of the one that closes it.
+    ends: BTreeMap<usize, usize>,
+}
+
+impl ScriptTokens {
+    fn new(tokens: Tokens) -> Self {
+        let (mut open, mut ends) = (Vec::new(), BTreeMap::new());
+        for (at, (token, _)) in tokens.iter().enumerate() {
+            match token {
+                Token::LeftParen | Token::LeftBracket | Token::QuestionBracket | Token::LeftBrace | Token::MapStart => {
+                    open.push(at)
+                }
+                Token::RightParen | Token::RightBracket | Token::RightBrace => {
+                    ends.extend(open.pop().map(|start| (start, at)))
+                }
+                _ => {}
+            }
+        }
+        ScriptTokens { tokens, ends }
+    }
+
+    fn get(&self, at: usize) -> &Token {
+        self.tokens.get(at).map_or(&Token::EOF, |(token, _)| token)
+    }
+
+    fn find_name(&self, at: usize) -> Option<&str> {
+        if let Token::Identifier(name) = self.get(at) { Some(name) } else { None }
+    }
+
+    /// Returns the name of a variable, as opposed to a field, a function or a module.
+    fn find_variable(&self, at: usize) -> Option<&str> {
+        let is_other =
+            matches!(self.get(at.wrapping_sub(1)), Token::Period | Token::Elvis | Token::DoubleColon | Token::Fn)
+                || matches!(
+                    self.get(at + 1),
+                    Token::Colon | Token::DoubleColon | Token::LeftParen | Token::Unit | Token::Bang
+                );
+        self.find_name(at).filter(|_| !is_other)
+    }
+
+    /// Returns the tokens between an opening bracket and its end.
+    fn find_inside(&self, at: usize) -> Range<usize> {
+        at + 1..self.ends.get(&at).copied().unwrap_or(at)
+    }
+
+    fn list_uses(&self, name: &str, within: Range<usize>) -> Vec<usize> {
+        within.filter(|at| self.find_variable(*at) == Some(name)).collect()
+    }
+
+    /// Finds the variables in whose chain of calls one of some methods gets a closure that uses the variable too, each with that
+    /// method. Rhai locks the variable for the whole chain.
+    fn list_captured_receivers(&self, methods: &str) -> Vec<(usize, &str)> {
+        let find_method = |root: usize| {
+            let (name, mut at) = (self.find_variable(root)?, root + 1);
+            loop {
+                at = match self.get(at) {
+                    Token::Period | Token::Elvis => at + 2,
+                    Token::Unit => at + 1,
+                    Token::LeftParen | Token::LeftBracket | Token::QuestionBracket => {
+                        let inside = self.find_inside(at);
+                        let closure = inside.clone().find(|at| matches!(self.get(*at), Token::Pipe | Token::Or));
+                        let method = self.find_name(at - 1).filter(|it| methods.split(' ').any(|known| known == *it));
+                        if method.is_some()
+                            && closure.is_some_and(|start| !self.list_uses(name, start..inside.end).is_empty())
+                        {
+                            return method;
+                        }
+                        inside.end + 1
+                    }
+                    _ => return None,
+                };
+            }
+        };
+        (0..self.tokens.len()).filter_map(|at| Some((at, find_method(at)?))).collect()
+    }
+
+    /// Lists the variables that a method changes while its closure uses them, each with its position and that method.
+    pub(super) fn list_locked_receivers(&self) -> Vec<(&str, Position, &str)> {
+        let describe = |(at, method)| Some((self.find_name(at)?, self.tokens.get(at)?.1, method));
+        self.list_captured_receivers(CHANGING_METHODS).into_iter().filter_map(describe).collect()
+    }
+
+    /// Finds the variable that a method has locked for its closure, which Rhai's error does not name.
+    pub(super) fn find_locked(&self, method: &str) -> Option<(&str, Position)> {
+        let certain = self.list_locked_receivers().into_iter().find(|(.., known)| *known == method);
+        let calls = |at: &usize| *self.get(at + 1) == Token::Period && self.find_name(at + 2) == Some(method);
+        let any = || {
+            (0..self.tokens.len()).filter(calls).find_map(|at| Some((self.find_variable(at)?, self.tokens.get(at)?.1)))
+        };
+        certain.map(|(name, position, _)| (name, position)).or_else(any)
+    }
+
+    /// Finds the variables of loops in the closures of `defer`. Rhai has one variable for all rounds, so they would see its last value.
+    fn list_deferred_loop_variables(&self) -> Vec<usize> {
+        let mut found = Vec::new();
+        for call in (0..self.tokens.len()).filter(|at| self.find_name(*at) == Some("defer")) {
+            for start in (0..call).filter(|at| *self.get(*at) == Token::For) {
+                let names = (start..call).take_while(|at| *self.get(*at) != Token::In);
+                let mut at = names.clone().last().unwrap_or(start);
+                while at < call && *self.get(at) != Token::LeftBrace {
+                    at = self.ends.get(&at).unwrap_or(&at) + 1;
+                }
+                for name in names.filter_map(|at| self.find_name(at)).filter(|_| self.find_inside(at).contains(&call)) {
+                    // A variable that the closure declares or changes cannot be a copy.
+                    let uses = self.list_uses(name, self.find_inside(call + 1));
+                    let is_written = |at: &usize| {
+                        matches!(self.get(at - 1), Token::Let | Token::Const | Token::For | Token::Pipe)
+                            || *self.get(at + 1) == Token::Equals
+                            || self.get(at + 1).get_base_op_from_assignment().is_some()
+                    };
+                    if !uses.iter().any(is_written) {
+                        found.extend(uses);
+                    }
+                }
+            }
+        }
+        found
+    }
+
+    /// Finds the variable of each `catch`, and its uses. A thrown map stays as it is in a script that never asks for those fields.
+    fn list_caught(&self) -> Vec<usize> {
+        let may_ask = |at: usize| {
+            *self.get(at) == Token::Import || matches!(self.find_name(at), Some("message" | "code" | "hint"))
+        };
+        if !(0..self.tokens.len()).any(may_ask) {
+            return Vec::new();
+        }
+        let catches =
+            (0..self.tokens.len()).filter(|at| *self.get(*at) == Token::Catch && *self.get(at + 1) == Token::LeftParen);
+        let list = |at: usize| Some(self.list_uses(self.find_name(at + 2)?, at..self.find_inside(at + 4).end));
+        catches.filter_map(list).flatten().collect()
+    }
+}
