@@ -80,7 +80,7 @@ if backups != () {
     }
     if params.cluster == () && (revision != () || !bases.is_empty()) {
         // The restore selects the history in the backup location, and refuses if there are several.
-        print(`${file}, with its change log`);
+        print(if bases.is_empty() { file } else { `${file}, with its change log` });
     } else if newest.len() > 1 {
         let ids = newest.map(|row| "\n" + `--cluster ${row.cluster_id}: newest backup from ${row.time}, revision ${row.revision}`).join("");
         throw `${file} has backups of several clusters; select one with --cluster. A restored cluster has a new ID, so its newest backups are under that ID:${ids}`;

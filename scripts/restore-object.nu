@@ -36,22 +36,28 @@ def main [
     --revision: int # Read the object as of this revision.
 ]: nothing -> any {
     let states = if $at != null or $revision != null or (is-file $backup) { [] } else { list-states $backup }
-    let has_log = $states | any {|state| $state.restorable_revision != null }
+    let bases = $states | where {|state| $state.restorable_revision != null and $state.path !~ '@r\d+$' }
+    mut unread = 0
     # The location itself comes first: it is refused if it has several histories.
-    for file in ($states | get path | prepend $backup) {
+    for state in ($states | prepend {path: $backup, history_id: null}) {
+        let file = $state.path
         # If a backup lacks the definition of a custom resource, continue: an older backup may have it.
         mut object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file --at $at --revision $revision } catch {|error|
-            if ($states | is-empty) or ($error.details.code? | default '') ends-with history_ambiguous { $error.raw }
+            if ($states | is-empty) or ($error.details.code? | default '') =~ '(history_ambiguous|identity_missing)$' { $error.raw }
             print --stderr $"error: ($file): ($error.rendered)"
+            false
         }
-        if $object == null { continue }
+        if $object == false and $file != $backup { $unread += 1 }
+        if $object == null or $object == false { continue }
         mut found = $file
-        # The object may have changed between that backup and its deletion.
-        if $has_log and $file != $backup {
+        # The object may have changed between that backup and its deletion. A restore may have rolled back another history.
+        let own = $bases | where history_id == $state.history_id
+        if ($own | is-not-empty) {
             let row = etcd kube list $kind --name $name --db $file | collect | where namespace in [null ($namespace | default default)] | first
-            let last = etcd history $row.key --limit 2 --db $backup | collect | where change == put | get 0?
-            if $last != null and $last.revision > $row.mod_revision {
-                $found = $"($backup)@r($last.revision)"
+            let last = etcd history $row.key --limit 2 --db $"($own.0.path)@r($own.0.restorable_revision)" | collect | where change == put | get 0?
+            let base = $own | where {|base| $last != null and $base.revision <= $last.revision and $last.revision <= $base.restorable_revision } | get 0?
+            if $base != null and $last.revision > $row.mod_revision {
+                $found = $"($base.path)@r($last.revision)"
                 $object = etcd kube get $kind $name --namespace $namespace --manifest --db $found
             }
         }
@@ -59,6 +65,7 @@ def main [
         print ($object | to json)
         return
     }
-    let advice = if $has_log { '. If it existed only between two snapshots, find its deletion with `etcd history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision' } else { '' }
-    error make {msg: $"no ($kind) named ($name) in ([($states | length) 1] | math max) backups($advice)"}
+    let advice = if ($bases | is-not-empty) { '. If it existed only between two snapshots, find its deletion with `etcd history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision' } else { '' }
+    let failed = if $unread > 0 { $', of which ($unread) could not be searched' } else { '' }
+    error make {msg: $"no ($kind) named ($name) in ([($states | length) 1] | math max) backups($failed)($advice)"}
 }

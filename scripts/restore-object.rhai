@@ -25,23 +25,24 @@ fn list_states(backups) {
         let end = `${row.history_id} ${row.restorable_revision}`;
         if (row.restorable_revision ?? 0) > row.revision && !ends.contains(end) {
             ends[end] = true;
-            states.push(#{ path: `${row.path}@r${row.restorable_revision}`, time: row.restorable_to });
+            states.push(#{ path: `${row.path}@r${row.restorable_revision}`, time: row.restorable_to, history_id: row.history_id });
         }
-        states.push(#{ path: row.path, time: row.time });
+        states.push(#{ path: row.path, time: row.time, history_id: row.history_id });
     }
     states.sort(|a, b| if a.time > b.time { -1 } else if a.time < b.time { 1 } else { 0 });
-    states.map(|state| state.path)
+    states
 }
 
 let params = options(["backup", "kind", "name"], #{ namespace: (), at: (), revision: () });
 let revision = if params.revision == () { () } else { params.revision.parse_int() };
 let files = [];
-let has_log = false;
+let bases = [];
+let unread = 0;
 if params.at == () && revision == () && !names_state(params.backup) {
     try {
         let backups = etcd.backup_list(params.backup);
         files = list_states(backups);
-        has_log = backups.some(|row| row.restorable_revision != ());
+        bases = backups.filter(|row| row.restorable_revision != ());
     } catch (error) {
         if error.code != "not_a_folder" {
             throw error;
@@ -50,27 +51,31 @@ if params.at == () && revision == () && !names_state(params.backup) {
 }
 let wanted = #{ namespace: params.namespace, manifest: true };
 // The location itself comes first: it is refused if it has several histories.
-for file in [params.backup] + files {
+for state in [#{ path: params.backup, history_id: () }] + files {
+    let file = state.path;
     let object = ();
     // If a backup lacks the definition of a custom resource, continue: an older backup may have it.
     try {
         object = open_db(file).kube_get(params.kind, params.name, wanted + #{ at: params.at, revision: revision });
     } catch (error) {
-        if files.is_empty() || error.code == "history_ambiguous" {
+        if files.is_empty() || error.code in ["history_ambiguous", "identity_missing"] {
             throw error;
         }
+        unread += if file == params.backup { 0 } else { 1 };
         debug(`error: ${file}: ${error.message}; ${error.hint}`);
     }
     if object == () {
         continue;
     }
     let found = file;
-    // The object may have changed between that backup and its deletion.
-    if has_log && file != params.backup {
+    // The object may have changed between that backup and its deletion. A restore may have rolled back another history.
+    let own = bases.filter(|base| base.history_id == state.history_id);
+    if !own.is_empty() {
         let row = open_db(file).kube_list(params.kind, #{ name: params.name }).to_array().find(|row| row.namespace in [(), params.namespace ?? "default"]);
-        let last = open_db(params.backup).history(row.key, #{ limit: 2 }).to_array().find(|event| event.change == "put");
-        if last != () && last.revision > row.mod_revision {
-            found = `${params.backup}@r${last.revision}`;
+        let last = open_db(`${own[0].path}@r${own[0].restorable_revision}`).history(row.key, #{ limit: 2 }).to_array().find(|event| event.change == "put");
+        let base = own.find(|base| last != () && base.revision <= last.revision && last.revision <= base.restorable_revision);
+        if base != () && last.revision > row.mod_revision {
+            found = `${base.path}@r${last.revision}`;
             object = open_db(found).kube_get(params.kind, params.name, wanted);
         }
     }
@@ -78,5 +83,6 @@ for file in [params.backup] + files {
     print(object.to_json());
     exit(0);
 }
-let advice = if has_log { ". If it existed only between two snapshots, find its deletion with `history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision" } else { "" };
-throw `no ${params.kind} named ${params.name} in ${max(files.len, 1)} backups${advice}`;
+let advice = if !bases.is_empty() { ". If it existed only between two snapshots, find its deletion with `history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision" } else { "" };
+let failed = if unread > 0 { `, of which ${unread} could not be searched` } else { "" };
+throw `no ${params.kind} named ${params.name} in ${max(files.len, 1)} backups${failed}${advice}`;

@@ -1,6 +1,7 @@
 //! The snapshots and change logs of a location, grouped into histories, and the newest state that they can restore.
 
 use super::identity::{BackupLineage, ClusterOrigin, HistoryId};
+use super::log::spool::{SegmentSpool, list_spool_paths};
 use super::log::{ChangeLog, ChangeLogs, RecoveryRoute};
 use super::metadata::{
     BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp,
@@ -159,6 +160,13 @@ pub(super) fn list_recorded_sources(
     histories.iter().copied().filter(is_source).filter(is_certain).map(|old| old.id).collect()
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnsentEvents {
+    All,
+    /// A running writer is about to send its own.
+    OfStoppedWriters,
+}
+
 impl BackupCatalog {
     pub(crate) fn empty(location: &BackupLocation) -> Self {
         BackupCatalog { location: location.clone(), snapshots: SnapshotListing::default(), logs: ChangeLogs::default() }
@@ -244,6 +252,26 @@ impl BackupCatalog {
         last.filter(|last| last.metadata.revision <= planned.metadata.revision).map(BackupFile::history_id)
     }
 
+    /// Continues the change logs with the events that writers on this host have not sent. Returns true if there are some.
+    pub(crate) async fn add_unsent(&mut self, ctx: &CallContext<'_>, which: UnsentEvents) -> bool {
+        let list_ends = |logs: &[ChangeLog]| -> Vec<_> {
+            logs.iter().flat_map(ChangeLog::list_last_routes).map(|route| route.revision).collect()
+        };
+        let before = list_ends(&self.logs.logs);
+        for path in list_spool_paths(ctx.caller_dirs(), &self.location) {
+            if which == UnsentEvents::OfStoppedWriters && !matches!(SegmentSpool::acquire(&path), Ok(Some(_))) {
+                continue;
+            }
+            for log in &mut self.logs.logs {
+                if let Err(error) = log.add_unsent(ctx, &path).await {
+                    ctx.warn(format!("the unsent events on this host cannot be used: {}", error.to_single_line()));
+                    break;
+                }
+            }
+        }
+        list_ends(&self.logs.logs) != before
+    }
+
     pub(crate) fn find_log(&self, id: HistoryId) -> Option<&ChangeLog> {
         self.logs.logs.iter().find(|log| log.manifest.history_id == id)
     }
@@ -280,7 +308,7 @@ impl BackupCatalog {
             .filter(|(_, is_in_place)| !is_in_place);
         for source in moved.filter_map(|(history, _)| self.find_newest_of(history)) {
             ctx.warn(format!(
-                "this is the state of cluster {}, which was restored from cluster {}. If it is only a clone, pass {} for \
+                "this is the state of cluster {}, which was restored from a backup of cluster {}. If it is only a clone, pass {} for \
                  the last state of the original",
                 route.cluster_id,
                 source.cluster_id,

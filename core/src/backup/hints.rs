@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 
-use super::catalog::BackupCatalog;
+use super::catalog::{BackupCatalog, UnsentEvents};
 use super::metadata::{has_backup_name, metadata_path};
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
@@ -62,7 +62,11 @@ pub(crate) async fn suggest_backup_before(
     time: UtcTimestamp,
 ) -> Option<PathBuf> {
     let locations = read_locations(ctx.caller_dirs(), cluster);
-    let catalogs = join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
+    let mut catalogs =
+        join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
+    for catalog in catalogs.iter_mut().flatten() {
+        catalog.add_unsent(ctx, UnsentEvents::OfStoppedWriters).await;
+    }
     let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
     for history in
         catalogs.iter().flatten().flat_map(BackupCatalog::list_histories).filter(|it| it.cluster_id == cluster)

@@ -1,6 +1,6 @@
 //! One interface for the backups in a directory and in a bucket. `directory` and `bucket` have what differs between the two.
 
-use super::catalog::BackupCatalog;
+use super::catalog::{BackupCatalog, UnsentEvents};
 use super::directory::{is_gone, read_directory};
 use super::log::{ChangeLogs, read_logs};
 use super::metadata::SnapshotListing;
@@ -139,14 +139,7 @@ impl BackupRepository {
     /// Like [`BackupRepository::read_catalog`], with the events that writers on this host have not sent.
     pub(crate) async fn read_catalog_with_unsent(&self, ctx: &CallContext<'_>) -> Result<BackupCatalog> {
         let mut catalog = self.read_catalog().await?;
-        for path in super::log::spool::list_spool_paths(ctx.caller_dirs(), &self.location) {
-            for log in &mut catalog.logs.logs {
-                if let Err(error) = log.add_unsent(ctx, &path).await {
-                    ctx.warn(format!("the unsent events on this host cannot be used: {}", error.to_single_line()));
-                    break;
-                }
-            }
-        }
+        catalog.add_unsent(ctx, UnsentEvents::All).await;
         Ok(catalog)
     }
 

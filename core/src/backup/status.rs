@@ -3,7 +3,7 @@
 use futures_util::future::{join, join_all};
 
 use super::attempts::find_last_failure;
-use super::catalog::BackupCatalog;
+use super::catalog::{BackupCatalog, UnsentEvents};
 use super::follow::settings::read_rule;
 use super::hints::read_catalog_within;
 use super::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
@@ -50,7 +50,7 @@ pub(crate) async fn read_backup_facts(
     let others: Vec<_> =
         profile.iter().flat_map(|it| &it.backups_also).map(BackupLocation::parse).filter(|it| it != location).collect();
     let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
-    let (catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
+    let (mut catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
         (Ok(catalog), copies) => (catalog, copies),
         (Err(error), _) => return BackupFacts::Unreadable(error.to_single_line()),
     };
@@ -77,12 +77,17 @@ pub(crate) async fn read_backup_facts(
     unencrypted
         .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
     let highest = own.iter().filter(|backup| backup.metadata.verified).max_by_key(|backup| backup.metadata.revision);
-    let fullest = highest.and_then(|backup| catalog.find_newest_of(backup.history_id()));
+    let (fullest, mut abandoned) =
+        (highest.map(|it| it.history_id()), list_abandoned(ctx, &catalog, newest, view).await);
+    let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
+    let may_have_lost = !abandoned.is_empty() || highest.is_some_and(|backup| is_ahead(backup));
+    // The history of the newest backup may have been lost as well.
+    abandoned.extend(newest.filter(|it| !abandoned.is_empty() && is_ahead(it)).map(BackupFile::history_id));
     let mut damage = [catalog.logs.problems.clone(), log.map(ChangeLog::list_missing).unwrap_or_default()].concat();
     let invalid =
         catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.is_archived);
     damage.extend(invalid.map(|it| format!("{}: {}", it.path.display(), it.problem)));
-    let status = BackupStatus {
+    let mut status = BackupStatus {
         last_failure: find_last_failure(ctx.caller_dirs(), location.path()),
         missing_copies: others
             .iter()
@@ -96,10 +101,18 @@ pub(crate) async fn read_backup_facts(
         needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty())
             && catalog.check_plaintext(view.cluster_id).is_err(),
         damage,
-        fullest: fullest.map(describe_route),
-        abandoned: list_abandoned(ctx, &catalog, newest, view).await,
+        fullest: None,
+        abandoned: Vec::new(),
     };
     let valid = select_valid_backups(own, view.cluster_id, now);
+    // Unsent events are no backup, but a state to restore must include them.
+    if may_have_lost {
+        catalog.add_unsent(ctx, UnsentEvents::All).await;
+    }
+    let describe_end = |id| catalog.find_newest_of(id).map(describe_route);
+    status.fullest = fullest.and_then(describe_end);
+    status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
+    status.abandoned.sort_by_key(|end| end.time);
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
 }
 
@@ -108,29 +121,23 @@ fn describe_route(route: RecoveryRoute) -> ValidBackup {
     ValidBackup { path, time: route.time, revision: route.revision, started: None }
 }
 
-/// Lists the last states of the earlier histories that the cluster is not shown to continue, the oldest first.
+/// Lists the earlier histories that the cluster is not shown to continue.
 async fn list_abandoned(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
     newest: Option<&BackupFile>,
     view: &ClusterView,
-) -> Vec<ValidBackup> {
+) -> Vec<HistoryId> {
     let (Some(newest), Ok(cluster)) = (newest, ctx.require_cluster()) else { return Vec::new() };
     let live = LiveCluster::new(cluster, view);
-    let lost =
-        match tokio::time::timeout(MATCH_TIMEOUT, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live))
-            .await
-        {
-            Ok((lost, _)) => lost,
-            Err(_) => catalog
-                .list_earlier_histories(ctx.caller_dirs(), newest.history_id())
-                .iter()
-                .map(|old| old.id)
-                .collect(),
-        };
-    let mut ends: Vec<_> = lost.into_iter().filter_map(|id| catalog.find_newest_of(id)).map(describe_route).collect();
-    ends.sort_by_key(|end| end.time);
-    ends
+    match tokio::time::timeout(MATCH_TIMEOUT, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live))
+        .await
+    {
+        Ok((lost, _)) => lost,
+        Err(_) => {
+            catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()).iter().map(|old| old.id).collect()
+        }
+    }
 }
 
 /// Finds the change log that the cluster continues. If the cluster cannot be read, its origin decides.

@@ -138,7 +138,7 @@ pub(crate) async fn compare_for_plan(ctx: &CallContext<'_>, view: &ClusterView) 
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
         Err(error) => {
             let reason = format!("the members' data could not be compared: {}", error.to_single_line());
-            return Ok(DataComparison { differing: Vec::new(), reason });
+            return Ok(DataComparison { differing: Vec::new(), reason, is_undecided: false });
         }
         Ok(report) => report,
     };
@@ -149,7 +149,8 @@ pub(crate) async fn compare_for_plan(ctx: &CallContext<'_>, view: &ClusterView) 
             && view.members.iter().filter(|other| other.member.display_name() == label).count() == 1
     };
     let differing = view.members.iter().filter(is_named).map(|member| member.member.id).collect();
-    Ok(DataComparison { differing, reason: report.reason })
+    let is_undecided = report.verdict == DataConsistency::Divergent && report.minority.is_empty();
+    Ok(DataComparison { differing, reason: report.reason, is_undecided })
 }
 
 async fn request_hash(

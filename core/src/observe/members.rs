@@ -428,7 +428,7 @@ pub(crate) async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) 
     let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \
          `doctor` for details"
         .to_owned();
-    (!differing.is_empty()).then_some(DataComparison { differing, reason })
+    (!differing.is_empty()).then_some(DataComparison { differing, reason, is_undecided: false })
 }
 
 /// Returns the members that have applied the same entry but differ in their revision. A single sample may catch a

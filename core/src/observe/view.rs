@@ -215,6 +215,9 @@ pub struct DataComparison {
     pub differing: Vec<MemberId>,
     /// The result, or the reason for a missing one.
     pub reason: String,
+    /// Members differ, and no majority agrees.
+    #[serde(default)]
+    pub is_undecided: bool,
 }
 
 impl ClusterView {

@@ -91,6 +91,13 @@ impl ClusterChange for UndeleteOperation {
             return Err(HistoryCompacted { keys, backup: suggest_backup(ctx, view.cluster_id).await }.into());
         }
         let missing = missing.map_err(crate::rpc::name_revision_argument)?;
+        if missing.count == 0 && observed.count == 0 {
+            ctx.warn(format!(
+                "neither the cluster nor the chosen state has {}; choose a state from before the deletion. {}",
+                keys.label(),
+                suggest_earlier_state(&keys)
+            ));
+        }
         view.inputs.keys = Some(ObservedKeys {
             revision: find_planned_start(ctx).unwrap_or(observed.revision),
             count: missing.count,
@@ -209,7 +216,18 @@ impl NoDeletionFound {
 /// Returns the command that restores keys from a backup.
 fn suggest_snapshot(keys: &KeySelection, backup: Option<&Path>) -> String {
     let file = backup.map_or_else(|| "FILE".to_owned(), |path| crate::units::quote_argument(&path.to_string_lossy()));
-    format!("restore from a snapshot: `undelete {} --snapshot {file}`", keys.to_arguments())
+    let (earlier, keys) = (suggest_earlier_state(keys), keys.to_arguments());
+    format!(
+        "restore from a snapshot that was saved before the deletion: `undelete {keys} --snapshot {file}`. {earlier}"
+    )
+}
+
+fn suggest_earlier_state(keys: &KeySelection) -> String {
+    format!(
+        "`backup list` shows the snapshots. With a continuous backup, `history {} --deleted` shows the deletion, and \
+         `--revision` takes the revision before it",
+        keys.to_arguments()
+    )
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

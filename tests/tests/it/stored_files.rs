@@ -207,6 +207,9 @@ fn encrypted_change_log_of_d5d7a3e_opens_with_its_unsent_events() {
     let file = home.path().join("newest.db");
     let newest = run(&["backup", "extract", location, file.to_str().unwrap(), "-o", "json"]).parse_json();
     assert_eq!(newest["revision"], last["revision"], "{newest}");
+    let listed = run(&["backup", "list", location, "-o", "json"]);
+    assert!(listed.stderr.contains("only on this host"), "{listed:?}");
+    assert!(get_column(&listed.parse_json(), "restorable_revision").contains(&&last["revision"]), "{listed:?}");
 }
 
 #[test]

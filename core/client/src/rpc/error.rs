@@ -284,7 +284,8 @@ static SERVER_ERRORS: &[KnownServerError] = &[
         .help("try again; users or roles have just changed"),
     server_error("invalid user ID or password", "unauthenticated").help("check the user and the password"),
     server_error("no password user", "unauthenticated").help("this user logs in with a client certificate: pass `--cert` and `--key` instead of a user"),
-    server_error("user name not found", "unauthenticated").help(UNKNOWN_USER_HELP),
+    // Maintenance calls without a token get this one, as after a login at a member that has no authentication.
+    server_error("user name not found", "unauthenticated").with_token_renewal().help(UNKNOWN_USER_HELP),
     // Returned by streams of servers before 3.6.
     server_error("auth: user not found", "unauthenticated").help(UNKNOWN_USER_HELP),
     server_error("permission denied", "permission_denied")

@@ -1,6 +1,6 @@
 //! The words of the planner: why it refuses, and what to do about the members that it leaves alone.
 
-use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps};
+use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
@@ -224,7 +224,6 @@ pub(crate) fn advise_on_member(
         closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
     let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
     let learner = learner.map(|it| quote_argument(&it.name));
-    let by_hand = list_member_steps(member);
     match member.state {
         _ if member.view.is_none() => format!(
             "it is not a member: stop it, or let it join with `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
@@ -249,7 +248,9 @@ pub(crate) fn advise_on_member(
         MemberState::Unstarted => {
             format!("start it with the settings that `member add` printed, or remove it with `member remove {name}`")
         }
-        _ if !by_hand.is_empty() => format!("{CONFIGURE_HOSTS}. By hand: {}", by_hand.join("; ")),
+        _ if needs_steps_by_hand(member) => {
+            format!("{CONFIGURE_HOSTS}. By hand: {}", list_member_steps(diagnosis).join("; "))
+        }
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
             format_lost(diagnosis, request, &[member])

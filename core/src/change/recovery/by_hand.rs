@@ -1,6 +1,7 @@
 //! The plan for members without a host driver, as commands to run on each host.
 
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use crate::rpc::AlarmKind;
 use crate::units::quote_argument;
 
 pub(crate) const CONFIGURE_HOSTS: &str = "configure `hosts` in the profile, and run `cluster recover`";
@@ -27,30 +28,36 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
     save.chain(check).chain([start, rebuild.to_owned()]).collect()
 }
 
-/// Lists the steps that repair a member beside a quorum; none if it has a host driver, or needs another repair.
-pub(crate) fn list_member_steps(member: &DiagnosedMember<'_>) -> Vec<String> {
-    let is_unknown = member.state == MemberState::Unknown;
-    let Some(view) = member.view.as_ref().filter(|_| !member.has_host && (is_unknown || member.state.needs_new_data()))
-    else {
-        return Vec::new();
-    };
-    let (host, urls) = (&member.name, quote_argument(&member.peer_urls.join(",")));
-    let name = if view.member.has_started() { quote_argument(host) } else { "NAME".to_owned() };
-    let mut steps = Vec::new();
-    if is_unknown {
-        steps.push(format!(
-            "on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`"
-        ));
-        steps.push(format!(
-            "on {host}, unless the data is missing or corrupt, run `systemctl restart etcd`, and go on only if the log shows that it is outdated"
-        ));
+/// Returns true if a member has no host driver, and may need new data.
+pub(crate) fn needs_steps_by_hand(member: &DiagnosedMember<'_>) -> bool {
+    member.view.is_some() && !member.has_host && (member.state == MemberState::Unknown || member.state.needs_new_data())
+}
+
+/// Lists the steps that repair such members beside a quorum. All leave before the first one joins: etcd adds no member while a voter is
+/// down, and a new member could copy the data of one that differs.
+pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
+    let (mut check, mut stop, mut remove, mut join) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for member in diagnosis.members.iter().filter(|member| needs_steps_by_hand(member)) {
+        let (host, urls) = (&member.name, quote_argument(&member.peer_urls.join(",")));
+        let has_started = member.view.as_ref().is_some_and(|view| view.member.has_started());
+        let name = if has_started { quote_argument(host) } else { "NAME".to_owned() };
+        if member.state == MemberState::Unknown {
+            check.extend([
+                format!("on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`"),
+                format!(
+                    "on {host}, unless the data is missing or corrupt, run `systemctl restart etcd`, and skip its other steps \
+                     unless the log shows that it is outdated"
+                ),
+            ]);
+        }
+        stop.push(format!("on {host}, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`"));
+        remove.push(format!("here, run `member remove {}`", quote_argument(host)));
+        join.push(format!("here, run `member add {name} --peer-urls {urls}`"));
+        join.push(format!("on {host}, start etcd with the settings that this prints"));
+        join.extend(member.is_voter().then(|| format!("here, run `member promote {name}`")));
     }
-    steps.extend([
-        format!("on {host}, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`"),
-        format!("here, run `member remove {}`", quote_argument(host)),
-        format!("here, run `member add {name} --peer-urls {urls}`"),
-        format!("on {host}, start etcd with the settings that this prints"),
-    ]);
-    steps.extend(member.is_voter().then(|| format!("here, run `member promote {name}`")));
-    steps
+    if diagnosis.evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+        join.push("here, run `alarm disarm`".to_owned());
+    }
+    [check, stop, remove, join].concat()
 }

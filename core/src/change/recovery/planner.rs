@@ -251,10 +251,18 @@ impl<'d> Planner<'d> {
         let has_quorum = self.count_voters(|member| self.is_voting(member)) >= self.quorum;
         let (mut plan, stopped) =
             (RecoveryPlan::default(), self.select(|it| it.view.is_some() && it.state.can_start()));
-        // Enough members run for a quorum, and still have none. Starting another one does not mend what keeps them apart.
+        // Enough members run for a quorum, and still have none. Only a start can show which of them another member reaches.
         let is_cut_off = !has_quorum && self.count_voters(|it| it.state == MemberState::Waiting) >= self.quorum;
-        let can_form =
-            has_quorum || !is_cut_off && self.count_voters(|it| is_kept(it) || it.state.can_start()) >= self.quorum;
+        let may_be_reached =
+            |it: &DiagnosedMember<'_>| it.state == MemberState::Waiting && !matches!(it.peer_port, Some(Err(_)));
+        let can_form = match is_cut_off {
+            true => {
+                let (stopped, reached) =
+                    (self.count_voters(|it| it.state.can_start()), self.count_voters(may_be_reached));
+                stopped > 0 && stopped + reached >= self.quorum
+            }
+            false => has_quorum || self.count_voters(|it| is_kept(it) || it.state.can_start()) >= self.quorum,
+        };
         if can_form
             && !has_quorum
             && let Some(refusal) = self.refuse_without_best()
@@ -275,9 +283,14 @@ impl<'d> Planner<'d> {
             }
             // A member that waits beside a quorum is cut off from it.
             let running = self.select(|it| self.is_voting(it) || !has_quorum && is_kept(it));
-            self.plan_starts(&mut plan, running.clone(), stopped.clone(), has_quorum);
-            repaired = [running, stopped].concat();
-            repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
+            if is_cut_off {
+                self.plan_starts(&mut plan, Vec::new(), stopped.clone(), true);
+                repaired = stopped;
+            } else {
+                self.plan_starts(&mut plan, running.clone(), stopped.clone(), has_quorum);
+                repaired = [running, stopped].concat();
+                repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
+            }
         }
         let is_left = |it: &DiagnosedMember<'_>| {
             let is_relevant = it.view.is_some() || it.process == ProcessFact::Running;

@@ -9,6 +9,7 @@ use super::advice::{advise_on_member, describe_plan, suggest_repair};
 use super::planner::{RecoveryRequest, plan_recovery};
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::id::ClusterId;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
@@ -58,12 +59,22 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
             .then_some(other)
     };
     let successor = evidence.members.iter().find_map(find_successor);
+    let rival = find_larger_cluster(ctx, evidence);
     let build = |member: &DiagnosedMember<'_>| {
         let id = member.view.as_ref()?.member.id;
-        let (state, reason) = match successor.filter(|_| member.is_serving) {
-            Some(new) => (MemberState::Removed, format!("it serves old data: cluster {new} has replaced its cluster")),
-            None => (member.state, member.reason.clone()),
+        let (state, reason) = match (member.is_serving, successor, rival) {
+            (true, Some(new), _) => {
+                (MemberState::Removed, format!("it serves old data: cluster {new} has replaced its cluster"))
+            }
+            (true, None, Some(other)) => (
+                MemberState::OtherCluster,
+                format!("it serves a cluster of its own: most hosts of the profile have data of cluster {other}"),
+            ),
+            _ => (member.state, member.reason.clone()),
         };
+        if member.is_serving && state != member.state {
+            ctx.warn(format!("{} responds, but {reason}; run `cluster recover --dry-run`", member.name));
+        }
         let was_serving = member.view.as_ref()?.is_serving();
         Some(MemberAdvice { id, was_serving, state, reason, remedy: advise(member) })
     };
@@ -74,6 +85,16 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
     let is_down =
         voters().count() < evidence.view.quorum_size() || voters().all(|it| matches!(it.peer_port, Some(Err(_))));
     ClusterAdvice { members: diagnosis.members.iter().filter_map(build).collect(), remedy, is_down }
+}
+
+/// Finds another cluster whose data are on more hosts than this one has members, unless this one has replaced it.
+fn find_larger_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<ClusterId> {
+    let own = evidence.view.cluster_id;
+    let others: Vec<_> = evidence.members.iter().filter_map(|member| member.find_other_cluster(own)).collect();
+    others.iter().copied().find(|id| {
+        others.iter().filter(|other| *other == id).count() > evidence.view.members.len()
+            && !descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&own.to_string())
+    })
 }
 
 /// Adds the states of the members and their remedies to an observed cluster, as far as the time limit of a call allows.

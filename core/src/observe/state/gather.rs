@@ -238,8 +238,12 @@ async fn gather_for(
 /// Gathers the evidence about an observed cluster; none if that takes longer than a call may. Nothing is read if all members serve.
 pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterEvidence> {
     let profile = ctx.cluster.as_ref()?.profile();
-    let is_fine =
-        view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member)) && !may_differ(view);
+    // A member that has started a cluster of its own lists only itself.
+    let is_alone = view.members.len() == 1
+        && MemberDriver::list_in_profile(profile, ctx.caller_dirs()).is_ok_and(|hosts| hosts.len() > 2);
+    let is_fine = view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member))
+        && !may_differ(view)
+        && !is_alone;
     // ssh would hang on a host that is powered off.
     let off = view.members.iter().filter(|member| view.is_host_unresponsive(member));
     let off: Vec<_> = off.map(|member| member.member.name.as_str()).collect();

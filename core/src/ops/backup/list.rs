@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use chrono::{DateTime, Utc};
 
 use crate::backup::catalog::BackupCatalog;
+use crate::backup::catalog::UnsentEvents;
 use crate::backup::check::find_problem;
 use crate::backup::log::ChangeLogs;
 use crate::backup::metadata::{BackupFile, InvalidBackup, file_name};
@@ -146,7 +147,12 @@ impl Operation for BackupList {
             None => {
                 check.then(|| ctx.bypass_cache());
                 let repository = BackupRepository::open(ctx, &location)?;
-                let catalog = repository.read_catalog().await?;
+                let mut catalog = repository.read_catalog().await?;
+                if catalog.add_unsent(ctx, UnsentEvents::OfStoppedWriters).await {
+                    ctx.warn(format!(
+                        "the last events of the change log are only on this host, until `backup follow` sends them to {location}"
+                    ));
+                }
                 let others = others::list_or_hint(ctx, &repository, &catalog, others.then_some(check)).await?;
                 (catalog, Utc::now(), others)
             }

@@ -15,6 +15,7 @@ use crate::member::{NoSuchMember, check_member_name};
 use crate::observe::HostAccess;
 use crate::observe::hash::compare_for_plan;
 use crate::observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
+use crate::observe::view::DataComparison;
 use crate::observe::view::{MemberVerdict, same_urls};
 use crate::ops::prelude::*;
 use crate::rpc::AlarmKind;
@@ -103,7 +104,10 @@ impl ClusterChange for MemberReplace {
         let by_status = view.inputs.comparison.take();
         let needs_hashes = has_corrupt_alarm(view)
             || MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
-        view.inputs.comparison = if needs_hashes { Some(compare_for_plan(ctx, view).await?) } else { by_status };
+        let can_compare = ctx.replay().is_none() && view.voters().filter(|voter| voter.is_serving()).count() > 1;
+        let by_hash = if needs_hashes || can_compare { Some(compare_for_plan(ctx, view).await?) } else { None };
+        let is_relevant = |found: &DataComparison| needs_hashes || found.is_undecided || !found.differing.is_empty();
+        view.inputs.comparison = by_hash.filter(is_relevant).or(by_status);
         Ok(args)
     }
 
@@ -216,6 +220,7 @@ impl<'v> MemberReplacement<'v> {
                 .or_else(|| self.refuse_learner(view)),
         );
         plan.refusals.extend(self.refuse_unknown_process(view));
+        plan.refusals.extend(self.refuse_undecided_data(view));
         let (mut leave, join) = (self.plan_removal(view), self.plan_addition(view));
         leave.extend(plan_disarming(view, self.old.map(|old| old.member.id)));
         plan.steps.extend(if self.adds_before_removing() {
@@ -399,6 +404,19 @@ impl MemberReplacement<'_> {
             message: format!("{} is healthy: {data}", view.member_label(id)),
             remedy: if is_outvoting { CORRUPT_ADVICE } else { "run `health` and `hash` to find the member to replace" }
                 .to_owned(),
+        })
+    }
+
+    /// Refuses to copy the leader's data while others contradict them: the copy would make a majority of what may be the wrong side.
+    fn refuse_undecided_data(&self, view: &ClusterView) -> Option<StepRefusal> {
+        let comparison = view.inputs.comparison.as_ref().filter(|comparison| comparison.is_undecided)?;
+        self.old.is_none_or(|old| !old.is_serving()).then(|| StepRefusal {
+            code: RefusalCode::DataDiffers,
+            message: format!("the new member would copy the leader's data, which may be wrong: {}", comparison.reason),
+            remedy:
+                "`hash --keys` lists the keys that differ; then run `cluster recover --source MEMBER` with the member \
+                     whose data are right"
+                    .to_owned(),
         })
     }
 

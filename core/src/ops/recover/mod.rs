@@ -17,7 +17,7 @@ use crate::change::engine::{ClusterChanged, run_on_hosts};
 use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::advise_on_member;
-use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps};
+use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
@@ -29,7 +29,7 @@ use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence, read_database};
-use crate::observe::state::states::ClusterDiagnosis;
+use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::rpc::AlarmKind;
 
 args! {
@@ -104,7 +104,9 @@ impl Operation for ClusterRecover {
             plans: Vec::new(),
         };
         loop {
-            if let Some(report) = Box::pin(run.run_round(ctx)).await? {
+            let round = Box::pin(run.run_round(ctx)).await;
+            // Another run would not know what the earlier rounds have done.
+            if let Some(report) = round.inspect_err(|_| run.advice.drain(..).for_each(|line| ctx.warn(line)))? {
                 return Ok(report);
             }
         }
@@ -140,7 +142,9 @@ impl RecoveryRun {
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.is_some())?;
             // The interrupted run has printed no result.
-            if let Some((request, _)) = interrupted.as_ref().and_then(interrupted::find_source) {
+            if let Some((request, _)) = interrupted.as_ref().and_then(interrupted::find_source)
+                && self.args.source.as_ref().is_none_or(|source| !request.lost.contains(source))
+            {
                 if interrupted.as_ref().is_some_and(interrupted::has_installed) {
                     self.advice.push(
                         "an interrupted run has built a new cluster from a single copy, which may lack later writes"
@@ -398,25 +402,24 @@ impl RecoveryRun {
     ) -> Result<ChangeReport> {
         let view = &diagnosis.evidence.view;
         let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
-        let mut problems: Vec<_> = recovery
-            .left_alone
-            .iter()
-            .filter_map(|at| diagnosis.get(Some(*at)))
-            .map(|member| {
-                let (problem, steps) =
-                    (format!("{} is left alone, because {}", member.name, member.reason), list_member_steps(member));
-                match steps.is_empty() {
-                    true => format!("{problem}: {}", advise_on_member(diagnosis, member, request)),
-                    false => format!("{problem}: {CONFIGURE_HOSTS}. {}", format_steps(&steps)),
-                }
-            })
-            .collect();
+        let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
+        let describe = |member: &DiagnosedMember<'_>| {
+            let remedy = match needs_steps_by_hand(member) {
+                true => CONFIGURE_HOSTS.to_owned(),
+                false => advise_on_member(diagnosis, member, request),
+            };
+            format!("{} is left alone, because {}: {remedy}", member.name, member.reason)
+        };
+        let mut problems: Vec<_> = left_alone().map(describe).collect();
+        problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
         if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
             problems.push(
                 "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
                     .to_owned(),
             );
         }
+        // A new cluster has none of the old one's alarms.
+        let quota = if self.has_new_cluster { find_full_quota(ctx, view).await } else { None };
         if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
             let (number, reason) =
                 (crate::observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
@@ -426,11 +429,10 @@ impl RecoveryRun {
                 target: String::new(),
                 reason: reason.to_owned(),
             });
-        } else if view.has_quorum()
-            && (has_alarm(AlarmKind::NoSpace) || self.has_new_cluster && is_full(ctx, view).await)
-        {
+        } else if view.has_quorum() && (has_alarm(AlarmKind::NoSpace) || quota.is_some()) {
             let free_space = async || {
-                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().collect();
+                let quota = quota.map(|quota| ("quota", Value::Size(quota)));
+                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
                 let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
                 let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
                 Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
@@ -463,13 +465,12 @@ impl RecoveryRun {
     }
 }
 
-/// Returns true if the next writes may raise an alarm. A new cluster has none of the old one's.
-async fn is_full(ctx: &CallContext<'_>, view: &ClusterView) -> bool {
+/// Returns the quota of a member if the next writes may exceed it.
+async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
     let mut facts = ClusterFacts::from_view(view);
     add_quotas(ctx, &mut facts).await;
-    facts.each_member().any(|(member, known)| {
-        facts.size_and_quota(member, known).is_some_and(|(size, quota)| is_nearly_full(size, quota))
-    })
+    let sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
+    sizes.filter(|(size, quota)| is_nearly_full(*size, *quota)).map(|(_, quota)| quota).min()
 }
 
 /// Describes each member that is not healthy, except those at some positions.

@@ -77,6 +77,10 @@ pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<S
     findings
         .sort_by_key(|found| (found.source != source, found.source.clone(), found.pos.line(), found.pos.position()));
     findings.dedup();
+    // A warning on a line with an error is usually a consequence of it.
+    let place = |finding: &ScriptFinding| (finding.source.clone(), finding.pos.line());
+    let failed: Vec<_> = findings.iter().filter(|finding| !finding.is_warning()).map(place).collect();
+    findings.retain(|finding| !finding.is_warning() || !failed.contains(&place(finding)));
     findings
 }
 

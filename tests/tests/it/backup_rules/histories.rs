@@ -470,6 +470,8 @@ fn every_lost_history_is_named() {
     for (key, writes) in [("/first", 5), ("/second", 1)] {
         member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
         (0..writes).for_each(|_| drop(member.put(key, "v")));
+        let names = host.find_finding("revision_lost").map(|finding| finding["message"].to_string());
+        assert!(key == "/first" || names.as_ref().is_some_and(|it| it.contains("(revision 6,")), "{names:?}");
         let output = host.run("backup run");
         assert!(output.status.code() == Some(3) && output.stderr.contains(&real), "{output:?}");
         assert_eq!(host.find_finding("revision_lost").unwrap()["evidence"]["backup"], real);

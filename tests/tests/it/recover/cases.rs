@@ -311,3 +311,29 @@ fn members_that_each_run_alone_are_joined_on_the_chosen_data() {
     assert_eq!(broken.cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap()["ok"], true);
     assert_eq!(broken.read_healthy_keys()["/own"], "infra2");
 }
+
+#[test]
+fn restore_refuses_to_drop_the_wal_beside_a_corrupt_database() {
+    let broken = break_cluster("3.6", &[CorruptDatabase; 3]);
+    let error = broken.cluster.call("restore cluster", json!({ "file": broken.backups })).unwrap_err();
+    assert_eq!(error.code(), "newer_data", "{error:?}");
+}
+
+#[test]
+fn replacement_does_not_copy_data_that_another_member_contradicts() {
+    let changed = MemberFault { kind: ChangedValue, is_started: true };
+    let broken = BrokenCluster::start("3.6", 1, &[changed, Nothing.into(), Wiped.into()]).unwrap();
+    broken.cluster.wait_for_leader();
+    let error = broken.cluster.call("member replace", json!({ "member": "infra3" })).unwrap_err();
+    assert_eq!(error.code(), "data_differs", "{error:?}");
+    assert_eq!(broken.recover(json!({ "source": "infra2" })).unwrap()["ok"], true);
+    broken.check_recovered();
+}
+
+#[test]
+fn login_at_a_member_without_authentication_does_not_stop_the_recovery() {
+    let options = SandboxOptions { auth: true, ..SandboxOptions::default() };
+    let cluster = TestCluster::start("3.6", options).unwrap();
+    cluster.call("sandbox break", json!({ "member": "infra1", "how": "own-cluster" })).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
+}

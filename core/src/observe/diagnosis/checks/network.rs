@@ -86,7 +86,7 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
         } else if NO_RESPONSE_CODES.contains(&failure.code) && has_response && !is_reported {
             let message = format!("a configured endpoint does not respond: {}", failure.message);
-            let remedy = "use the client URLs of all members as endpoints; `member list` shows them";
+            let remedy = "if that host should be a member, run `cluster recover --dry-run`: the member that responds may have started a cluster of its own. Otherwise use the client URLs that `member list` shows as endpoints";
             let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
             found.push(finding.with_evidence("endpoint", endpoint.to_string()));
         }

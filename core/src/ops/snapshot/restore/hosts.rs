@@ -502,6 +502,9 @@ fn describe_newer_data(member: &str, revision: Revision, pending: usize, snapsho
     if revision <= snapshot && pending == 0 {
         return format!("{member} has newer users or roles than the snapshot");
     }
+    if revision == snapshot {
+        return format!("the WAL of {member} has {pending} later writes than the snapshot");
+    }
     let pending = if pending > 0 { format!(" and {pending} later writes in its WAL") } else { String::new() };
     format!("{member} has revision {revision}{pending}, newer than revision {snapshot} of the snapshot")
 }

@@ -96,14 +96,30 @@ impl PlannedRestore {
 
     /// Reads a member's data from its disk; none without data, or if its revisions are not comparable.
     async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<MemberData>> {
-        let (limit, has_log) = match host.inspect_member(ctx).await?.data {
+        let owner = host.inspect_member(ctx).await?.data;
+        let is_own_log = matches!(owner, DataOwner::Member { member, .. } if self.is_in_snapshot(member));
+        let (limit, has_log) = match owner {
             DataOwner::None => (None, false),
             DataOwner::Member { member, cluster } => (self.find_limit(ctx, member, cluster), true),
             // Only a WAL names the cluster. A database without one may be the last copy.
             DataOwner::Unknown(_) => (Some(Revision(self.checked.span.newest_revision())), false),
         };
         let Some(limit) = limit else { return Ok(None) };
-        let (stored, mut pending) = (host.read_stored_state(ctx).await?, 0);
+        let (member, mut pending) = (host.member_name().to_owned(), 0);
+        let stored = match host.read_stored_state(ctx).await {
+            Ok(stored) => stored,
+            // The WAL beside a corrupt database continues the snapshot. A state from a change log has no Raft index.
+            Err(error) => {
+                let is_snapshot = ctx.find_point_in_time(&self.args.file).is_none();
+                let index = self.checked.records.applied.consistent_index.filter(|_| is_own_log && is_snapshot);
+                let Some(index) = index else { return Err(error) };
+                let writes = host.list_pending_writes(ctx, index, &OWN_KEYS).await.unwrap_or_default();
+                return match writes.into_iter().filter(|is_other| *is_other).count() {
+                    0 => Err(error),
+                    pending => Ok(Some(MemberData { is_newer: true, revision: limit, pending, member, limit })),
+                };
+            }
+        };
         let ahead = stored.revision.0 - limit.0;
         // A database that cannot be copied has its revision all the same.
         let is_ahead = ahead > MAX_OWN_REVISIONS
@@ -114,7 +130,7 @@ impl PlannedRestore {
         }
         // Users and roles change without a revision.
         let has_newer_users = stored.auth_revision > self.checked.records.auth_revision.max(Some(1));
-        let (is_newer, member) = (is_ahead || pending > 0 || has_newer_users, host.member_name().to_owned());
+        let is_newer = is_ahead || pending > 0 || has_newer_users;
         Ok(Some(MemberData { is_newer, revision: stored.revision, pending, member, limit }))
     }
 }
