@@ -111,7 +111,7 @@ fn mistakes_are_sorted_by_position() {
 #[case("`${etcd.quorum().verdict} ${args.len()}`; print(script_path); opts.get(\"a\") ?? 1; etcd.get(\"a\")?.value")]
 #[case("import args[0] as m; m::f(1); m::X")]
 #[case("etcd.test_each([\"a\"], |row| etcd.test_echo(row.item).text).values; etcd.test_count(3).take(2).len()")]
-#[case("sleep(0.5); sleep(2); sleep(\"1s\"); exit(3); exit(args.len()); run([args[0]], #{ timeout: opts.t })")]
+#[case("sleep(0.5); sleep(2); sleep(\"1s\"); exit(3); exit(args.len()); print(run([args[0]], #{ timeout: opts.t }))")]
 #[case("let s = etcd.to_string(); type_of(etcd); etcd.type_of(); \"a\".len(); [1, 2].len")]
 #[case(
     "let given = options([\"a\", \"b...\"], #{ dry_run: false, keep: () }); given.a; options(parse_json(args[0])).dry_run"

@@ -165,7 +165,7 @@ add.call(1); //~ wrong_number_of_arguments definition: 2
 run("ls -l"); //~ type_mismatch words: array
 let row = etcd.status()[0];
 run(["echo", row.db_size]); //~ invalid_argument words
-etcd.get(row); //~ invalid_argument key is missing
+etcd.get(row); //~ type_mismatch a whole record
 etcd.keys(#{ limit: row.name }); //~ invalid_argument limit should be an integer
 etcd.defrag(#{ wait: row.db_size }); //~ invalid_argument not a size
 etcd.get(etcd.health()); //~ invalid_argument array

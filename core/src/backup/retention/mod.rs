@@ -279,7 +279,7 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
     };
     format!(
         "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump. If it lacks data, \
-         restore {}. Otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory \
+         restore {}. Otherwise delete the backups of that history, which `backup list` shows in the column history_id, and its directory \
          below `changes`",
         ends.iter().map(describe).collect::<Vec<_>>().join(" or ")
     )

@@ -158,7 +158,7 @@ fn describe_abandoned(ends: &[ValidBackup], severity: ReleaseSeverity) -> Option
         "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump"
     );
     let remedy = format!(
-        "`keys --db FILE` shows what a backup has. If the cluster lacks it, {plans} shows how to restore it; otherwise delete the backups of that history, which `backup list --columns path,history_id` shows, and its directory below `changes`"
+        "`keys --db FILE` shows what a backup has. If the cluster lacks it, {plans} shows how to restore it; otherwise delete the backups of that history, which `backup list` shows in the column history_id, and its directory below `changes`"
     );
     let finding = ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
