@@ -284,7 +284,12 @@ async fn run_change<C: ClusterChange>(
     let closures = requirements.map(|on| on.closures).unwrap_or_default();
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     if options.dry_run {
-        return Ok(report_dry_run(plan, &view, &options.allow));
+        let predict_start = |action: &ChangeAction| match action {
+            ChangeAction::AddMember(add) if ctx.predicts_result => add.predict_start(&predict_view(&plan, &view)),
+            _ => None,
+        };
+        let start = plan.actions().find_map(predict_start);
+        return Ok(ChangeReport { start, ..report_dry_run(plan, &view, &options.allow) });
     }
     // Without a quorum the lock cannot be acquired.
     let needs_lock = view.confirmed && plan.has_step(|it| it.needs_lock);
@@ -361,13 +366,13 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.
 pub(crate) fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
     let report = ChangeReport::new(&plan, view, None);
-    let after = plan.steps.iter().fold(view.clone(), |predicted, step| predicted.predict_after(&step.action));
-    let predict_start = |action: &ChangeAction| {
-        if let ChangeAction::AddMember(add) = action { add.predict_start(&after) } else { None }
-    };
-    let start = plan.actions().find_map(predict_start);
+    let after = predict_view(&plan, view);
     let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
-    ChangeReport { ok: refusals.is_empty(), refusals, start, after: QuorumReport::from_view(&after), ..report }
+    ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
+}
+
+fn predict_view(plan: &ChangePlan, view: &ClusterView) -> ClusterView {
+    plan.steps.iter().fold(view.clone(), |predicted, step| predicted.predict_after(&step.action))
 }
 
 /// Plans a change, or returns the plan of the interrupted run if all of it is done.

@@ -275,9 +275,9 @@ mod tests {
         nothing_deleted: /a b/*
           help: `history KEY`
         nothing_deleted: /a 5 b/*
-          help: `undelete --prefix '/a b/' --snapshot FILE`
+          help: `--revision` `backup list` `history --prefix '/a b/' --deleted` `undelete --prefix '/a b/' --snapshot FILE`
         compacted (revision): /a b/*
-          help: `undelete --prefix '/a b/' --snapshot /backups/a.db`
+          help: `--revision` `backup list` `history --prefix '/a b/' --deleted` `undelete --prefix '/a b/' --snapshot /backups/a.db`
         ");
     }
 }

@@ -262,14 +262,18 @@ pub(crate) async fn observe_briefly(ctx: &CallContext<'_>) -> Option<ClusterView
     profile.hosts.as_ref().filter(|_| ctx.replay().is_none())?;
     let timeout = profile.timeout.min(profile.connect_timeout) / 4;
     sleep_cancellable(ctx, timeout).await.ok()?;
-    let cluster = Cluster::new(Profile { timeout, connect_timeout: timeout, ..profile.clone() }).ok()?;
+    // Only a connection that times out before its call shows that a host is powered off.
+    let cluster = Cluster::new(Profile { timeout, connect_timeout: timeout / 2, ..profile.clone() }).ok()?;
     observe_cluster(&Arc::new(cluster), ObserveDepth::Reads).await.ok()
 }
 
 /// Returns true if two observations lead to the same evidence.
 pub(crate) fn has_same_faults(one: &ClusterView, other: &ClusterView) -> bool {
     let describe = |view: &ClusterView| {
-        let members = view.members.iter().map(|it| (it.member.clone(), view.assess_member(it), it.is_serving()));
+        let members = view
+            .members
+            .iter()
+            .map(|it| (it.member.clone(), view.assess_member(it), it.is_serving(), view.is_host_unresponsive(it)));
         (view.cluster_id, view.confirmed, view.alarms.clone(), may_differ(view), members.collect::<Vec<_>>())
     };
     describe(one) == describe(other)

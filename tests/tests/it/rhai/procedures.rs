@@ -100,7 +100,7 @@ fn check_names_the_calls_that_need_a_capability(directory: ScriptDir) {
 
 #[rstest]
 fn questions_need_a_terminal(directory: ScriptDir) {
-    directory.write("a.rhai", "let name = ask(\"Which?\"); print(`<${name}:${confirm(\"Sure?\")}>`); try { ask(\"More?\"); } catch { } print(\"went on\");");
+    directory.write("a.rhai", "let name = ask(\"Which?\"); print(`<${name}:${confirm(\"Sure?\")}>`); try { ask(\"More?\"); } catch { } print(\"went \" + \"on\");");
     let (code, out, err) = run_to_end(&mut directory.etcdsh(&["run", "a.rhai"]));
     assert!(code == 1 && out.is_empty() && err.contains("no_terminal"), "{err}");
     let mut terminal = TestTerminal::start(&directory.etcdsh(&["run", "a.rhai"]), 24, 80);

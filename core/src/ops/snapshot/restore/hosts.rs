@@ -678,7 +678,7 @@ mod tests {
           help: `--allow other_cluster` `--bump-revision`
         newer_data (file): 7 9 infra1
           help: `--allow newer_data` `cluster recover`
-        newer_data (file): 2 7 infra1
+        newer_data (file): 2 infra1
           help: `--allow newer_data` `cluster recover`
         cluster_has_run: c1 infra1 infra2
           help: `--allow data_in_use` `--initial-cluster-token` `member replace`
