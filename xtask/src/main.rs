@@ -13,6 +13,7 @@ mod program_runner;
 mod settings;
 mod setup;
 mod test;
+mod test_watchdog;
 mod tour;
 mod version;
 mod workspace;

@@ -2,13 +2,14 @@
 
 use std::ffi::OsString;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::error::{Error, Result};
 use crate::package;
 use crate::process;
 use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, format_elapsed};
+use crate::test_watchdog::run_tests;
 use crate::workspace::cargo_command;
 
 /// Arguments of cargo for each stage. Everything is built before the tests, because lints fail faster and the tests
@@ -28,6 +29,9 @@ const STAGES: [&[&str]; 6] = [
 const UNDER_LOAD: &str = "under_load";
 /// Part of the names of other tests that measure the time, and so run with those.
 const BY_THE_CLOCK: &str = "by_the_clock";
+
+/// The time without the end of any test after which the remaining ones count as hanging.
+const LONGEST_SILENCE: Duration = Duration::from_secs(600);
 
 /// Runs the stages until one fails. The tests get `args`; `--full` before them runs long tests on every version.
 pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
@@ -63,7 +67,10 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
         let line = process::command_line(&cargo);
         eprintln!("\n==> {line}");
         let started = Instant::now();
-        let result = process::run(&mut cargo);
+        let result = match stage {
+            ["test", ..] if !is_full && args.is_empty() => run_tests(&mut cargo, LONGEST_SILENCE),
+            _ => process::run(&mut cargo),
+        };
         eprintln!("<== {line}: {}", format_elapsed(started));
         result?;
         if stage == ["test", "--workspace"] && args.is_empty() {
