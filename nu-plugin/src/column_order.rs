@@ -102,9 +102,18 @@ impl ColumnOrder {
         let measured = measure_columns(&records, columns);
         let index_width = (rows.len() - 1).to_string().len();
         let rate = |order: &[&MeasuredColumn]| rate_order(order, index_width, styles);
-        let mut order: Vec<&MeasuredColumn> = measured.iter().collect();
-        while let Some(better) = find_better_order(&order, &rate) {
-            order = better;
+        let improve = |mut order| {
+            while let Some(better) = find_better_order(Vec::as_slice(&order), &rate) {
+                order = better;
+            }
+            order
+        };
+        let mut order = improve(measured.iter().collect());
+        // From the natural order, the search can miss that several columns have to make room for the problem.
+        if rate(&order) >= HIDDEN_PROBLEM {
+            let mut by_need = order.clone();
+            by_need.sort_by_key(|column| (column.hidden_cost < HIDDEN_CAUSE, column.index));
+            order = std::cmp::min_by_key(order, improve(by_need), |order| rate(order));
         }
         ColumnOrder(order.iter().map(|column| column.name).collect())
     }
@@ -433,6 +442,37 @@ mod tests {
                 shown.iter().all(|(column, width)| column.expanded.width.div_ceil(*width) <= 7),
                 "{length}: {names:?}"
             );
+        }
+    }
+
+    #[test]
+    fn cause_of_a_stopped_member_is_shown_whatever_the_latency() {
+        let (columns, text) = (columns_of("health"), |name, text| (name, Value::test_string(text)));
+        for nanoseconds in [0, 1_000, 900_900, 9_999_999, 19_999_999, 199_999_999, 1_999_999_999] {
+            let both = [
+                text("member_id", "8e9e05c52164694d"),
+                text("name", "infra1"),
+                text("endpoint", "https://127.0.0.1:12345"),
+            ];
+            let up = [
+                text("verdict", "healthy"),
+                text("state", "healthy"),
+                text("role", "follower"),
+                ("latency", Value::test_duration(nanoseconds)),
+            ];
+            let down = [
+                text("verdict", "down"),
+                text("state", "stopped"),
+                text("role", "unknown"),
+                text("error", "connection refused"),
+            ];
+            let rows = [(up, true), (down, false)].map(|(own, is_up)| {
+                build_row(columns, &[&both[..], &own, &[("reachable", Value::test_bool(is_up))]].concat())
+            });
+            let measured = measure_columns(&rows.each_ref().map(|row| row.as_record().unwrap()), columns);
+            let ColumnOrder(names) = ColumnOrder::choose(&rows, columns, &TableStyle::list_for_terminal(None));
+            let order: Vec<_> = names.iter().map(|name| measured.iter().find(|c| c.name == *name).unwrap()).collect();
+            assert!(names[..fit_folded(&order, 75).len()].contains(&"error"), "{nanoseconds}: {names:?}");
         }
     }
 
