@@ -62,6 +62,9 @@ def main [
             }
         }
         print --stderr $"found in ($found)"
+        if $state.history_id != null and $state.history_id != $states.0.history_id {
+            print --stderr 'warning: that backup is from before a restore, which may have rolled this version back. For a later one, find its deletion with `etcd history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision'
+        }
         print ($object | to json)
         return
     }

@@ -80,6 +80,9 @@ for state in [#{ path: params.backup, history_id: () }] + files {
         }
     }
     debug(`found in ${found}`);
+    if state.history_id != () && state.history_id != files[0].history_id {
+        debug("warning: that backup is from before a restore, which may have rolled this version back. For a later one, find its deletion with `history --deleted --prefix / --db BACKUP`, and pass the revision before it with --revision");
+    }
     print(object.to_json());
     exit(0);
 }

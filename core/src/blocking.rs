@@ -135,6 +135,10 @@ pub struct OperationCall<'a> {
     pub cancel: CancellationToken,
     /// True if a dry run also fills in what a real run would have created, so that a script can go on.
     pub predicts_result: bool,
+    /// Present if the closures have no real effects, so that they can be called on a recording.
+    pub simulated_runs: Option<crate::context::SimulatedRunsFn<'a>>,
+    /// Stops the closure that is running, if the caller can do that.
+    pub stop_closure: Option<crate::context::StopFn>,
 }
 
 impl<'a> OperationCall<'a> {
@@ -152,6 +156,8 @@ impl<'a> OperationCall<'a> {
             secrets: &refuse_secret,
             cancel: CancellationToken::new(),
             predicts_result: false,
+            simulated_runs: None,
+            stop_closure: None,
         }
     }
 }
@@ -178,6 +184,7 @@ impl OperationRunner {
     /// Returns the recording of a call, if it has one.
     fn find_replay(&self, spec: &OperationSpec, source: Option<&DataSource>) -> Result<Option<Replay>> {
         let replay = match (&self.replay, source) {
+            (Some(replay), Some(DataSource::Recording(path))) => replay.select_recording(path),
             (Some(replay), _) => replay.clone(),
             (None, Some(DataSource::Recording(path))) => Replay::load(path)?,
             (None, _) => return Ok(None),
@@ -226,6 +233,8 @@ impl OperationRunner {
             secrets,
             cancel,
             predicts_result,
+            simulated_runs,
+            stop_closure,
         } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
         // Below this path nothing can be read or written, so a replay neither reads nor writes local state.
@@ -265,6 +274,8 @@ impl OperationRunner {
                 output,
                 secrets,
                 predicts_result,
+                simulated_runs,
+                stop_closure,
                 new_password: OnceLock::new(),
                 resume_state: None,
                 unpacked: UnpackedFiles::default(),

@@ -23,6 +23,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::alarm::AlarmList>(),
     make_entry::<ChangeOperation<ops::alarm::AlarmDisarm>>(),
     make_entry::<ops::hash::HashOperation>(),
+    make_entry::<ops::cert::CertList>(),
     make_entry::<ops::upgrade_check::UpgradeCheck>(),
     make_entry::<ops::downgrade::DowngradeStatus>(),
     make_entry::<ops::downgrade::DowngradeValidate>(),
@@ -40,7 +41,10 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::put::PutOperation>>(),
     make_entry::<ChangeOperation<ops::delete::DeleteOperation>>(),
     make_entry::<ChangeOperation<ops::undelete::UndeleteOperation>>(),
+    make_entry::<ChangeOperation<ops::import::ImportOperation>>(),
+    make_entry::<ops::lock::LockOperation>(),
     make_entry::<ops::lease::LeaseList>(),
+    make_entry::<ChangeOperation<ops::lease::LeaseGrant>>(),
     make_entry::<ChangeOperation<ops::lease::LeaseRevoke>>(),
     make_entry::<ops::auth::AuthStatus>(),
     make_entry::<ChangeOperation<ops::auth::AuthEnable>>(),
@@ -122,6 +126,7 @@ pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("rhai: assume_alarm", "is part of the script testing API"),
     ("rhai: assume_answer", "is part of the script testing API"),
     ("rhai: assume_backup_age", "is part of the script testing API"),
+    ("rhai: assume_cluster", "is part of the script testing API"),
     ("rhai: assume_disk_full", "is part of the script testing API"),
     ("rhai: assume_down", "is part of the script testing API"),
     ("rhai: assume_no_quorum", "is part of the script testing API"),
@@ -177,7 +182,12 @@ pub const HAND_WRITTEN: &[(&str, &str)] = &[
 ];
 
 /// The parameters that take a closure, and the columns of the record that it gets.
-pub const CLOSURE_RECORDS: &[(&str, &[Column])] = &[("host", HostTask::COLUMNS), ("restart", RestartTask::COLUMNS)];
+pub const CLOSURE_RECORDS: &[(&str, &[Column])] =
+    &[("host", HostTask::COLUMNS), ("restart", RestartTask::COLUMNS), (COMMAND_PARAM, ops::lock::HeldLock::COLUMNS)];
+/// The parameter for a closure that is the caller's own work, and not a part of a change. It needs no parameter.
+pub const COMMAND_PARAM: &str = "command";
+/// The environment variables of a program in place of that closure, and their columns.
+pub const COMMAND_VARIABLES: [(&str, &str); 2] = [("ETCD_LOCK_KEY", "key"), ("ETCD_LOCK_REV", "revision")];
 
 /// Finds an operation by its name.
 pub fn find_entry(name: &str) -> Option<&'static CatalogueEntry> {
@@ -265,8 +275,6 @@ mod tests {
     #[case("lease grant", None)]
     #[case("lease keep-alive", None)]
     #[case("lease timetolive", Some("lease list"))]
-    #[case("lock", None)]
-    #[case("make-mirror", None)]
     #[case("migrate", None)]
     #[case("move-leader", Some("leader move"))]
     #[case("options", None)]

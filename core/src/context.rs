@@ -97,6 +97,21 @@ pub struct ResumeState {
 /// A closure of the caller.
 pub type ClosureFn<'a> = Box<dyn Fn(Value) -> Result<Value> + 'a>;
 
+/// Stops the closure that is running. It is called from another thread.
+pub type StopFn = Arc<dyn Fn(ClosureStop) + Send + Sync>;
+
+/// How a closure is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClosureStop {
+    /// As by Ctrl-C. Its programs get SIGTERM.
+    Interrupt,
+    /// Its programs are killed.
+    Kill,
+}
+
+/// Returns the number of programs that a test or a replay has only pretended to run.
+pub type SimulatedRunsFn<'a> = &'a dyn Fn() -> usize;
+
 /// Reads the standard input of the caller, up to a number of bytes.
 pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
 /// Asks the user for a secret. The argument describes the secret.
@@ -139,6 +154,9 @@ pub struct CallContext<'a> {
     pub(crate) secrets: SecretFn<'a>,
     /// True if a dry run also fills in what a real run would have created.
     pub(crate) predicts_result: bool,
+    /// Present if the closures have no real effects, so that they can be called on a recording.
+    pub(crate) simulated_runs: Option<SimulatedRunsFn<'a>>,
+    pub(crate) stop_closure: Option<StopFn>,
     /// New password of a user. Only the request that sets it gets it.
     pub(crate) new_password: OnceLock<SecretText>,
     /// State of the interrupted run that this call resumes.
@@ -168,6 +186,8 @@ impl<'a> CallContext<'a> {
             output: None,
             secrets: &refuse_secret,
             predicts_result: false,
+            simulated_runs: None,
+            stop_closure: None,
             new_password: OnceLock::new(),
             resume_state: None,
             unpacked: UnpackedFiles::default(),
@@ -324,6 +344,8 @@ impl CallContext<'_> {
             output: self.output,
             secrets: self.secrets,
             predicts_result: self.predicts_result,
+            simulated_runs: self.simulated_runs,
+            stop_closure: self.stop_closure.clone(),
             new_password: OnceLock::new(),
             resume_state: None,
             unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),

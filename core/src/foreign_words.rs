@@ -86,12 +86,12 @@ const COMMANDS: &[(&str, &str)] = &[
         "etcdsh does not run load tests; `doctor` checks the disks and the network under the current load",
     ),
     (
-        "lease grant,lease keep-alive,txn,lock,elect",
+        "lease keep-alive,txn,elect",
         "use etcdctl for this command; `profile env` prints the connection settings for etcdctl",
     ),
     (
         "make-mirror",
-        "to copy keys once, run `snapshot save FILE`, and `undelete --prefix PREFIX --snapshot FILE` on the other cluster",
+        "to copy keys once, save the output of `keys --prefix PREFIX` with -o jsonl, and run `import FILE` on the other cluster",
     ),
     ("version", "`status` shows the versions of the members, and `etcdsh --version` shows the version of etcdsh"),
 ];

@@ -43,7 +43,8 @@ impl OperationSpec {
 
     /// Returns the name as one identifier, for languages without spaces in names.
     pub fn to_identifier(&self) -> String {
-        self.name.replace([' ', '-'], "_")
+        // Rhai reserves the word.
+        if self.name == "import" { "import_keys".to_owned() } else { self.name.replace([' ', '-'], "_") }
     }
 }
 

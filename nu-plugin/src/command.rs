@@ -1,11 +1,16 @@
 //! Nushell commands for the operations of the catalogue.
 
+use std::io::Write;
+use std::sync::Arc;
+
 use etcdsh_core::args::Kind;
 use etcdsh_core::blocking::OperationCall;
-use etcdsh_core::context::{CancelToken, ClosureFn};
+use etcdsh_core::catalogue::COMMAND_PARAM;
+use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{Error, Result, SendState};
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::process_tree::ProcessTree;
 use etcdsh_core::text_commands::TextCommand;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::{ArgType, Closure};
@@ -13,6 +18,7 @@ use nu_protocol::{
     DynamicSuggestion, Example, HandlerGuard, IntoSpanned, LabeledError, PipelineData, ShellError, SignalAction,
     Signature, Spanned, Value as NuValue,
 };
+use rustix::process::{Signal, getppid, kill_process};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
 use crate::error::to_labeled_error;
@@ -83,6 +89,7 @@ impl OperationCommand {
         let answer = plugin.driver()?.run_call(OperationCall {
             source: source.transpose()?,
             closures: &closures,
+            stop_closure: self.entry.all_params().any(|param| param.name == COMMAND_PARAM).then(prepare_stop).flatten(),
             events: &|event| notices.show_event(event),
             secrets: &|what| {
                 notices.clear_line();
@@ -113,6 +120,20 @@ fn cancel_on_interrupt(engine: &EngineInterface, cancel: &CancelToken) -> Result
         cancel.cancel();
     }
     Ok(guard)
+}
+
+/// Returns the function that stops a closure. A plugin can do that only as Ctrl-C does, which also ends the pipeline or script.
+fn prepare_stop() -> Option<StopFn> {
+    let shell = getppid()?;
+    let programs = ProcessTree::watch(shell);
+    Some(Arc::new(move |how| {
+        if how == ClosureStop::Interrupt {
+            // Nushell would show only that it was interrupted.
+            let _ = writeln!(std::io::stderr(), "error: the lock is lost, so the closure is interrupted");
+            let _ = kill_process(shell, Signal::INT);
+        }
+        programs.signal_running(Some(if how == ClosureStop::Kill { Signal::KILL } else { Signal::TERM }));
+    }))
 }
 
 /// Wraps a closure as a callback for core. The closure gets the record as its parameter and as its input.

@@ -68,6 +68,7 @@ pub const PROTOCOL: &str = "protocol";
 pub const RECORD_DAMAGED: &str = "record_damaged";
 pub const ROW_DAMAGED: &str = "row_damaged";
 pub const SANDBOX_MEMBER_ENDED: &str = "sandbox_member_ended";
+pub const SANDBOX_STATE: &str = "sandbox_state";
 pub const SEGMENT_DAMAGED: &str = "segment_damaged";
 pub const SEGMENT_MISSING: &str = "segment_missing";
 pub const SERVER: &str = "server";

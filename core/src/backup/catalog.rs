@@ -1,7 +1,7 @@
 //! The snapshots and change logs of a location, grouped into histories, and the newest state that they can restore.
 
 use super::identity::{BackupLineage, ClusterOrigin, HistoryId};
-use super::log::spool::{SegmentSpool, list_spool_paths};
+use super::log::spool::list_spool_paths;
 use super::log::{ChangeLog, ChangeLogs, RecoveryRoute};
 use super::metadata::{
     BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp,
@@ -163,8 +163,8 @@ pub(super) fn list_recorded_sources(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnsentEvents {
     All,
-    /// A running writer is about to send its own.
-    OfStoppedWriters,
+    /// Those of a writer that has stopped, or has not been able to send them in time.
+    Overdue,
 }
 
 impl BackupCatalog {
@@ -259,11 +259,8 @@ impl BackupCatalog {
         };
         let before = list_ends(&self.logs.logs);
         for path in list_spool_paths(ctx.caller_dirs(), &self.location) {
-            if which == UnsentEvents::OfStoppedWriters && !matches!(SegmentSpool::acquire(&path), Ok(Some(_))) {
-                continue;
-            }
             for log in &mut self.logs.logs {
-                if let Err(error) = log.add_unsent(ctx, &path).await {
+                if let Err(error) = log.add_unsent(ctx, &path, which).await {
                     ctx.warn(format!("the unsent events on this host cannot be used: {}", error.to_single_line()));
                     break;
                 }

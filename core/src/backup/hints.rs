@@ -65,7 +65,7 @@ pub(crate) async fn suggest_backup_before(
     let mut catalogs =
         join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
     for catalog in catalogs.iter_mut().flatten() {
-        catalog.add_unsent(ctx, UnsentEvents::OfStoppedWriters).await;
+        catalog.add_unsent(ctx, UnsentEvents::Overdue).await;
     }
     let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
     for history in

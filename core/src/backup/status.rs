@@ -76,11 +76,22 @@ pub(crate) async fn read_backup_facts(
         .collect();
     unencrypted
         .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
-    let highest = own.iter().filter(|backup| backup.metadata.verified).max_by_key(|backup| backup.metadata.revision);
+    // The end of the cluster's own change log may be newer than the view, and proves no loss.
+    let find_end = |backup: &BackupFile| {
+        let end = catalog.find_newest_of(backup.history_id()).filter(|_| log.is_none());
+        end.map_or(backup.metadata.revision, |end| end.revision)
+    };
+    let mut histories = BTreeSet::new();
+    let ends = own
+        .iter()
+        .filter(|it| it.metadata.verified)
+        .map(|it| (if histories.insert(it.history_id()) { find_end(it) } else { it.metadata.revision }, *it));
+    let (end, highest) = ends.max_by_key(|(end, _)| *end).unzip();
+    let is_log_ahead = log.is_none() && view.newest_revision().is_some_and(|now| end > Some(now));
     let (fullest, mut abandoned) =
         (highest.map(|it| it.history_id()), list_abandoned(ctx, &catalog, newest, view).await);
     let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
-    let may_have_lost = !abandoned.is_empty() || highest.is_some_and(|backup| is_ahead(backup));
+    let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
     // The history of the newest backup may have been lost as well.
     abandoned.extend(newest.filter(|it| !abandoned.is_empty() && is_ahead(it)).map(BackupFile::history_id));
     let mut damage = [catalog.logs.problems.clone(), log.map(ChangeLog::list_missing).unwrap_or_default()].concat();
@@ -102,6 +113,7 @@ pub(crate) async fn read_backup_facts(
             && catalog.check_plaintext(view.cluster_id).is_err(),
         damage,
         fullest: None,
+        is_log_ahead,
         abandoned: Vec::new(),
     };
     let valid = select_valid_backups(own, view.cluster_id, now);

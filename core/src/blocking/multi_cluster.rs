@@ -52,6 +52,7 @@ struct SharedCall<'a> {
     args: &'a Record,
     dirs: &'a CallerDirs,
     cancel: &'a CancellationToken,
+    predicts_result: bool,
     transfers: TransferQueue,
 }
 
@@ -74,12 +75,21 @@ pub(super) fn run_on_multiple_clusters(
     mode: MultiCluster,
     selected: &[SelectedProfile],
 ) -> Result<OperationOutput> {
-    let OperationCall { entry, args, dirs, events, cancel, .. } = call;
+    let OperationCall { entry, args, dirs, events, cancel, predicts_result, .. } = call;
     if let Some(switch) = mode.single_switch.filter(|switch| args.get(switch) == Some(&Value::Bool(true))) {
         let help = "run the command once for each cluster, with `--profile`";
         return Err(BadArgument::invalid(switch, "works on one cluster at a time", help).into());
     }
-    let shared = SharedCall { runner, entry, mode, args, dirs, cancel, transfers: TransferQueue::default() };
+    let shared = SharedCall {
+        runner,
+        entry,
+        mode,
+        args,
+        dirs,
+        cancel,
+        predicts_result: *predicts_result,
+        transfers: TransferQueue::default(),
+    };
     let outcomes = match mode.pace {
         ClusterPace::Sequential => shared.run_in_turn(selected, *events),
         _ => shared.run_at_once(selected, *events),
@@ -219,6 +229,7 @@ impl SharedCall<'_> {
                 name_event(self.entry, name, event).iter().for_each(events);
             },
             cancel: self.cancel.clone(),
+            predicts_result: self.predicts_result,
             ..OperationCall::new(self.entry, args, self.dirs)
         };
         let mut value = match self.runner.run_on_one(call, ConnectionUse::Once) {

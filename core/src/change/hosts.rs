@@ -71,19 +71,40 @@ crate::record! {
     }
 }
 
-/// Passes a task to the caller's closure.
-pub(super) fn call_host_closure(
-    ctx: &CallContext<'_>,
-    closure: ClosureId,
-    task: &str,
-    name: &str,
-    member_id: Option<MemberId>,
-    start: Option<Value>,
-) -> Result<StepEffect> {
-    let start = start.unwrap_or_else(|| Value::Record(Default::default()));
-    let answer =
-        ctx.call_closure(closure, &HostTask { task: task.to_owned(), name: name.to_owned(), member_id, start })?;
-    Ok(StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() })
+/// A closure of the caller, with the record that it gets.
+pub struct ClosureCall(ClosureId, Value);
+
+impl ClosureCall {
+    pub(super) fn new(closure: ClosureId, task: &impl serde::Serialize) -> Option<Self> {
+        Some(ClosureCall(closure, crate::value::to_value(task).ok()?))
+    }
+
+    pub(super) fn for_host(
+        closures: HostClosures,
+        task: &str,
+        name: &str,
+        member_id: Option<MemberId>,
+        start: Option<Value>,
+    ) -> Option<Self> {
+        let start = start.unwrap_or_else(|| Value::Record(Default::default()));
+        Self::new(closures.host?, &HostTask { task: task.to_owned(), name: name.to_owned(), member_id, start })
+    }
+
+    /// Calls the closure. Returns nothing if its programs were only simulated: in a test, the sandbox's host driver then does the task.
+    pub(super) fn call(self, ctx: &CallContext<'_>) -> Result<Option<StepEffect>> {
+        let count_simulated = || ctx.simulated_runs.map(|count| count());
+        let (before, answer) = (count_simulated(), ctx.call_closure(self.0, &self.1)?);
+        let effect =
+            StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() };
+        Ok((count_simulated() == before).then_some(effect))
+    }
+}
+
+impl super::engine::RunningStep<'_> {
+    /// Lets the caller's closure perform an action. Returns nothing if the host driver has to do that.
+    pub(super) fn call_closure(&self, action: &impl super::actions::Action) -> Result<Option<StepEffect>> {
+        action.find_closure(self.closures, self.view).map_or(Ok(None), |closure| closure.call(self.ctx))
+    }
 }
 
 pub(super) fn require_driver(ctx: &CallContext<'_>, name: &str) -> Result<MemberDriver> {

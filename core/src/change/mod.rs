@@ -32,6 +32,7 @@ use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
+use crate::observe::edits::KeyDifference;
 use crate::observe::keys::NewValue;
 use crate::observe::members::compare_statuses;
 use crate::observe::refusal::{RefusalCode, StepRefusal};
@@ -131,6 +132,9 @@ pub struct ChangePlan {
     /// The value that the plan writes to a key.
     #[serde(skip)]
     pub new_value: Option<NewValue>,
+    /// The edits that the plan applies.
+    #[serde(skip)]
+    pub difference: Option<KeyDifference>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -159,6 +163,7 @@ impl ChangePlan {
             by_closure: false,
             refusals: Vec::new(),
             new_value: None,
+            difference: None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Observation of the keys that a change is about to write or delete, and the refusals for Kubernetes keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
@@ -89,11 +89,14 @@ pub(crate) async fn observe_keys(
     Ok((observed, items.into_iter().next()))
 }
 
-/// Reads a list of keys, and returns those that exist.
+/// Reads a list of keys, and returns those that exist, each with the revision of its last change.
 ///
 /// # Errors
 /// The cluster cannot be read, or a key is the lock of changes.
-pub(crate) async fn observe_list(ctx: &CallContext<'_>, listed: &[KeyBytes]) -> Result<(ObservedKeys, Vec<KeyBytes>)> {
+pub(crate) async fn observe_list(
+    ctx: &CallContext<'_>,
+    listed: &[KeyBytes],
+) -> Result<(ObservedKeys, BTreeMap<KeyBytes, Revision>)> {
     let (cluster, keys) = (ctx.require_cluster()?, KeySelection::List(listed.to_vec()));
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     check_not_locked(cluster, &node, &keys).await?;
@@ -101,19 +104,20 @@ pub(crate) async fn observe_list(ctx: &CallContext<'_>, listed: &[KeyBytes]) -> 
         [] => Revision(0),
         _ => node.read_range(&keys.to_probe(Revision(0)), cluster.call_deadline()).await?.revision,
     };
-    let (mut existing, mut kubernetes) = (Vec::new(), None);
+    let (mut existing, mut kubernetes) = (BTreeMap::new(), None);
     for part in listed.chunks(PARALLEL_READS) {
-        for KeyValue { key, value, .. } in read_listed_keys(cluster, &node, part, revision, false).await? {
+        for KeyValue { key, value, mod_revision, .. } in read_listed_keys(cluster, &node, part, revision, false).await?
+        {
             kubernetes = kubernetes.or(find_kubernetes_use(&key)).or(find_use_by_value(&value));
-            existing.push(KeyBytes(key));
+            existing.insert(KeyBytes(key), mod_revision);
         }
     }
     let search = KubernetesSearch { cluster, node: &node };
-    if !search.find_prefixes_of(existing.iter().map(|key| &key.0[..]), 1).await?.is_empty() {
+    if !search.find_prefixes_of(existing.keys().map(|key| &key.0[..]), 1).await?.is_empty() {
         kubernetes = Some(KubernetesUse::Object);
     }
     let (count, first) =
-        (i64::try_from(existing.len()).unwrap_or(i64::MAX), existing.iter().take(NAMED_KEYS).cloned().collect());
+        (i64::try_from(existing.len()).unwrap_or(i64::MAX), existing.keys().take(NAMED_KEYS).cloned().collect());
     Ok((ObservedKeys { revision, count, first, mod_revision: None, kubernetes }, existing))
 }
 
@@ -128,7 +132,7 @@ pub(crate) fn is_kubernetes_value(value: &[u8]) -> bool {
 }
 
 /// Returns the use by Kubernetes that a value shows.
-fn find_use_by_value(value: &[u8]) -> Option<KubernetesUse> {
+pub(crate) fn find_use_by_value(value: &[u8]) -> Option<KubernetesUse> {
     is_kubernetes_value(value).then(|| match StoredValue::parse(value) {
         StoredValue::Encrypted { .. } => KubernetesUse::Encrypted,
         _ => KubernetesUse::Object,
@@ -291,7 +295,7 @@ pub(crate) fn find_kubernetes_use(key: &[u8]) -> Option<KubernetesUse> {
 }
 
 /// Returns the use of a key below a storage prefix, or none for any other key.
-fn find_use_below(prefix: &[u8], key: &[u8]) -> Option<KubernetesUse> {
+pub(crate) fn find_use_below(prefix: &[u8], key: &[u8]) -> Option<KubernetesUse> {
     let rest = key.strip_prefix(prefix)?.strip_prefix(b"/")?;
     let part = rest.split(|byte| *byte == b'/').next().unwrap_or_default();
     let is_internal = SERVER_RESOURCES.iter().any(|resource| resource.as_bytes() == part);
@@ -386,6 +390,10 @@ pub(crate) fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<
     let (message, remedy) = match expected {
         Some(expected) if expected == count => return None,
         None if count <= MAX_WITHOUT_EXPECT => return None,
+        Some(expected) if count == 0 => (
+            format!("there are no keys to delete; the expected count is {expected}"),
+            "check the keys; if none may match, omit `--expect`".to_owned(),
+        ),
         Some(expected) => (
             format!("the command would delete {}; the expected count is {expected}", observed.describe()),
             format!("check the keys; to delete all of them, pass `--expect {count}`"),

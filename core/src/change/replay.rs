@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::ChangePlan;
 use super::actions::start_member::build_start_config;
-use super::actions::{Action, ChangeAction, RestartMember, StopMember};
+use super::actions::{Action, AddMember, ChangeAction, RestartMember, StartMember, StopMember};
+use super::hosts::HostClosures;
 use super::report::{ChangeReport, QuorumReport, StepReport};
-use crate::context::NotRecorded;
+use crate::context::{CallContext, NotRecorded};
 use crate::error::Result;
 use crate::event::StepOutcome;
 use crate::id::MemberId;
@@ -132,14 +133,33 @@ impl Replay {
     }
 
     /// Applies an approved plan, in place of the executor.
-    pub(super) fn apply_plan(&self, plan: &ChangePlan, before: &ClusterView) -> ChangeReport {
-        let (mut recording, mut report) = (self.lock(), ChangeReport::new(plan, before, None));
-        recording.facts.view.inputs.access.clone_from(&before.inputs.access);
+    ///
+    /// # Errors
+    /// A closure has failed.
+    pub(super) fn apply_plan(
+        &self,
+        ctx: &CallContext<'_>,
+        plan: &ChangePlan,
+        before: &ClusterView,
+        closures: HostClosures,
+    ) -> Result<ChangeReport> {
+        let mut report = ChangeReport::new(plan, before, None);
+        self.lock().facts.view.inputs.access.clone_from(&before.inputs.access);
         for step in &plan.steps {
-            let (outcome, detail) = match recording.to_view().find_reason_to_skip(&step.action) {
+            let view = self.lock().to_view();
+            let (outcome, detail) = match view.find_reason_to_skip(&step.action) {
                 Some(reason) => (StepOutcome::Already, reason),
                 None => (StepOutcome::Done, "predicted".to_owned()),
             };
+            if ctx.simulated_runs.is_some() && outcome == StepOutcome::Done {
+                step.action.find_closure(closures, &view).map(|closure| closure.call(ctx)).transpose()?;
+            }
+            let mut recording = self.lock();
+            if let ChangeAction::AddMember(AddMember { name, peer_urls, .. }) = &step.action
+                && !plan.has_step(|it| it.starts_process)
+            {
+                recording.added.push((name.clone(), peer_urls.clone()));
+            }
             recording.apply_step(&step.action);
             let view = &recording.facts.view;
             if let (ChangeAction::AddMember(added), Some(id)) = (&step.action, step.action.find_added_member(view)) {
@@ -148,13 +168,14 @@ impl Replay {
             }
             report.steps.push(StepReport { detail, ..StepReport::new(step, before, outcome, Duration::ZERO) });
         }
+        let mut recording = self.lock();
         if let Some(access) = recording.facts.view.inputs.access.take() {
             recording.store(super::access::USERS_AND_ROLES, Ok(access));
         }
         (report.executed, report.ok, report.after) = (true, true, QuorumReport::from_view(&recording.facts.view));
         report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
         let voters = report.describe_voters();
-        ChangeReport { summary: format!("replay of {}: {voters}; nothing was sent", plan.operation), ..report }
+        Ok(ChangeReport { summary: format!("replay of {}: {voters}; nothing was sent", plan.operation), ..report })
     }
 }
 
@@ -173,7 +194,20 @@ impl Replay {
         Ok(())
     }
 
+    /// Starts a member that was added and has not started. Returns whether there is one with this name.
+    pub fn start_added(&self, wanted: &str) -> bool {
+        let mut recording = self.lock();
+        let started: Vec<_> = recording.added.extract_if(.., |(name, _)| wanted == name).collect();
+        for (name, peer_urls) in started.iter().cloned() {
+            recording.apply_step(&StartMember { name, peer_urls }.into());
+        }
+        !started.is_empty()
+    }
+
     pub fn start_member(&self, member: &str) -> Result<()> {
+        if self.start_added(member) {
+            return Ok(());
+        }
         let (Member { id, name, .. }, mut recording) = (self.select_member(member)?, self.lock());
         if name.is_empty() || (recording.facts.view.statuses().next().is_none() && recording.former.is_empty()) {
             return Err(NotRecorded(format!(

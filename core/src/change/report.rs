@@ -224,6 +224,9 @@ record! {
         /// For membership commands, the start settings of an added member, as environment variables.
         #[role(Detail)]
         start: Option<Value>,
+        /// For `lease grant`, the ID of the lease.
+        #[role(Detail)]
+        lease_id: Option<crate::id::LeaseId>,
     }
 }
 
@@ -244,6 +247,9 @@ impl ChangeReport {
             journal: journal.map(|path| path.to_string_lossy().into_owned()),
             member_id: None,
             start: None,
+            lease_id: plan
+                .actions()
+                .find_map(|it| if let super::ChangeAction::GrantLease(grant) = it { Some(grant.id) } else { None }),
         }
     }
 

@@ -336,6 +336,9 @@ fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashResult]) -> Vec<Hash
     view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *find_hash(voter.member.id)? })).collect()
 }
 
+/// The beginning of the error in the row of a voter that has lost writes.
+pub(crate) const LACKS_REVISION: &str = "the member does not have revision";
+
 /// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision, so that a majority
 /// of such voters is found too.
 fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashResult]) -> HashReport {
@@ -380,8 +383,7 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
     let compared = |id| others().count() > 1 && others().any(|one| one.voter.member.id == id);
     let rows = view.members.iter().map(|member| match newest(member) {
         Some(newest) => {
-            let error =
-                Some(format!("the member does not have revision {}; its newest revision is {newest}", point.revision));
+            let error = Some(format!("{LACKS_REVISION} {}; its newest revision is {newest}", point.revision));
             HashRow { hash: None, hash_revision: None, error, ..build_hash_row(member, answers, false) }
         }
         None => build_hash_row(member, answers, compared(member.member.id)),

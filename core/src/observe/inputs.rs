@@ -25,9 +25,13 @@ pub struct PlanInputs {
     pub taken_down: Option<MemberId>,
     /// The result of comparing the members' data, if the plan depends on it.
     pub comparison: Option<DataComparison>,
+    /// Set if the data that the plan archives have writes that the quorum lacks.
+    pub last_copy: Option<super::refusal::StepRefusal>,
     /// The keys that the plan is about.
     pub keys: Option<ObservedKeys>,
     pub new_value: Option<NewValue>,
+    /// The edits of many keys.
+    pub difference: Option<super::edits::KeyDifference>,
     /// The action that reverts an earlier run, as a journal has it.
     pub reversal: Option<serde_json::Value>,
     /// The users and roles, if the plan changes them.

@@ -1,6 +1,7 @@
 //! What a cluster is like, and what is wrong with it. Nothing here changes a cluster, or knows the actions of a plan.
 
 pub mod diagnosis;
+pub(crate) mod edits;
 pub(crate) mod hash;
 pub(crate) mod hosts;
 pub mod inputs;

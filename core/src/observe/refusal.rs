@@ -167,7 +167,7 @@ impl RefusalCode {
     }
 }
 
-#[derive(Debug, Clone, serde::Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(into = "RefusalRow")]
 pub struct StepRefusal {
     pub code: RefusalCode,

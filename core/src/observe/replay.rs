@@ -36,6 +36,12 @@ pub(crate) struct Recording {
     /// Members as they were before they stopped or left, the newest last.
     #[serde(skip)]
     pub(crate) former: Vec<(MemberView, MemberFacts)>,
+    /// The names and peer URLs of the members that were added, and have not started.
+    #[serde(skip)]
+    pub(crate) added: Vec<(String, Vec<String>)>,
+    /// The recordings of other clusters that a test has loaded.
+    #[serde(skip)]
+    pub(crate) others: BTreeMap<PathBuf, Replay>,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -115,6 +121,17 @@ impl Replay {
 
     pub(crate) fn new(recording: Recording) -> Self {
         Replay(Arc::new(Mutex::new(recording)))
+    }
+
+    /// Adds another cluster, which calls select by this path.
+    pub fn add_recording(&self, path: &Path, other: Replay) {
+        self.lock().others.insert(path.to_owned(), other);
+    }
+
+    /// Returns the cluster that was added with this path, or else this one.
+    #[must_use]
+    pub fn select_recording(&self, path: &Path) -> Replay {
+        self.lock().others.get(path).unwrap_or(self).clone()
     }
 
     /// Returns a replay with the same state, whose changes are its own.

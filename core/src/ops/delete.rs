@@ -3,7 +3,9 @@
 use serde::Deserialize;
 
 use crate::change::actions::DeleteKeys;
+use crate::change::actions::write_keys::check_mod_revision;
 use crate::change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys};
+use crate::key_rows::{KeyRow, RowInput};
 use crate::observe::keys::{ObservedKeys, label_key};
 use crate::ops::prelude::*;
 use crate::ops::put::read_input;
@@ -26,6 +28,12 @@ args! {
         file: Option<PathBuf>,
         /// Read the keys from standard input, one per line. Only available on the command line.
         stdin: bool,
+        /// Delete the key only if it still has this mod_revision.
+        mod_revision: Option<i64>,
+        /// Rows of `keys` to delete, in a script. Nothing is deleted unless each key still has the mod_revision of its row.
+        rows: Option<Vec<KeyRow>>,
+        /// File with such rows, in JSON or JSON Lines.
+        rows_file: Option<PathBuf>,
         /// Expected number of keys to delete. Required for more than 10 keys; a dry run shows the number.
         expect: Option<i64>,
         /// Save a snapshot first, so that the keys can be restored even after a compaction.
@@ -57,14 +65,23 @@ impl ClusterChange for DeleteOperation {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-        if args.keys.is_some() || args.file.is_some() || args.stdin {
+        if args.mod_revision.is_some() && args.key.is_none() {
+            let help = "for several keys, pass their rows with `--rows-file`";
+            return Err(BadArgument::invalid("mod_revision", "applies only to a single key", help).into());
+        }
+        if args.keys.is_some() || args.file.is_some() || args.stdin || args.rows.is_some() || args.rows_file.is_some() {
             return prepare_list(ctx, view, args).await;
         }
         let keys = select_keys(args.key.clone(), args.prefix.clone())?;
         let (observed, _) = observe_keys(ctx, &keys).await?;
+        if let Some(key) = args.key.as_ref().filter(|_| ctx.resume_state().is_none() || observed.count > 0) {
+            check_mod_revision(key, args.mod_revision, observed.mod_revision)?;
+        }
         check_deleted_size(ctx, view, &keys, observed.revision).await?;
+        // The interrupted run has deleted them.
+        let expect = args.expect.filter(|_| ctx.resume_state().is_none() || observed.count > 0);
         view.inputs.keys = Some(observed);
-        Ok(args)
+        Ok(Args { expect, ..args })
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
@@ -76,13 +93,13 @@ impl ClusterChange for DeleteOperation {
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if let KeySelection::List(_) = keys {
             // A resumed run finds the keys in the step.
-            plan = plan.with_resume_argument("keys", Value::List(Vec::new()));
+            plan = plan.with_resume_argument("keys", Value::List(Vec::new())).with_resume_argument("rows", Value::Null);
         }
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
+        plan.refusals.extend(refuse_unexpected_count(observed, args.expect));
         if observed.count == 0 {
             return Ok(plan);
         }
-        plan.refusals.extend(refuse_unexpected_count(observed, args.expect));
         if args.snapshot_first {
             let action = SaveSnapshot { path: None, except: None };
             plan = plan.with_step(action, "keep a copy of the deleted keys that survives a compaction");
@@ -94,8 +111,13 @@ impl ClusterChange for DeleteOperation {
 /// Reads a list, and leaves its existing keys in the arguments.
 async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
     let Some(state) = ctx.resume_state() else {
-        let listed = read_list(ctx, &args)?;
-        let (observed, existing) = observe_list(ctx, &listed).await?;
+        let revisions = read_revisions(&args)?;
+        let listed = read_list(ctx, &args, &revisions)?;
+        let (observed, found) = observe_list(ctx, &listed).await?;
+        revisions
+            .iter()
+            .try_for_each(|(key, expected)| check_mod_revision(key, Some(*expected), found.get(key).copied()))?;
+        let existing: Vec<_> = found.into_keys().collect();
         if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
             let (missing, first) = (listed.len() - existing.len(), label_key(&first.0));
             let message = format!(
@@ -116,11 +138,26 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
     let (observed, existing) = observe_list(ctx, &listed).await?;
     let expect = Some(observed.count);
     view.inputs.keys = Some(ObservedKeys { revision, ..observed });
-    Ok(Args { keys: Some(existing), expect, ..args })
+    Ok(Args { keys: Some(existing.into_keys().collect()), expect, ..args })
+}
+
+/// Returns the mod_revision of each row.
+fn read_revisions(args: &Args) -> Result<BTreeMap<KeyBytes, i64>> {
+    let (mut revisions, file) = (BTreeMap::new(), args.rows_file.clone().map(RowInput::File));
+    let Some(input) = args.rows.clone().map(RowInput::Rows).or(file) else { return Ok(revisions) };
+    input.read_rows(|KeyRow { key, mod_revision, .. }| {
+        let problem = || format!("has no mod_revision for {}", label_key(&key.0));
+        let revision = mod_revision
+            .ok_or_else(|| BadArgument::invalid("rows", problem(), "keep that column, or pass only the keys"))?;
+        // Of two readings of a key, the older one decides.
+        revisions.entry(key).and_modify(|known: &mut i64| *known = revision.min(*known)).or_insert(revision);
+        Ok(())
+    })?;
+    Ok(revisions)
 }
 
 /// Returns the listed keys, sorted and deduplicated. Spaces are part of a key, and empty lines are skipped.
-fn read_list(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<KeyBytes>> {
+fn read_list(ctx: &CallContext<'_>, args: &Args, rows: &BTreeMap<KeyBytes, i64>) -> Result<Vec<KeyBytes>> {
     let argument = if args.stdin {
         "stdin"
     } else if args.file.is_some() {
@@ -128,13 +165,22 @@ fn read_list(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<KeyBytes>> {
     } else {
         "keys"
     };
-    let given = [args.key.is_some(), args.prefix.is_some(), args.keys.is_some(), args.file.is_some(), args.stdin];
+    let given = [
+        args.key.is_some(),
+        args.prefix.is_some(),
+        args.keys.is_some(),
+        args.file.is_some(),
+        args.stdin,
+        args.rows.is_some(),
+        args.rows_file.is_some(),
+    ];
     if given.into_iter().filter(|given| *given).count() > 1 {
-        let help = "pass only one of a key, `--prefix`, `--keys`, `--file` and `--stdin`";
+        let help = "pass only one of a key, `--prefix`, `--keys`, `--file`, `--stdin` and rows";
         return Err(BadArgument::invalid(argument, "cannot be combined with another way to select keys", help).into());
     }
     let mut keys = match &args.keys {
         Some(keys) => keys.clone(),
+        None if args.rows.is_some() || args.rows_file.is_some() => rows.keys().cloned().collect(),
         None => {
             let bytes = read_input(ctx, args.file.as_deref(), "keys")?;
             let bytes = bytes
@@ -207,7 +253,18 @@ mod tests {
         let prefix = Some(KeyBytes(b"/app/".to_vec()));
         let plan = DeleteOperation::plan(
             &view,
-            Args { key: None, prefix, keys: None, file: None, stdin: false, expect, snapshot_first: false },
+            Args {
+                key: None,
+                prefix,
+                keys: None,
+                file: None,
+                stdin: false,
+                mod_revision: None,
+                rows: None,
+                rows_file: None,
+                expect,
+                snapshot_first: false,
+            },
         )?;
         Ok(approve_plan(plan, &view, &[]).map_err(Error::from)?.plan().clone())
     }
@@ -224,5 +281,6 @@ mod tests {
         assert_eq!(plan(12, None).unwrap_err().code(), RefusalCode::UnexpectedCount.word());
         assert_eq!(plan(12, Some(-1)).unwrap_err().code(), "invalid_argument");
         assert_eq!((plan(10, None).unwrap().steps.len(), plan(0, None).unwrap().steps.len()), (1, 0));
+        assert_eq!(plan(0, Some(12)).unwrap_err().code(), RefusalCode::UnexpectedCount.word());
     }
 }

@@ -1,11 +1,11 @@
-//! The operations `lease list` and `lease revoke`.
+//! The operations `lease list`, `lease grant` and `lease revoke`.
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 
 use super::prelude::*;
-use crate::change::actions::RevokeLease;
 use crate::change::actions::revoke_lease::{LeaseNotFound, observe_lease};
+use crate::change::actions::{GrantLease, RevokeLease};
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::rpc::LiveLease;
 
@@ -98,6 +98,58 @@ impl Operation for LeaseList {
             Ok(())
         })
         .await
+    }
+}
+
+args! {
+    pub struct GrantArgs(
+        /// Time to live, in whole seconds. etcd raises one that is shorter than about two seconds.
+        ttl: ElapsedTime,
+    ) {
+        /// Lease ID in hex; by default a random one.
+        id: Option<LeaseId>,
+    }
+}
+
+pub(crate) struct LeaseGrant;
+
+impl ClusterChange for LeaseGrant {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "lease grant",
+        summary: "Create a lease, for keys that expire.",
+        details: "The column `lease_id` has the ID for `put --lease`. Nothing renews the lease, so its keys are deleted when \
+                  the time has passed.",
+        search: &["etcdctl", "ttl", "expire", "create"],
+        examples: &[example!("Create a lease for ten minutes", ttl = "10min")],
+        ..changes(Capability::Write)
+    };
+    type Args = GrantArgs;
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: GrantArgs) -> Result<GrantArgs> {
+        if args.ttl.to_duration() < Duration::from_secs(1) {
+            return Err(BadArgument::invalid("ttl", "is less than a second", "pass a duration such as 60s").into());
+        }
+        // etcd reads an ID as a signed number, and chooses one itself for 0.
+        let id = args.id.unwrap_or_else(|| LeaseId((crate::random::random_number() >> 1).max(1)));
+        let lease = view.inputs.lease.insert(observe_lease(ctx.require_cluster()?, id).await?);
+        if id.0 == 0 || lease.keys.is_some() && ctx.resume_state().is_none() {
+            return Err(BadArgument::invalid(
+                "id",
+                "is not available",
+                "omit it, or pass one that `lease list` does not show",
+            )
+            .into());
+        }
+        Ok(GrantArgs { id: Some(id), ..args })
+    }
+
+    fn plan(view: &ClusterView, GrantArgs { ttl, id }: GrantArgs) -> Result<ChangePlan> {
+        let id = id.ok_or_else(|| Error::internal("the lease has no ID"))?;
+        let plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("id", id.to_string());
+        Ok(plan.with_step(
+            GrantLease { id, seconds: ttl.to_duration().as_secs() },
+            format!("it expires after {}", ttl.to_words()),
+        ))
     }
 }
 

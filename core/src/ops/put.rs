@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 
 use crate::change::actions::PutKey;
-use crate::change::actions::write_keys::refuse_large_value;
+use crate::change::actions::write_keys::{check_mod_revision, refuse_large_value};
 use crate::change::observe_keys::{is_kubernetes_value, refuse_kubernetes_key};
 use crate::context::ResumeState;
 use crate::observe::keys::KubernetesUse;
@@ -32,6 +32,8 @@ args! {
         stdin: bool,
         /// ID of a lease to attach, in hex. The key is deleted when the lease expires.
         lease: Option<LeaseId>,
+        /// Write only if the key still has this mod_revision; 0 if it must not exist.
+        mod_revision: Option<i64>,
         /// Save a snapshot first, so that the old value can be restored even after a compaction.
         snapshot_first: bool,
     }
@@ -78,7 +80,7 @@ impl ClusterChange for PutOperation {
         }
         let is_done = match ctx.resume_state() {
             Some(state) => is_resumed_write_done(state, &keys, current.as_ref(), &value)?,
-            None => false,
+            None => check_mod_revision(&args.key, args.mod_revision, observed.mod_revision).map(|()| false)?,
         };
         view.inputs.keys = Some(observed);
         view.inputs.new_value = (!is_done).then(|| NewValue { value: value.into(), lease: args.lease });
@@ -230,7 +232,7 @@ mod tests {
 
     fn build_args(key: &str) -> Args {
         let (key, value) = (KeyBytes(key.as_bytes().to_vec()), Some(KeyBytes(b"secret".to_vec())));
-        Args { key, value, file: None, stdin: false, lease: None, snapshot_first: true }
+        Args { key, value, file: None, stdin: false, lease: None, mod_revision: None, snapshot_first: true }
     }
 
     #[test]

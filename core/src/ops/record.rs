@@ -104,6 +104,8 @@ impl Operation for RecordOperation {
             facts,
             answers: Default::default(),
             former: Vec::new(),
+            added: Vec::new(),
+            others: Default::default(),
         };
         record_backups(ctx, &mut recording, directory).await;
         record_plan_inputs(ctx, &mut recording).await;

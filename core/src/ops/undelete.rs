@@ -41,7 +41,7 @@ impl ClusterChange for UndeleteOperation {
                   The keys are written in transactions of up to 128 keys each, and an interrupted run can be \
                   resumed.\n\n\
                   Kubernetes objects are refused; recreate them through the API server.",
-        search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate", "import", "make-mirror"],
+        search: &["restore", "recover", "deleted", "undo", "history", "copy", "migrate"],
         reads_backup: true,
         read_at: &["snapshot"],
         examples: &[
@@ -95,6 +95,11 @@ impl ClusterChange for UndeleteOperation {
             ctx.warn(format!(
                 "neither the cluster nor the chosen state has {}; choose a state from before the deletion. {}",
                 keys.label(),
+                suggest_earlier_state(&keys)
+            ));
+        } else if missing.count == 0 && args.snapshot.is_some() && ctx.resume_state().is_none() {
+            ctx.warn(format!(
+                "the chosen state has no key that the cluster lacks; if keys are missing, choose a state from before their deletion. {}",
                 suggest_earlier_state(&keys)
             ));
         }

@@ -54,7 +54,9 @@ impl CommandRunner {
         let cluster = match (self.recording.clone(), options.sandbox) {
             (Some(_), true) => return Err("--replay and --sandbox cannot be used together".to_owned()),
             (Some((recording, _)), false) => recording,
-            (None, true) => SimulatedCluster::Sandbox,
+            (None, true) => {
+                SimulatedCluster::Sandbox(options.etcd.iter().map(|etcd| ("etcd", etcd.as_str().into())).collect())
+            }
             (None, false) => SimulatedCluster::None,
         };
         // Without a recording, these would write and delete real files.
@@ -166,7 +168,9 @@ impl CommandRunner {
             other => other.clone(),
         };
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
-        session.begin_simulation(Simulation::new(cluster, true, collect_lines(printed)), true);
+        let start = if let SimulatedCluster::Sandbox(args) = &cluster { args.clone() } else { Record::new() };
+        let simulation = Simulation::new(cluster, true, collect_lines(printed));
+        session.begin_simulation(Arc::clone(&simulation), true);
         let interpreter = Interpreter::new(Arc::clone(&session));
         let format = |report: &FailureReport| interpreter.format_report(report, false);
         let on_sandbox = |operation: &str, args: Record, cancel: CancelToken| {
@@ -175,8 +179,7 @@ impl CommandRunner {
             let done = if setting.options.sandbox { run_on_sandbox(&session, operation, args, cancel) } else { Ok(()) };
             done.map_err(|error| format(&FailureReport::from_core_error(&error, &translate_text)))
         };
-        let etcd = setting.options.etcd.iter().map(|etcd| ("etcd", etcd.as_str().into())).collect();
-        let ended = on_sandbox("sandbox start", etcd, self.interrupt.stop_token()).and_then(|()| {
+        let ended = on_sandbox("sandbox start", start, self.interrupt.stop_token()).and_then(|()| {
             call_test(&interpreter, test).map_err(|failure| {
                 let exited = FailureReport::from_message("the test called exit before it finished").with_help(
                     "to test a script that calls exit, use run_script(path) and check the exit_code of the result",
@@ -184,7 +187,11 @@ impl CommandRunner {
                 format(&interpreter.describe_failure(failure).unwrap_or(exited))
             })
         });
-        ended.and(on_sandbox("sandbox stop", Record::new(), CancelToken::new()))
+        let others = simulation.list_others().into_iter().map(|name| [("name", name.into())].into_iter().collect());
+        others
+            .chain([Record::new()])
+            .map(|args| on_sandbox("sandbox stop", args, CancelToken::new()))
+            .fold(ended, Result::and)
     }
 }
 

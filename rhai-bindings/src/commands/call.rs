@@ -14,7 +14,8 @@ use etcdsh_core::value::Record;
 
 use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY, has_verdict};
 use super::monitor::CallReadings;
-use super::params::ParamGroup;
+use super::own_command::OwnCommand;
+use super::params::{ParamGroup, read_own_command};
 use super::template::CommandTemplate;
 use crate::render::result_output::OutputFormat;
 
@@ -38,6 +39,8 @@ pub struct CliCall {
     pub args: Record,
     /// Command lines that are used instead of closures, indexed by `Value::Closure`.
     pub templates: Vec<CommandTemplate>,
+    /// The command that is the caller's own work. It is the only closure of its call.
+    pub command: Option<OwnCommand>,
     /// Settings that select the cluster or file.
     pub connection: Record,
     /// True if it works on multiple clusters.
@@ -129,6 +132,7 @@ impl CliCall {
             entry,
             args,
             templates: templates.iter().map(|text| CommandTemplate::parse(text)).collect::<Result<_, _>>()?,
+            command: read_own_command(matches, entry.all_params()),
             is_multi_cluster: selects_multiple_clusters(&connection),
             connection,
             output,

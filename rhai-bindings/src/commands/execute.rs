@@ -95,6 +95,14 @@ impl CliRunner<'_> {
     pub fn run(&self, call: &CliCall, source: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
         call.check_selection()?;
         call.templates.iter().try_for_each(|template| template.check_program(self.session))?;
+        call.command.iter().try_for_each(|command| command.check_program(self.session))?;
+        let (_scope, stop_closure) = call.command.as_ref().map(|_| self.session.interrupt.begin_scope()).unzip();
+        let own = call.command.iter().map(|command| -> ClosureFn<'_> {
+            Box::new(move |record| {
+                self.output.erase_progress();
+                command.run(self.session, &record)
+            })
+        });
         let closures = call
             .templates
             .iter()
@@ -110,7 +118,8 @@ impl CliRunner<'_> {
                 .then(source)
                 .transpose()?
                 .inspect(|source| call.readings.record_source(source)),
-            closures: &closures.collect::<Vec<_>>(),
+            closures: &closures.chain(own).collect::<Vec<_>>(),
+            stop_closure,
             events: &|event| {
                 if let OperationEvent::Reading(reading) = event {
                     call.readings.add_reading(reading);
@@ -153,6 +162,8 @@ impl CliRunner<'_> {
         out: &mut dyn Write,
     ) -> std::result::Result<i32, CliFailure> {
         match data {
+            // The command has had the output.
+            _ if let Some(code) = call.command.as_ref().and_then(|command| command.exit_code()) => Ok(code),
             ResultData::Value(value) if call.is_monitored() => self.write_monitored(call, value, layout, out),
             data => self.write_formatted(call, (call.output, call.quiet), data, layout, out),
         }

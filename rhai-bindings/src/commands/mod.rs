@@ -9,6 +9,7 @@ pub mod grammar;
 mod help;
 pub mod monitor;
 pub mod output;
+mod own_command;
 pub mod params;
 pub mod parse;
 pub mod template;

@@ -8,11 +8,13 @@ use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter};
 use etcdsh_core::args::{BadArgument, Kind, Param};
+use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::spec::{OperationSpec, OperationTarget};
 use etcdsh_core::text_commands::parse_value;
 use etcdsh_core::value::{Record, Value};
 
 use super::help::CONNECTION_HEADING;
+use super::own_command::OwnCommand;
 use crate::render::cli_syntax::translate_text;
 
 /// A suggested value and its description.
@@ -73,6 +75,7 @@ impl ParamGroup {
         let arg = if param.positional { arg } else { arg.long(param.name.replace('_', "-")) };
         let arg = match param.kind {
             Kind::Bool => arg.action(ArgAction::SetTrue),
+            Kind::Closure if param.name == COMMAND_PARAM => arg.num_args(1..).value_parser(ValueParser::os_string()),
             Kind::List(_) => arg.action(ArgAction::Append).value_parser(ValueParser::os_string()),
             _ => arg.action(ArgAction::Set).value_parser(ValueParser::os_string()),
         };
@@ -117,12 +120,21 @@ impl ParamGroup {
     }
 }
 
+/// Reads the command that is the caller's own work, if the operation takes one.
+pub(super) fn read_own_command(
+    matches: &ArgMatches,
+    mut params: impl Iterator<Item = &'static Param>,
+) -> Option<OwnCommand> {
+    let id = ParamGroup::Operation.argument_id(params.find(|param| param.name == COMMAND_PARAM)?);
+    OwnCommand::from_words(matches.get_many::<OsString>(&id)?.cloned())
+}
+
 /// The option that takes the command line in every operation that has one.
 const HOST: &str = "host";
 
 /// Builds that option for an operation that takes its command line by position.
 pub(super) fn build_host_option(param: &Param) -> Option<Arg> {
-    (param.positional && param.kind == Kind::Closure).then(|| {
+    (param.positional && param.kind == Kind::Closure && param.name != COMMAND_PARAM).then(|| {
         let option = Arg::new(HOST).long(HOST).value_name("COMMAND").value_parser(ValueParser::os_string());
         option.conflicts_with(ParamGroup::Operation.argument_id(param)).help("Same as the COMMAND argument")
     })
@@ -139,6 +151,7 @@ fn flatten(values: Vec<Value>) -> Value {
 
 fn read_value(param: &Param, text: &OsStr, templates: &mut Vec<String>) -> Result<Value, BadArgument> {
     match (param.kind, text.to_str()) {
+        (Kind::Closure, _) if param.name == COMMAND_PARAM => Ok(Value::Closure(0)),
         (Kind::Closure, Some(text)) => {
             templates.push(text.to_owned());
             Ok(Value::Closure(templates.len() - 1))
@@ -219,7 +232,7 @@ fn choose_value_name(group: ParamGroup, spec: Option<&OperationSpec>, param: &Pa
 /// Returns the help text of a parameter.
 fn describe(param: &Param) -> String {
     let mut text = translate_text(param.trimmed_doc()).trim_end_matches('.').to_owned();
-    if param.kind == Kind::Closure {
+    if param.kind == Kind::Closure && param.name != COMMAND_PARAM {
         text.push_str(
             ". The command runs without a shell, and placeholders such as {name} and {member_id} are replaced",
         );

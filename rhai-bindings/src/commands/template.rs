@@ -47,9 +47,8 @@ impl CommandTemplate {
     /// # Errors
     /// There is no such program.
     pub fn check_program(&self, session: &ScriptSession) -> std::result::Result<(), BadArgument> {
-        let (program, dirs) = (self.line.program(), &session.setup.dirs);
-        let is_path = program.contains('/') && dirs.absolute_path(program).is_file();
-        if is_path || program.contains('{') || dirs.programs.iter().any(|directory| directory.join(program).is_file()) {
+        let program = self.line.program();
+        if program.contains('{') || is_program(program, session) {
             return Ok(());
         }
         let help =
@@ -87,12 +86,18 @@ impl CommandTemplate {
     }
 }
 
+pub(crate) fn is_program(program: &str, session: &ScriptSession) -> bool {
+    let dirs = &session.setup.dirs;
+    program.contains('/') && dirs.absolute_path(program).is_file()
+        || dirs.programs.iter().any(|directory| directory.join(program).is_file())
+}
+
 fn start_variables(record: &Record) -> Vec<(&str, String)> {
     let start = record.get("start").and_then(Value::as_record).into_iter().flat_map(Record::iter);
     start.map(|(name, value)| (name, format_field(value))).collect()
 }
 
-fn format_field(value: &Value) -> String {
+pub(super) fn format_field(value: &Value) -> String {
     match value {
         Value::List(items) => items.iter().map(format_field).collect::<Vec<_>>().join(","),
         Value::Int(number) => number.to_string(),

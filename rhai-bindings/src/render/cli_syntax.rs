@@ -35,7 +35,9 @@ pub fn format_command(command: &TextCommand<'_>) -> String {
             words.push(format!("--{}", param.name.replace('_', "-")));
         }
         // A switch has no value, and neither has an option that is only named.
-        if !matches!(value, Value::Bool(true) | Value::Null) {
+        if param.name == etcdsh_core::catalogue::COMMAND_PARAM && matches!(value, Value::Closure(_)) {
+            words.push("true".to_owned());
+        } else if !matches!(value, Value::Bool(true) | Value::Null) {
             words.push(shell_words::quote(&format_value(value)).into_owned());
         }
     }

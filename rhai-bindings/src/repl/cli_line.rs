@@ -29,7 +29,11 @@ pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l s
     // In Rhai, a variable is followed by an operator.
     let has_argument = rest.starts_with("--") || !matches!(split_name(rest).0, "" | "in");
     let is_variable = scope.contains(word) && stripped.is_none() && !has_argument;
-    (is_known && !is_variable && !is_method && !rest.starts_with(['=', '(', '[', ';'])).then_some(command)
+    let is_statement = word == "import"
+        && stripped.is_none()
+        && (rest.is_empty() || rest.starts_with(['"', '`']) || rest.contains(" as ") || rest.ends_with(';'));
+    (is_known && !is_variable && !is_statement && !is_method && !rest.starts_with(['=', '(', '[', ';']))
+        .then_some(command)
 }
 
 /// Splits the name of a variable from the start of a text. It is empty if there is none.

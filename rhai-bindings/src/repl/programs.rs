@@ -18,6 +18,7 @@ use etcdsh_core::units::{escape_json, escape_text};
 use super::cli_line::{expand_words, split_name, to_word};
 use super::input::Destination;
 use super::{InputResult, InputStop, InteractiveShell};
+use crate::commands::template::is_program;
 use crate::render::display::TextLayout;
 use crate::render::result_output::OutputFormat;
 use crate::terminal::typeahead::OriginalTerminal;
@@ -164,6 +165,12 @@ impl InteractiveShell<'_> {
                 TargetWriter::Text(Vec::new())
             }
             Destination::Pipe(line) => {
+                let word = line.split_whitespace().next().unwrap_or_default();
+                let is_of_nushell = ["where", "select", "sort-by", "each", "get", "first", "length"].contains(&word);
+                if is_of_nushell && !is_program(word, &self.interpreter.session) {
+                    let help = "| passes the result to a program, as in `status | jq .`; to filter rows here, use Rhai: etcd.status().filter(|row| row.lag > 0)";
+                    return self.fail(&format!("{word} is a command of Nushell\n  = help: {help}"));
+                }
                 TargetWriter::Pipe { command: Box::new(self.build_command(line)?), running: None }
             }
             Destination::File { path, appends } => {

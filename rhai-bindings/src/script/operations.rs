@@ -8,6 +8,7 @@ use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::blocking::OperationCall;
+use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
@@ -95,14 +96,21 @@ fn run_operation(
         session.debug(&format!("dry run: {function} runs anyway, because it changes only local files or sandboxes"));
     }
     let closures = closures.into_inner();
+    // Without a closure there is nothing to stop.
+    let (_scope, stop_closure) = (!closures.is_empty()).then(|| session.interrupt.begin_scope()).unzip();
     let closures: Vec<ClosureFn<'_>> = closures.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
     let source = entry
         .spec
         .needs_source(&args, cluster.is_multi_cluster(&Record::new()))
         .then(|| cluster.resolve_source())
         .transpose()?;
+    let simulation = session.simulation();
+    simulation.filter(|_| capability != Capability::Sandbox).map(|it| it.start_added(session)).transpose()?;
+    let count_runs = || simulation.map_or(0, |simulation| simulation.count_runs());
     let answer = session.driver()?.run_call(OperationCall {
-        source,
+        source: source.clone(),
+        simulated_runs: simulation.is_some().then_some(&count_runs),
+        stop_closure,
         closures: &closures,
         events: &*session.setup.events,
         secrets: &|what| read_secret(&session.interrupt, what),
@@ -111,7 +119,10 @@ fn run_operation(
         ..OperationCall::new(entry, args, &session.setup.dirs)
     })?;
     Ok(match answer {
-        OperationOutput::Value(value) => to_dynamic(value),
+        OperationOutput::Value(value) => {
+            simulation.zip(source).into_iter().for_each(|(simulation, source)| simulation.note_result(source, &value));
+            to_dynamic(value)
+        }
         OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.spec.name, stream)),
     })
 }
@@ -156,16 +167,20 @@ fn closure_callback<'a>(
     callback: &'a FnPtr,
 ) -> ClosureFn<'a> {
     Box::new(move |record| {
-        let result = callback.call_within_context::<Dynamic>(ctx, (to_dynamic(record),));
-        let value = result.map_err(|thrown| match thrown.unwrap_inner() {
-            EvalAltResult::ErrorFunctionNotFound(name, _) if name.starts_with(callback.fn_name()) => {
-                ClosureArityError(entry.spec.to_identifier()).into()
+        let has_other_arity = |thrown: &EvalAltResult| matches!(thrown.unwrap_inner(), EvalAltResult::ErrorFunctionNotFound(name, _) if name.starts_with(callback.fn_name()));
+        let result = match callback.call_within_context::<Dynamic>(ctx, (to_dynamic(record),)) {
+            Err(thrown) if has_other_arity(&thrown) && entry.all_params().any(|param| param.name == COMMAND_PARAM) => {
+                callback.call_within_context(ctx, ())
             }
+            result => result,
+        };
+        let value = result.map_err(|thrown| match () {
+            () if has_other_arity(&thrown) => ClosureArityError(entry.spec.to_identifier()).into(),
             // Report the state of the change, as for any other interruption.
-            _ if matches!(StopReason::find_in_error(&thrown), Some(StopReason::Interrupted(_))) => {
+            () if matches!(StopReason::find_in_error(&thrown), Some(StopReason::Interrupted(_))) => {
                 CallInterrupted.into()
             }
-            _ => Error::from_closure(thrown.to_string(), thrown),
+            () => Error::from_closure(thrown.to_string(), thrown),
         })?;
         // A returned closure would outlive this call, so only data is accepted.
         ArgumentClosures::default().read_argument(CLOSURE_RESULT, value)

@@ -17,7 +17,7 @@ use crate::script::session::ScriptSession;
 use crate::script::webhook::AnyValue;
 
 /// Time between SIGTERM and SIGKILL for a program that is stopped.
-const TERMINATION_GRACE: Duration = Duration::from_secs(5);
+pub(crate) const TERMINATION_GRACE: Duration = Duration::from_secs(5);
 
 args! {
     /// Arguments of `run`.

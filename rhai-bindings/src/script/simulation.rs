@@ -1,6 +1,8 @@
-//! A session without side effects, for `--replay` and for tests. It can reach one recording or one sandbox, and no
+//! A session without side effects, for `--replay` and for tests. It can reach only its recordings or its sandboxes, and no
 //! other cluster. Programs, webhooks and file writes are recorded instead of executed.
 
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,7 +10,9 @@ use etcdsh_core::Replay;
 use etcdsh_core::args::{Args, BadArgument};
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
+use etcdsh_core::codes;
 use etcdsh_core::context::CancelToken;
+use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, ErrorInfo, Result};
 use etcdsh_core::rpc::AlarmKind;
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
@@ -26,8 +30,8 @@ use crate::script::webhook::WebhookUrl;
 pub enum SimulatedCluster {
     /// A recording, and its path as the user gave it.
     Recording(Replay, Value),
-    /// The sandbox with the default name, in the session's own state directory.
-    Sandbox,
+    /// The sandbox with the default name, in the session's own state directory, and the arguments that it was started with.
+    Sandbox(Record),
     /// Tests of functions that need no cluster.
     None,
 }
@@ -42,13 +46,28 @@ pub struct Simulation {
     effects: Mutex<Vec<Record>>,
     /// The results for the next calls of these functions.
     answers: Mutex<Vec<(String, Value)>>,
+    /// The number of simulated programs that have succeeded.
+    runs: AtomicUsize,
+    /// The profile names of further clusters.
+    others: Mutex<Vec<String>>,
+    added: Mutex<Vec<AddedMember>>,
+}
+
+/// A member that was added. It starts once the script has run a program, which stands for the command that starts etcd.
+struct AddedMember {
+    cluster: DataSource,
+    name: String,
+    initial_cluster: Value,
+    earlier_runs: usize,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 enum SimulationError {
     #[error("a replay or a test cannot connect to another cluster")]
     #[info(code = "not_recorded")]
-    #[help("use the predefined variable `etcd`, or connect with the profile that the recording was made with")]
+    #[help(
+        "use the predefined variable `etcd` or the profile of the recording, or add a cluster with assume_cluster(NAME)"
+    )]
     OtherCluster,
     #[error("{0} requires a recording")]
     #[info(code = "no_recording")]
@@ -77,7 +96,57 @@ fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Simulation {
     pub fn new(cluster: SimulatedCluster, is_test: bool, notify: PrintFn) -> Arc<Self> {
-        Arc::new(Simulation { cluster, is_test, notify, effects: Mutex::default(), answers: Mutex::default() })
+        let (effects, answers, runs, others, added) = Default::default();
+        Arc::new(Simulation { cluster, is_test, notify, effects, answers, runs, others, added })
+    }
+
+    pub fn count_runs(&self) -> usize {
+        self.runs.load(Ordering::Relaxed)
+    }
+
+    /// Returns the names of the clusters that a test has added.
+    pub fn list_others(&self) -> Vec<String> {
+        lock(&self.others).clone()
+    }
+
+    /// Remembers the member whose start settings a result has, if it has any.
+    pub fn note_result(&self, cluster: DataSource, result: &Value) {
+        let result = result.as_record().filter(|result| result.get("executed") == Some(&Value::Bool(true)));
+        let Some(start) = result.and_then(|result| result.get("start")?.as_record()) else { return };
+        if let (Some(Value::Text(name)), Some(initial_cluster)) =
+            (start.get("ETCD_NAME").cloned(), start.get("ETCD_INITIAL_CLUSTER").cloned())
+        {
+            lock(&self.added).push(AddedMember { cluster, name, initial_cluster, earlier_runs: self.count_runs() });
+        }
+    }
+
+    /// Starts the members after whose addition the script has run a program.
+    ///
+    /// # Errors
+    /// A member of a sandbox does not start.
+    pub fn start_added(&self, session: &ScriptSession) -> Result<()> {
+        let due: Vec<_> = lock(&self.added).extract_if(.., |added| added.earlier_runs < self.count_runs()).collect();
+        for AddedMember { cluster, name, initial_cluster, .. } in due {
+            match (cluster, self.replay()) {
+                (DataSource::Recording(path), Some(replay)) => drop(replay.select_recording(&path).start_added(&name)),
+                (DataSource::Cluster(profile), None) => {
+                    let sandbox = profile.name.map_or(Value::Null, Value::Text);
+                    let args = [("name", sandbox), ("member", name.into()), ("initial_cluster", initial_cluster)];
+                    match run_on_sandbox(
+                        session,
+                        "sandbox join",
+                        args.into_iter().collect(),
+                        session.interrupt.stop_token(),
+                    ) {
+                        // It has been started in another way.
+                        Err(error) if error.code() == codes::SANDBOX_STATE => {}
+                        joined => joined?,
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     pub fn replay(&self) -> Option<&Replay> {
@@ -92,10 +161,13 @@ impl Simulation {
         if settings.get("db").is_some() {
             return Ok(settings);
         }
-        let (name, value, profile) = match &self.cluster {
-            SimulatedCluster::Recording(replay, path) => ("replay", path.clone(), replay.profile_name()),
-            SimulatedCluster::Sandbox => ("profile", "sandbox".into(), None),
-            SimulatedCluster::None => return Err(SimulationError::NoCluster.into()),
+        let other =
+            self.list_others().into_iter().find(|name| settings.get("profile").and_then(Value::as_text) == Some(name));
+        let (name, value, profile) = match (&self.cluster, other) {
+            (SimulatedCluster::Recording(_, _), Some(name)) => ("replay", Value::from(format!("/{name}")), Some(name)),
+            (SimulatedCluster::Recording(replay, path), None) => ("replay", path.clone(), replay.profile_name()),
+            (SimulatedCluster::Sandbox(_), other) => ("profile", other.as_deref().unwrap_or("sandbox").into(), None),
+            (SimulatedCluster::None, _) => return Err(SimulationError::NoCluster.into()),
         };
         let is_own = |key: &str, given: &Value| {
             (key, given) == (name, &value) || (key == "profile" && given.as_text() == profile.as_deref())
@@ -169,8 +241,11 @@ impl ScriptIo for Simulation {
             ("ask" | "confirm", None) => return self.is_test.then(|| Err(SimulationError::NoAnswer(function).into())),
             // All other functions are simulated, including any that are added later.
             (_, assumed) => match (self.record_effect(function, args), assumed) {
-                (Value::Record(usual), Some(Value::Record(given))) => {
-                    Value::Record(crate::script::cluster::merge_settings(usual, given))
+                (Value::Record(usual), given) => {
+                    let given = given.as_ref().and_then(Value::as_record).cloned().unwrap_or_default();
+                    let result = crate::script::cluster::merge_settings(usual, given);
+                    self.runs.fetch_add((result.get("success") == Some(&Value::Bool(true))).into(), Ordering::Relaxed);
+                    Value::Record(result)
                 }
                 (usual, _) => usual,
             },
@@ -212,6 +287,8 @@ const FUNCTIONS: &[SimulationFunction] = &[
     ("assume_up", &["member: string"], "Restarts a member in the recording or in the test's sandbox.", |call| {
         call.change_member("sandbox restart", Replay::start_member)
     }),
+    ("assume_cluster", &["name: string"], ASSUME_CLUSTER, add_cluster),
+    ("assume_cluster", &["name: string", "recording: string"], ASSUME_CLUSTER, add_cluster),
     ("assume_no_quorum", &[], "Marks enough voters in the recording as down to lose quorum.", |call| {
         call.require_replay()?.break_quorum().map(|()| Value::Null)
     }),
@@ -272,6 +349,30 @@ const FUNCTIONS: &[SimulationFunction] = &[
     ),
 ];
 
+const ASSUME_CLUSTER: &str = "Adds a cluster for `connect(name)`: another sandbox, or in a replay a recording. Its path is relative to the \
+                              test file; by default the cluster is a copy of the replayed one.";
+
+fn add_cluster(call: &SimulatedCall<'_>) -> Result<Value> {
+    let (name, setup) = (call.read_text("name")?, &call.session.setup);
+    match (&call.simulation.cluster, call.args.get("recording")) {
+        (SimulatedCluster::Sandbox(args), None) => {
+            let args =
+                crate::script::cluster::merge_settings(args.clone(), [("name", name.into())].into_iter().collect());
+            run_on_sandbox(call.session, "sandbox start", args, call.session.interrupt.stop_token())?;
+        }
+        (_, recording) => {
+            let (replay, script) = (call.require_replay()?, PathBuf::from(setup.script_path.as_deref().unwrap_or("-")));
+            let other = match recording {
+                Some(_) => Replay::load(&setup.dirs.cwd.join(script.with_file_name(call.read_text("recording")?)))?,
+                None => replay.fork(),
+            };
+            replay.add_recording(format!("/{name}").as_ref(), other);
+        }
+    }
+    lock(&call.simulation.others).push(name.to_owned());
+    Ok(Value::Null)
+}
+
 struct SimulatedCall<'a> {
     name: &'static str,
     args: Record,
@@ -298,7 +399,7 @@ impl SimulatedCall<'_> {
 
     fn change_member(&self, on_sandbox: &str, on_replay: fn(&Replay, &str) -> Result<()>) -> Result<Value> {
         let done = match self.simulation.cluster {
-            SimulatedCluster::Sandbox => {
+            SimulatedCluster::Sandbox(_) => {
                 run_on_sandbox(self.session, on_sandbox, self.args.clone(), self.session.interrupt.stop_token())
             }
             _ => on_replay(self.require_replay()?, self.read_text("member")?),

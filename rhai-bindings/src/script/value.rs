@@ -1,15 +1,16 @@
 //! Converts values between core and Rhai.
 
-use etcdsh_core::Result;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::units::format_rfc3339;
 use etcdsh_core::value::{Record, Value};
+use etcdsh_core::{Error, Result};
 use rhai::{Array, Blob, Dynamic, FLOAT, FnPtr, INT, ImmutableString, Map};
 
 use crate::render::display::find_columns;
 use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
 use crate::script::quantities::NumberUnit;
+use crate::script::stream::Rows;
 use crate::script::tables::ColumnChoice;
 
 /// Converts a value of core. Sizes become bytes, durations become nanoseconds, and times become RFC 3339 text.
@@ -119,6 +120,9 @@ impl ArgumentClosures {
         } else if let Some(callback) = value.read_lock::<FnPtr>() {
             self.0.push(callback.clone());
             Ok(Value::Closure(self.0.len() - 1))
+        } else if let Some(rows) = value.read_lock::<Rows>().filter(|rows| !rows.is_live()).map(|rows| rows.clone()) {
+            let rows = rows.into_values().collect::<Result<_, _>>();
+            rows.map(Value::List).map_err(|thrown| Error::from_closure(thrown.to_string(), thrown))
         } else if value.is_array() {
             let items = value.cast::<Array>().into_iter();
             items.map(|item| self.read_argument(argument, item)).collect::<Result<_>>().map(Value::List)

@@ -2,9 +2,9 @@
 //! between operations. [`crate::terminal::signals`] describes further signals.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use etcdsh_core::context::CancelToken;
+use etcdsh_core::context::{CancelToken, ClosureStop, StopFn};
 
 /// Interrupt state of the running evaluation.
 #[derive(Debug, Default)]
@@ -16,6 +16,9 @@ pub struct InterruptState {
     presses: AtomicUsize,
     /// True while deferred closures run. They ignore the first interrupt.
     is_cleaning: AtomicBool,
+    /// The tokens of the closures that an operation can stop, the innermost last.
+    scopes: Mutex<Vec<[CancelToken; 2]>>,
+    is_scope_stopped: AtomicBool,
 }
 
 impl InterruptState {
@@ -72,21 +75,42 @@ impl InterruptState {
         self.is_cleaning.load(Ordering::Relaxed)
     }
 
-    /// Reports whether the evaluation was interrupted.
+    /// Starts a call whose operation can interrupt its closure. The rest of the evaluation goes on after the guard is dropped.
+    pub fn begin_scope(self: &Arc<Self>) -> (ScopeGuard<'_>, StopFn) {
+        let tokens = self.innermost_tokens().map(|token| token.child_token());
+        let (state, [stop, kill]) = (Arc::clone(self), tokens.clone());
+        self.change_scopes(|scopes| scopes.push(tokens));
+        let stop =
+            move |how| state.change_scopes(|_| if how == ClosureStop::Kill { kill.cancel() } else { stop.cancel() });
+        (ScopeGuard(self), Arc::new(stop))
+    }
+
+    fn change_scopes(&self, change: impl FnOnce(&mut Vec<[CancelToken; 2]>)) {
+        let mut scopes = self.scopes.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut scopes);
+        self.is_scope_stopped.store(scopes.last().is_some_and(|[stop, _]| stop.is_cancelled()), Ordering::Relaxed);
+    }
+
+    fn innermost_tokens(&self) -> [CancelToken; 2] {
+        let innermost = self.scopes.lock().unwrap_or_else(PoisonError::into_inner).last().cloned();
+        innermost.unwrap_or_else(|| self.lock_tokens().clone())
+    }
+
+    /// Reports whether the evaluation, or its running closure, was interrupted.
     pub fn is_cancelled(&self) -> bool {
-        self.cancelled.load(Ordering::Relaxed)
+        self.cancelled.load(Ordering::Relaxed) || self.is_scope_stopped.load(Ordering::Relaxed)
     }
 
     /// Returns the token that the first interrupt cancels.
     pub fn stop_token(&self) -> CancelToken {
-        let [stop, _] = &*self.lock_tokens();
-        stop.clone()
+        let [stop, _] = self.innermost_tokens();
+        stop
     }
 
     /// Returns the token that the second interrupt cancels. It ends an orderly shutdown.
     pub fn kill_token(&self) -> CancelToken {
-        let [_, abandoned] = &*self.lock_tokens();
-        abandoned.clone()
+        let [_, abandoned] = self.innermost_tokens();
+        abandoned
     }
 
     fn lock_tokens(&self) -> MutexGuard<'_, [CancelToken; 2]> {
@@ -109,5 +133,14 @@ pub struct CleanupGuard<'a>(&'a InterruptState);
 impl Drop for CleanupGuard<'_> {
     fn drop(&mut self) {
         self.0.set_cleaning(false);
+    }
+}
+
+/// Guard of a call whose closure can be stopped.
+pub struct ScopeGuard<'a>(&'a InterruptState);
+
+impl Drop for ScopeGuard<'_> {
+    fn drop(&mut self) {
+        self.0.change_scopes(|scopes| drop(scopes.pop()));
     }
 }

@@ -40,6 +40,7 @@ mod hash;
 mod history;
 mod hosts;
 mod interrupted;
+mod key_primitives;
 mod keys;
 #[cfg(target_os = "linux")]
 mod killed_test_cleanup;

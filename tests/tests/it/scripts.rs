@@ -14,6 +14,7 @@ use serde_json::json;
 mod backups;
 mod kubernetes;
 mod refusals;
+mod safety;
 
 /// Runs a script of the directory `scripts` in Nushell or Rhai, according to its name.
 fn run_script(cluster: &TestCluster, name: &str, dry: bool, args: &[&str]) -> Output {

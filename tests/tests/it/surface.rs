@@ -129,7 +129,9 @@ impl SurfaceList {
 
     /// Adds the arguments of the runbook scripts: those of `options(…)` in Rhai, and the parameters of `main` in Nushell.
     fn add_scripts(&mut self) {
-        for entry in std::fs::read_dir(work_tree_root().join("scripts")).unwrap().flatten() {
+        for entry in
+            std::fs::read_dir(work_tree_root().join("scripts")).unwrap().flatten().filter(|it| it.path().is_file())
+        {
             let name = entry.file_name().into_string().unwrap();
             let text = std::fs::read_to_string(entry.path()).unwrap();
             for argument in if name.ends_with(".rhai") { rhai_arguments(&text) } else { nu_arguments(&text) } {

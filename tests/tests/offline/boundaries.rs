@@ -44,8 +44,10 @@ fn only_a_running_step_sends_changing_requests() {
     );
     let permits = find_lines_outside_rpc(&["WritePermit("]);
     assert_eq!(permits.len(), 2, "it is declared, and created in one place: {permits:?}");
-    // Only `change/engine/lock.rs` writes the lock.
-    let is_outside = |line: &String| !line.starts_with("core/src/change/engine/lock.rs: ");
+    // Only `lock.rs` and `named_lock.rs` write locks.
+    let is_outside = |line: &String| {
+        !["lock", "named_lock"].iter().any(|file| line.starts_with(&format!("core/src/change/engine/{file}.rs: ")))
+    };
     let locks = find_lines_outside_rpc(&[".lease_lock()", "LeaseLock<"]);
     assert!(!locks.is_empty());
     assert_eq!(locks.into_iter().filter(is_outside).collect::<Vec<_>>(), [""; 0]);

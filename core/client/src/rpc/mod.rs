@@ -62,7 +62,7 @@ pub use page::HttpPage;
 pub use rights::{covers_range, find_certificate_user, ignore_denial};
 pub use snapshot::{SnapshotChunk, SnapshotStream};
 pub use watch::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, WatchScope};
-pub use writer::{AccessChange, ClusterWriter, CreatedKeys, LeaseLock, LeaseLockHolder, SandboxClient};
+pub use writer::{AccessChange, ClusterWriter, CreatedKeys, KeyEdit, LeaseLock, LeaseLockHolder, SandboxClient};
 
 /// Delay after which a read is also sent to the next endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);

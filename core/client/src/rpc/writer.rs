@@ -177,7 +177,54 @@ pub enum CreatedKeys {
     RangeInUse,
 }
 
+/// A write or a deletion of one key. Its `Debug` hides the value, which may be a secret.
+#[derive(Clone, PartialEq, Eq)]
+pub struct KeyEdit {
+    pub key: Vec<u8>,
+    /// None to delete the key.
+    pub value: Option<Vec<u8>>,
+    pub lease: Option<LeaseId>,
+    /// The revision of the key's last change, or 0 if it does not exist.
+    pub unchanged: Revision,
+}
+
+impl std::fmt::Debug for KeyEdit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "KeyEdit({})", String::from_utf8_lossy(&self.key))
+    }
+}
+
 impl ClusterWriter<'_> {
+    /// Applies edits that are sorted by key, if none of the keys has changed. Returns the revision, or nothing if one has. With
+    /// `needs_empty_range`, the condition is that no key exists from the first to the last one, which a server checks faster.
+    pub async fn edit_keys(
+        &self,
+        edits: &[KeyEdit],
+        needs_empty_range: bool,
+        deadline: Instant,
+    ) -> Result<Option<Revision>> {
+        let conditions: Vec<_> = match edits.first().zip(edits.last()).filter(|_| needs_empty_range) {
+            Some((first, last)) => {
+                vec![
+                    Compare::create_revision(&first.key[..], CompareOp::Equal, 0)
+                        .with_range([&last.key[..], &[0]].concat()),
+                ]
+            }
+            None => {
+                edits.iter().map(|it| Compare::mod_revision(&it.key[..], CompareOp::Equal, it.unchanged.0)).collect()
+            }
+        };
+        let build = |KeyEdit { key, value, lease, .. }: &KeyEdit| match value {
+            Some(value) => {
+                TxnOp::put(&key[..], &value[..], lease.map(|it| PutOptions::new().with_lease(it.0.cast_signed())))
+            }
+            None => TxnOp::delete(&key[..], None),
+        };
+        let txn = Txn::new().when(conditions).and_then(edits.iter().map(build).collect::<Vec<_>>());
+        let (answer, revision) = self.send_transaction(txn, deadline).await?;
+        Ok(answer.succeeded().then_some(revision))
+    }
+
     /// Writes a key if it was last changed at the revision `unchanged`, or does not exist if that is 0. Returns the revision of the write,
     /// or nothing if the key was changed.
     pub async fn put_key(
@@ -384,6 +431,10 @@ impl ClusterWriter<'_> {
         let send = || change.send_with(self.node.client.auth_client(), password);
         let header = self.node.send_change(change.names().1, deadline, send).await?;
         Ok(self.node.check_header(header).map(drop)?)
+    }
+
+    pub async fn grant_lease(&self, id: LeaseId, ttl: Duration, deadline: Instant) -> Result<()> {
+        LeaseLock { node: self.node }.grant_lease_with_id(id, ttl, deadline).await.map(drop)
     }
 
     /// Revokes a lease, which deletes all keys that are attached to it.

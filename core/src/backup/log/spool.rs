@@ -19,6 +19,7 @@ use super::recent::{EventDigest, RecentEvents};
 use super::sealed::{ChainId, NO_HASH, SealedName, SegmentMetadata, hash_line, shorten_hash};
 use super::segment::{LogSegment, hash_bytes};
 use super::{ChangeLog, LOG_FORMAT, parse_stored, time_text, to_json_line};
+use crate::backup::catalog::UnsentEvents;
 use crate::backup::identity::compute_short_hash;
 use crate::backup::prelude::*;
 use crate::caller_dirs::CallerDirs;
@@ -458,7 +459,7 @@ impl ChangeLog {
     ///
     /// # Errors
     /// The spool cannot be read.
-    pub(crate) async fn add_unsent(&mut self, ctx: &CallContext<'_>, path: &Path) -> Result<()> {
+    pub(crate) async fn add_unsent(&mut self, ctx: &CallContext<'_>, path: &Path, which: UnsentEvents) -> Result<()> {
         let spool = match SegmentSpool::acquire(path)? {
             Some(spool) => spool.recover().map(|_| spool)?,
             None => {
@@ -468,6 +469,10 @@ impl ChangeLog {
         };
         let mut manifest = self.manifest.clone();
         let Some(appended) = spool.preview_unsent(&mut manifest)? else { return Ok(()) };
+        let is_overdue = |name: &SealedName| UtcTimestamp::now().0 - name.range.to.0 > 10 * SECOND;
+        if which == UnsentEvents::Overdue && spool.lock.is_none() && !appended.first().is_some_and(is_overdue) {
+            return Ok(());
+        }
         let directory = ctx.open_location(path)?;
         let files: BTreeMap<_, _> =
             directory.list().await?.files.into_iter().map(|file| (file.name.clone(), file)).collect();

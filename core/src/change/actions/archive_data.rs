@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::Action;
 use crate::change::engine::{RunningStep, StepEffect};
-use crate::change::hosts::{call_host_closure, find_foreign_data, require_driver};
+use crate::change::hosts::{ClosureCall, HostClosures, find_foreign_data, require_driver};
 use crate::error::Result;
 use crate::host::{DataOwner, HostProcessState};
 use crate::id::{ClusterId, MemberId};
@@ -86,9 +86,13 @@ impl Action for ArchiveData {
         refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
     }
 
+    fn find_closure(&self, closures: HostClosures, _view: &ClusterView) -> Option<ClosureCall> {
+        ClosureCall::for_host(closures, Self::WORD, &self.name, self.id, None)
+    }
+
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        if let Some(closure) = step.closures.host {
-            return call_host_closure(step.ctx, closure, Self::WORD, &self.name, self.id, None);
+        if let Some(effect) = step.call_closure(self)? {
+            return Ok(effect);
         }
         let archived = require_driver(step.ctx, &self.name)?.archive_data(step.ctx, None).await?;
         let archived = archived.map(|paths| paths.to_string());

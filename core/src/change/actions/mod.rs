@@ -9,6 +9,8 @@ pub(crate) mod compact;
 pub(crate) mod defragment;
 pub(crate) mod disarm_alarm;
 pub(crate) mod downgrade;
+pub(crate) mod edit_keys;
+pub(crate) mod grant_lease;
 pub(crate) mod move_leader;
 pub(crate) mod promote_member;
 pub(crate) mod recover_cluster;
@@ -36,6 +38,7 @@ use self::start_without_quorum::StartWithoutQuorum;
 #[cfg(test)]
 use super::exhaustive::{ActionSamples, VoterEffect};
 use crate::change::engine::{Executor, RunningStep, StepEffect};
+use crate::change::hosts::{ClosureCall, HostClosures};
 use crate::change::report::ChangeReport;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
@@ -116,6 +119,8 @@ list_actions! {
     write_keys::PutKey = "put_key",
     write_keys::DeleteKeys = "delete_keys",
     restore_keys::RestoreKeys = "restore_keys",
+    edit_keys::EditKeys = "edit_keys",
+    grant_lease::GrantLease = "grant_lease",
     revoke_lease::RevokeLease = "revoke_lease",
     // Each of the following is an enum, whose variants have their own words.
     ;
@@ -240,6 +245,11 @@ pub trait Action {
 
     /// Performs the action, through [`RunningStep::send`] or on a host.
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect>;
+
+    /// Returns the caller's closure that performs it, if there is one, with the record that it gets.
+    fn find_closure(&self, _closures: HostClosures, _view: &ClusterView) -> Option<ClosureCall> {
+        None
+    }
 
     /// Runs after the last step of the plan, if all succeeded.
     async fn clean_up(&self, _run: &Executor<'_>) -> Result<()> {

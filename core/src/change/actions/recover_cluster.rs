@@ -215,6 +215,12 @@ async fn choose_source(
         Some((data, _)) if !is_backup => {
             let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
+            if let NewData::Backup(backup) = data
+                && saved.revision < backup.revision
+            {
+                let state = crate::units::quote_argument(&format!("{}@r{}", backup.file.display(), backup.revision));
+                return Err(WalBehindChangeLog { state }.into());
+            }
             restore.set_snapshot_revision(saved.revision)?;
             format!("{detail}; revision {} is saved in {}", saved.revision, file.display())
         }
@@ -342,6 +348,14 @@ fn keep_as_snapshot(database: &Path, length: u64, to: &Path) -> std::io::Result<
 #[info(code = "stale_plan")]
 #[help("run `cluster recover` again")]
 struct DisksChanged;
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the WAL ends before the change log does, so the members were stopped, and no data were replaced")]
+#[info(code = "writes_missing")]
+#[help("restore the end of the change log with `cluster recover --backup {state} --allow writes_missing`")]
+struct WalBehindChangeLog {
+    state: String,
+}
 
 #[cfg(test)]
 impl crate::change::exhaustive::ActionSamples for RecoveryStep {

@@ -13,7 +13,9 @@ use crate::change::actions::downgrade::{DowngradeStage, derive_progress};
 use crate::change::actions::{Action, ActionTraits, DefragmentMember, MemberDowntime};
 use crate::change::engine::{RunningStep, StepEffect, describe_wait};
 use crate::change::guard::{check_others_available, check_version_skew};
-use crate::change::hosts::{NoHostDriver, RestartTask, check_data_present, check_host_identity, require_driver};
+use crate::change::hosts::{
+    ClosureCall, HostClosures, NoHostDriver, RestartTask, check_data_present, check_host_identity, require_driver,
+};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result, SendState};
@@ -121,6 +123,19 @@ impl Action for RestartMember {
         check_data_present(view, view.get(self.id), &self.name, refusals);
     }
 
+    fn find_closure(&self, closures: HostClosures, view: &ClusterView) -> Option<ClosureCall> {
+        let member = view.get(self.id)?;
+        let task = RestartTask {
+            name: member.member.display_name(),
+            member_id: self.id,
+            role: view.member_role(member),
+            client_urls: member.member.client_urls.clone(),
+            peer_urls: member.member.peer_urls.clone(),
+            version: member.known_status().map(|status| escape_word(&status.version)),
+        };
+        ClosureCall::new(closures.restart?, &task)
+    }
+
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let start = Instant::now();
         let detail = self.restart(step).await?;
@@ -196,19 +211,10 @@ impl RestartMember {
         let member = step.view.get(self.id).ok_or_else(|| NoHostDriver { member: self.name.clone() })?;
         let downtime = DowntimeWatcher::start(step.cluster, member)?;
         let is_allowed = step.allows(RefusalCode::NotRestarted);
-        let (host, timeout) = match step.closures.restart {
-            Some(closure) => {
-                let task = RestartTask {
-                    name: member.member.display_name(),
-                    member_id: self.id,
-                    role: step.view.member_role(member),
-                    client_urls: member.member.client_urls.clone(),
-                    peer_urls: member.member.peer_urls.clone(),
-                    version: member.known_status().map(|status| escape_word(&status.version)),
-                };
+        let (host, timeout) = match step.call_closure(self)? {
+            Some(_) => {
                 // The closure may only request a restart, so the restart can continue after it returns. If the closure fails, the change
                 // stops, because the member may be in any state.
-                step.ctx.call_closure(closure, &task)?;
                 // A member that goes down later could be down together with the next one.
                 (None, if is_allowed { step.closures.settle.max(DOWN_TIMEOUT) } else { step.timeout })
             }

@@ -31,9 +31,9 @@ use crate::wait::{MAX_PAUSE, sleep};
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.
 pub(super) const BATCH_KEYS: usize = 128;
 /// The size of a transaction in bytes, unless one key is larger. etcd's default limit, `--max-request-bytes`, is 1.5 MiB.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The number of transactions at the same time.
-const PARALLEL_BATCHES: usize = 4;
+pub(super) const PARALLEL_BATCHES: usize = 4;
 /// The number of batches between two progress events.
 const BATCHES_PER_EVENT: usize = 8;
 

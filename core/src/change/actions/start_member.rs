@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::actions::{Action, ActionTraits};
 use crate::change::engine::{Executor, RunningStep, StepEffect, assess_serving};
-use crate::change::hosts::{call_host_closure, check_data_present, find_foreign_data, require_driver};
+use crate::change::hosts::{ClosureCall, HostClosures, check_data_present, find_foreign_data, require_driver};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
@@ -118,20 +118,25 @@ impl Action for StartMember {
         }
     }
 
+    fn find_closure(&self, closures: HostClosures, view: &ClusterView) -> Option<ClosureCall> {
+        let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
+        let start = id.and_then(|id| build_start_config(&self.name, id, view));
+        ClosureCall::for_host(closures, "start", &self.name, id, start.map(|start| Value::Record(start.to_record())))
+    }
+
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let (name, view) = (&self.name, step.view);
         let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
         let start = id.and_then(|id| build_start_config(name, id, view));
-        let to_value = |start: StartConfiguration| Value::Record(start.to_record());
-        if let Some(closure) = step.closures.host {
-            return call_host_closure(step.ctx, closure, "start", name, id, start.map(to_value));
+        if let Some(effect) = step.call_closure(self)? {
+            return Ok(effect);
         }
         // A member that has its data reads nothing else. A member that may have none needs the start settings, or it would create its own
         // cluster.
         let is_stopped = view.process_state(name) != Some(HostProcessState::Running);
         let start = start.filter(|_| is_stopped && !matches!(view.host_data(name), Some(DataOwner::Member { .. })));
         require_driver(step.ctx, name)?.start(step.ctx, start.as_ref(), step.timeout).await?;
-        Ok(StepEffect { result: start.map(to_value), ..StepEffect::default() })
+        Ok(StepEffect { result: start.map(|start| Value::Record(start.to_record())), ..StepEffect::default() })
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {

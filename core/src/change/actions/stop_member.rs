@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::change::actions::{Action, ActionTraits, MemberDowntime};
 use crate::change::engine::{RunningStep, StepEffect};
 use crate::change::guard::check_quorum_not_corrupt;
-use crate::change::hosts::{call_host_closure, check_host_identity, require_driver};
+use crate::change::hosts::{ClosureCall, HostClosures, check_host_identity, require_driver};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::host::{DataOwner, HostProcessState, HostWork};
@@ -87,9 +87,13 @@ impl Action for StopMember {
         check_host_identity(view, self.id, &self.name, refusals);
     }
 
+    fn find_closure(&self, closures: HostClosures, _view: &ClusterView) -> Option<ClosureCall> {
+        ClosureCall::for_host(closures, "stop", &self.name, Some(self.id), None)
+    }
+
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        if let Some(closure) = step.closures.host {
-            return call_host_closure(step.ctx, closure, "stop", &self.name, Some(self.id), None);
+        if let Some(effect) = step.call_closure(self)? {
+            return Ok(effect);
         }
         require_driver(step.ctx, &self.name)?.stop(step.ctx, step.timeout).await?;
         Ok(StepEffect::default())

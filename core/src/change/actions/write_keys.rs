@@ -224,7 +224,7 @@ async fn find_first_change(
 }
 
 /// Returns the current revision.
-pub(super) async fn read_revision(cluster: &Cluster, node: &Node, keys: &KeySelection) -> Result<Revision> {
+pub(crate) async fn read_revision(cluster: &Cluster, node: &Node, keys: &KeySelection) -> Result<Revision> {
     Ok(node.read_range(&keys.to_probe(Revision(0)), cluster.call_deadline()).await?.revision)
 }
 
@@ -242,7 +242,7 @@ fn report_write(count: i64, verb: &str, revision: Revision) -> StepEffect {
 }
 
 /// Describes the keys that a step wrote or deleted, and how to revert it.
-fn describe_undo(run: &Executor<'_>, report: &ChangeReport, word: &str) -> Option<String> {
+pub(super) fn describe_undo(run: &Executor<'_>, report: &ChangeReport, word: &str) -> Option<String> {
     let write = report.find_step(word)?;
     let Some(Value::Int(revision)) = write.result.as_ref()?.as_record()?.get("revision") else { return None };
     let id = Path::new(report.journal.as_ref()?).file_stem()?.to_string_lossy();
@@ -290,6 +290,36 @@ impl KeysChanged {
             _ => format!("a key in {}", self.keys.label()),
         }
     }
+}
+
+/// Checks that a key is as its caller has read it. A key that does not exist has the revision 0.
+///
+/// # Errors
+/// It has changed since.
+pub(crate) fn check_mod_revision(key: &KeyBytes, expected: Option<i64>, found: Option<Revision>) -> Result<()> {
+    match expected {
+        Some(..0) => {
+            Err(BadArgument::invalid("mod_revision", "is negative", "pass the mod_revision that `get` shows").into())
+        }
+        Some(expected) if expected != found.map_or(0, |found| found.0) => {
+            Err(ChangedSinceRead { keys: KeySelection::Key(key.clone()), expected, found }.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error(
+    "{} has changed since it was read, so nothing was written: {}, not {expected}",
+    keys.label(),
+    found.map_or_else(|| "it does not exist, so its mod_revision is 0".to_owned(), |found| format!("its mod_revision is {found}"))
+)]
+#[info(code = "keys_changed", sent = SendState::Never)]
+#[help("read the key again; `history {}` shows what changed", keys.to_arguments())]
+struct ChangedSinceRead {
+    keys: KeySelection,
+    expected: i64,
+    found: Option<Revision>,
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The interval between writes while a member starts.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for one endpoint, before the next one is tried.
-const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The holder of the lock, as stored in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -311,7 +311,7 @@ impl LocalLock {
     }
 }
 
-async fn revoke_lease(voters: &LockEndpoints, lease: LeaseId) -> bool {
+pub(super) async fn revoke_lease(voters: &LockEndpoints, lease: LeaseId) -> bool {
     for node in voters.nodes_for_attempt(0) {
         if node.lease_lock().revoke_lease(lease, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
             return true;
@@ -379,21 +379,21 @@ async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<
 
 /// The endpoints for requests about the lock.
 #[derive(Clone)]
-struct LockEndpoints {
-    cluster: Arc<Cluster>,
+pub(super) struct LockEndpoints {
+    pub(super) cluster: Arc<Cluster>,
     /// The voters that served when the change was approved, leader first. An isolated member cannot respond here, and a learner refuses.
     first: Vec<Endpoint>,
 }
 
 impl LockEndpoints {
-    fn from_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Self> {
+    pub(super) fn from_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Self> {
         let first = view.list_serving_voters().into_iter().filter_map(|m| m.endpoint.clone()).collect();
         Ok(LockEndpoints { cluster: Arc::clone(ctx.require_cluster()?), first })
     }
 
     /// Returns these endpoints, then those of all voters known by now. Each attempt starts with the next one, so an endpoint that did not
     /// respond is not first again.
-    fn nodes_for_attempt(&self, tries: usize) -> Vec<Arc<Node>> {
+    pub(super) fn nodes_for_attempt(&self, tries: usize) -> Vec<Arc<Node>> {
         let tls = self.cluster.profile().tls.is_set();
         let members = self.cluster.known_members();
         let voters = members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_urls);

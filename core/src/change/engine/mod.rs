@@ -4,6 +4,7 @@
 
 pub mod journal;
 pub(crate) mod lock;
+pub(crate) mod named_lock;
 mod step;
 
 use std::cell::{Cell, RefCell};
@@ -91,7 +92,7 @@ pub(crate) async fn execute_plan(
     restore: Option<&ClusterRestore>,
 ) -> Result<ChangeReport> {
     if let Some(replay) = ctx.replay() {
-        return Ok(replay.apply_plan(approved.plan(), before));
+        return replay.apply_plan(ctx, approved.plan(), before, closures);
     }
     let plan = approved.plan();
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;

@@ -97,8 +97,13 @@ pub(super) fn refuse_unknown(
 ) -> StepRefusal {
     let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
     if diagnosis.members.iter().all(|member| !member.has_host) {
-        let message = format!("the cluster has no quorum, and the disks of {names} cannot be read without `hosts`");
-        let steps = list_quorum_steps(diagnosis).join("; ");
+        let why = if diagnosis.evidence.view.has_quorum() {
+            "the cluster has to be rebuilt"
+        } else {
+            "the cluster has no quorum"
+        };
+        let message = format!("{why}, and the disks of {names} cannot be read without `hosts`");
+        let steps = list_quorum_steps(diagnosis, request.source.as_deref()).join("; ");
         return refusal(RefusalCode::NoHost, message, format!("{CONFIGURE_HOSTS}. By hand: {steps}"));
     }
     let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
@@ -153,6 +158,21 @@ pub(super) fn refuse_serving(data: &NewData, request: &RecoveryRequest) -> StepR
         message,
         format!("if their clients can do without their latest writes, run {command}"),
     )
+}
+
+pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> Option<StepRefusal> {
+    let NewData::Backup(backup) = data else { return None };
+    let (member, obstacle) = backup.dropped_log.as_ref().filter(|_| !request.allows_dropped_log)?;
+    let (file, revision) = (quote_argument(&backup.file.to_string_lossy()), backup.revision);
+    let message = format!(
+        "the WAL of {member} may have writes that {file} (revision {revision}) lacks, and they cannot be applied: {obstacle}"
+    );
+    let command = format_command(request, &format!("--backup {file} --allow writes_missing"));
+    Some(refusal(
+        RefusalCode::WritesMissing,
+        message,
+        format!("`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}"),
+    ))
 }
 
 pub(super) fn refuse_all_lost() -> StepRefusal {

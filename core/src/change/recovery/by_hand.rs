@@ -6,8 +6,16 @@ use crate::units::quote_argument;
 
 pub(crate) const CONFIGURE_HOSTS: &str = "configure `hosts` in the profile, and run `cluster recover`";
 
-/// Lists the steps that bring back a quorum.
-pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
+/// Lists the steps that bring back a quorum, with the data of `source` if the operator has chosen one.
+pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Vec<String> {
+    if let Some(source) = source {
+        let (name, file) = (quote_argument(source), quote_argument(&format!("{source}.db")));
+        return vec![
+            "stop the clients, because later writes are lost".to_owned(),
+            format!("here, run `snapshot save {file} --member {name}`"),
+            format!("run `systemctl stop etcd` on every host, and follow `snapshot restore plan {file}`"),
+        ];
+    }
     let (responding, silent): (Vec<_>, Vec<_>) = (diagnosis.members.iter().filter(|member| member.is_voter()))
         .partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
     let save = responding.iter().map(|member| {
@@ -55,6 +63,12 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
         join.push(format!("here, run `member add {name} --peer-urls {urls}`"));
         join.push(format!("on {host}, start etcd with the settings that this prints"));
         join.extend(member.is_voter().then(|| format!("here, run `member promote {name}`")));
+    }
+    if !join.is_empty() && diagnosis.members.iter().filter(|it| it.is_voter() && !needs_steps_by_hand(it)).count() > 1 {
+        remove.push(
+            "here, run `hash`, and stop if the members differ, because a new member copies the leader's data"
+                .to_owned(),
+        );
     }
     if diagnosis.evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
         join.push("here, run `alarm disarm`".to_owned());

@@ -9,4 +9,4 @@ pub(crate) mod planner;
 mod remedies;
 
 pub(crate) use advice::advise_on_member;
-pub(crate) use remedies::{add_diagnosis, observe_and_diagnose};
+pub(crate) use remedies::{add_diagnosis, observe_and_diagnose, refuse_last_copy};

@@ -412,6 +412,7 @@ fn check_recovery(faults: &[Fault], leader: usize) {
         continues_best: true,
         installed_over: None,
         later_log: None,
+        dropped_log: None,
     };
     let mut request = RecoveryRequest { backup: Some(backup), ..RecoveryRequest::default() };
     let mut plan = cluster.recover(&request);

@@ -27,6 +27,9 @@ pub struct RecoveryRequest {
     pub(crate) lost: Vec<String>,
     /// True if a cluster may be replaced although it may be serving.
     pub(crate) allows_serving: bool,
+    /// True if a backup may be restored without the later writes in a WAL.
+    #[serde(default)]
+    pub(crate) allows_dropped_log: bool,
     pub(crate) backup: Option<BackupCopy>,
     /// The members that an interrupted run has begun to replace.
     pub(crate) joining: Vec<JoiningMember>,
@@ -54,6 +57,9 @@ pub(crate) struct BackupCopy {
     /// The member whose database is lost, and whose WAL has later writes for the backup.
     #[serde(default)]
     pub(crate) later_log: Option<String>,
+    /// Such a member whose writes the backup cannot get, and the reason.
+    #[serde(default)]
+    pub(crate) dropped_log: Option<(String, String)>,
 }
 
 /// The data that a new cluster takes the place of.
@@ -228,7 +234,7 @@ impl<'d> Planner<'d> {
                 Some(advice::refuse_serving(&data, self.request))
             }
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
-            () => self.refuse_unknown(),
+            () => self.refuse_unknown().or_else(|| advice::refuse_dropped_log(&data, self.request)),
         };
         if let Some(refusal) = refusal {
             return RecoveryPlan::refused(refusal);
@@ -259,7 +265,12 @@ impl<'d> Planner<'d> {
             true => {
                 let (stopped, reached) =
                     (self.count_voters(|it| it.state.can_start()), self.count_voters(may_be_reached));
-                stopped > 0 && stopped + reached >= self.quorum
+                // The best copy may be the one that is cut off, so no quorum may be possible without its writes.
+                let electable = self.list_electable();
+                let behind = self.count_voters(|it| it.state.can_run() && electable.iter().all(|own| own.at != it.at));
+                stopped > 0
+                    && stopped + reached >= self.quorum
+                    && (behind < self.quorum || self.diagnosis.best.is_none())
             }
             false => has_quorum || self.count_voters(|it| is_kept(it) || it.state.can_start()) >= self.quorum,
         };

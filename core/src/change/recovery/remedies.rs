@@ -5,15 +5,16 @@ use std::pin::pin;
 
 use futures_util::future::{Either, select};
 
-use super::advice::{advise_on_member, describe_plan, suggest_repair};
+use super::advice::{advise_on_member, describe_plan, refuse_conflict, suggest_repair};
 use super::planner::{RecoveryRequest, plan_recovery};
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::host::DataOwner;
 use crate::id::ClusterId;
-use crate::observe::refusal::RefusalCode;
+use crate::observe::refusal::{RefusalCode, StepRefusal};
 use crate::observe::revision_samples::descendants;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
-use crate::observe::state::gather::{gather_quickly, has_same_faults, observe_briefly};
+use crate::observe::state::gather::{RAISED_REVISION, gather_about, gather_quickly, has_same_faults, observe_briefly};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
 use crate::observe::view::ClusterView;
@@ -68,7 +69,7 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
             }
             (true, None, Some(other)) => (
                 MemberState::OtherCluster,
-                format!("it serves a cluster of its own: most hosts of the profile have data of cluster {other}"),
+                format!("it serves a cluster of its own: other hosts of the profile have data of cluster {other}"),
             ),
             _ => (member.state, member.reason.clone()),
         };
@@ -87,12 +88,15 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
     ClusterAdvice { members: diagnosis.members.iter().filter_map(build).collect(), remedy, is_down }
 }
 
-/// Finds another cluster whose data are on more hosts than this one has members, unless this one has replaced it.
+/// Finds another cluster whose data are on more hosts than this one has members, or on any if this one has no key. A rebuild, which
+/// raises the revision, has replaced it on purpose.
 fn find_larger_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<ClusterId> {
-    let own = evidence.view.cluster_id;
+    let (own, revision) =
+        (evidence.view.cluster_id, evidence.view.newest_revision().filter(|it| it.0 <= RAISED_REVISION)?);
     let others: Vec<_> = evidence.members.iter().filter_map(|member| member.find_other_cluster(own)).collect();
     others.iter().copied().find(|id| {
-        others.iter().filter(|other| *other == id).count() > evidence.view.members.len()
+        (others.iter().filter(|other| *other == id).count() > evidence.view.members.len()
+            || revision.0 <= 1 && evidence.view.members.len() == 1)
             && !descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&own.to_string())
     })
 }
@@ -111,6 +115,31 @@ pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView)
 
 async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
     Some(advise_on_cluster(ctx, &gather_quickly(ctx, view).await?))
+}
+
+/// Refuses to archive the data of a member that does not serve, if its disk has writes that the quorum lacks.
+///
+/// # Errors
+/// The call was interrupted.
+pub(crate) async fn refuse_last_copy(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    name: &str,
+) -> Result<Option<StepRefusal>> {
+    let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
+    if is_serving
+        || !view.accepts_writes()
+        || !matches!(view.host_data(name), Some(DataOwner::Member { cluster, .. }) if *cluster == view.cluster_id)
+    {
+        return Ok(None);
+    }
+    let Ok(evidence) = gather_about(ctx, view).await else { return ctx.check_cancelled().map(|()| None) };
+    let (diagnosis, at) = (ClusterDiagnosis::new(&evidence, None, &[]), evidence.find(name));
+    let conflict = diagnosis
+        .conflict
+        .as_ref()
+        .filter(|it| it.code == RefusalCode::WritesMissing && at.is_some_and(|at| it.members.contains(&at)));
+    Ok(conflict.map(|conflict| refuse_conflict(&diagnosis, conflict, &RecoveryRequest::default())))
 }
 
 /// Makes an observation, and adds the diagnosis. While it waits for a member that hangs, the disks are already read.

@@ -2,6 +2,7 @@
 //! their hosts and from this one. An unresponsive member delays only the first sample. A check reports nothing if its
 //! facts were not gathered.
 
+pub(crate) mod certificates;
 pub(crate) mod inspection;
 pub(crate) mod links;
 
@@ -107,6 +108,9 @@ pub(crate) struct BackupStatus {
     pub(crate) damage: Vec<String>,
     /// The last state of the history with the highest revision, including its change log.
     pub(crate) fullest: Option<ValidBackup>,
+    /// True if that state is ahead of the cluster, which continues no change log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_log_ahead: bool,
     /// The last states of the earlier histories that the cluster is not shown to continue, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) abandoned: Vec<ValidBackup>,

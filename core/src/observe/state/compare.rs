@@ -13,7 +13,7 @@ use crate::format::hashkv::compute_hashkv;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
 use crate::format::mvcc::for_each_row;
 use crate::id::Revision;
-use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, compare_members};
+use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, HashRow, LACKS_REVISION, compare_members};
 use crate::rpc::{RangeQuery, ReadConsistency};
 
 async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Revision, compacted: Option<Revision>) -> Option<u32> {
@@ -61,18 +61,22 @@ pub(crate) async fn compare_with_serving(
     Some(hash_file(ctx, path, revision, live.compact_revision).await? == live.hash)
 }
 
-/// Compares the members that are serving with each other.
-async fn compare_serving(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Result<BTreeMap<(usize, usize), bool>> {
-    let mut found = BTreeMap::new();
+/// Compares the members that are serving with each other. Also returns true if the same entries have led them to different revisions,
+/// and no majority of them agrees.
+async fn compare_serving(
+    ctx: &CallContext<'_>,
+    evidence: &ClusterEvidence,
+) -> Result<(BTreeMap<(usize, usize), bool>, bool)> {
+    let (mut found, mut has_other_revisions) = (BTreeMap::new(), false);
     let serving = || evidence.members.iter().enumerate().filter(|(_, member)| member.is_serving);
     let mut view = evidence.view.clone();
     let is_serving = |id| serving().any(|(_, it)| it.view.as_ref().is_some_and(|view| view.member.id == id));
     view.members.iter_mut().filter(|it| !is_serving(it.member.id)).for_each(|it| it.status = None);
     if serving().count() < 2 {
-        return Ok(found);
+        return Ok((found, false));
     }
     let Ok(report) = compare_members(ctx, ctx.require_cluster()?, &view, None, HASH_TIMEOUT).await else {
-        return Ok(found);
+        return Ok((found, false));
     };
     let find_row = |member: &MemberEvidence| {
         let id = member.view.as_ref()?.member.id;
@@ -82,15 +86,22 @@ async fn compare_serving(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> R
     for ((a, first), (b, second)) in rows.iter().flat_map(|one| rows.iter().map(move |other| (one, other))) {
         let is_minority =
             [first, second].map(|row| row.name.as_ref().is_some_and(|name| report.minority.contains(name)));
+        let has_lost = |row: &HashRow, other: &HashRow| {
+            other.hash.is_some() && row.error.as_ref().is_some_and(|it| it.starts_with(LACKS_REVISION))
+        };
         let is_same = match first.hash.zip(second.hash).filter(|_| first.comparable && second.comparable) {
             _ if is_minority == [true, false] || is_minority == [false, true] => Some(false),
+            _ if has_lost(first, second) || has_lost(second, first) => {
+                has_other_revisions = true;
+                Some(false)
+            }
             Some((one, other)) if one == other => Some(true),
             Some(_) if report.verdict == DataConsistency::Divergent => Some(false),
             _ => None,
         };
         found.extend(is_same.filter(|_| a < b).map(|is_same| ((*a, *b), is_same)));
     }
-    Ok(found)
+    Ok((found, has_other_revisions))
 }
 
 /// Compares all members of the cluster that hold data. `files` has the copies of their databases.
@@ -99,7 +110,11 @@ pub(super) async fn compare_all(
     evidence: &ClusterEvidence,
     files: &[Option<PathBuf>],
 ) -> Result<BTreeMap<(usize, usize), bool>> {
-    let mut found = compare_serving(ctx, evidence).await?;
+    let (mut found, has_other_revisions) = compare_serving(ctx, evidence).await?;
+    // These may be two histories, between which the disks of stopped members must not decide.
+    if has_other_revisions {
+        return Ok(found);
+    }
     let find_facts = |member: &'_ MemberEvidence| {
         let copy = member
             .copy()

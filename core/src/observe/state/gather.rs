@@ -36,7 +36,7 @@ use crate::wait::{MAX_PAUSE, sleep_cancellable};
 /// The ID of a cluster of which no disk is left.
 pub(crate) const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
 /// A cluster above this revision was restored, and not bootstrapped.
-const RAISED_REVISION: i64 = 1_000_000_000;
+pub(crate) const RAISED_REVISION: i64 = 1_000_000_000;
 /// The time for which running members may be electing a leader.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
 /// The most bytes of a member's files that a quick look reads.
@@ -254,6 +254,14 @@ pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) ->
     let read = Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Quick));
     // A check must work with a state directory that is full or read-only.
     Some(tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence)
+}
+
+/// Gathers all evidence about an observed cluster.
+///
+/// # Errors
+/// The state directory cannot hold the copies of the disks, or the call was interrupted.
+pub(crate) async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterEvidence> {
+    Ok(Box::pin(read_evidence(ctx, view.clone(), inspect_hosts(ctx, &[]).await?, EvidenceDepth::Full)).await?.evidence)
 }
 
 /// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile has no hosts.

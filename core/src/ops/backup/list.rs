@@ -148,7 +148,7 @@ impl Operation for BackupList {
                 check.then(|| ctx.bypass_cache());
                 let repository = BackupRepository::open(ctx, &location)?;
                 let mut catalog = repository.read_catalog().await?;
-                if catalog.add_unsent(ctx, UnsentEvents::OfStoppedWriters).await {
+                if catalog.add_unsent(ctx, UnsentEvents::Overdue).await {
                     ctx.warn(format!(
                         "the last events of the change log are only on this host, until `backup follow` sends them to {location}"
                     ));

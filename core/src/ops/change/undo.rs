@@ -2,15 +2,19 @@
 
 use serde::Deserialize;
 
-use crate::change::actions::write_keys::KeysChanged;
-use crate::change::actions::{DeleteKeys, PutKey, RestoreKeys};
+use crate::change::actions::edit_keys::{hash_value, list_keys};
+use crate::change::actions::write_keys::{KeysChanged, read_revision};
+use crate::change::actions::{DeleteKeys, EditKeys, PutKey, RestoreKeys};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunName, RunRecord, find_last_resume, find_run};
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
+use crate::observe::edits::{DifferenceBuilder, EditFile};
 use crate::observe::keys::{
-    NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_stored_key,
+    NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
+    read_stored_key, read_stored_keys,
 };
 use crate::ops::prelude::*;
+use crate::rpc::KeyEdit;
 
 args! {
     pub struct Args(
@@ -28,7 +32,7 @@ impl ClusterChange for ChangeUndo {
     const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
         summary: "Restore the keys that a change overwrote or deleted.",
-        details: "The command reverts a run of `put` or `delete`; other changes cannot be undone. Keys that another \
+        details: "The command reverts a run of `put`, `delete` or `import`; other changes cannot be undone. Keys that another \
                   client has modified since the run are left unchanged.\n\n\
                   The old values are read from etcd's history, which keeps them until the next compaction. A run \
                   with `--snapshot-first` can be reverted as long as its snapshot exists.",
@@ -53,14 +57,18 @@ impl ClusterChange for ChangeUndo {
             ChangeAction::PutKey(PutKey { key, unchanged, .. }) => {
                 undo_put(ctx, view, &write, key, *unchanged, args.without_lease).await?;
             }
+            ChangeAction::EditKeys(edits) => undo_edits(ctx, view, &write, edits, args.without_lease).await?,
             _ => return Err(NothingToUndo { id: write.run }.into()),
         }
         Ok(args)
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
-        let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not read"))?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
+        if let Some(difference) = &view.inputs.difference {
+            return Ok(plan.with_difference(difference, &format!("; back to the state before run {}", args.id.0)));
+        }
+        let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not read"))?;
         let Some(action) = view.inputs.reversal.clone() else { return Ok(plan) };
         let action: ChangeAction = serde_json::from_value(action).map_err(Error::internal)?;
         let keys = match &action {
@@ -118,10 +126,12 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
         let (first, last) =
             match (read_revision("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
                 (Some(revision), _) => (revision, read_revision("last_revision").unwrap_or(revision)),
-                // Any part of the list may have been deleted, with the values that the plan observed.
-                (None, ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })) => {
-                    (Revision(revision.0 + 1), Revision(i64::MAX))
-                }
+                // Any part of the list may have been changed, with the values that the plan observed.
+                (
+                    None,
+                    ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })
+                    | ChangeAction::EditKeys(EditKeys { revision, .. }),
+                ) => (Revision(revision.0 + 1), Revision(i64::MAX)),
                 (None, _) => return None,
             };
         Some((action, first, last))
@@ -226,6 +236,67 @@ async fn undo_put(
     Ok(())
 }
 
+/// Plans to revert the edits of many keys, each only if the key is as the run has left it.
+async fn undo_edits(
+    ctx: &CallContext<'_>,
+    view: &mut ClusterView,
+    write: &RecordedWrite,
+    action: &EditKeys,
+    without_lease: bool,
+) -> Result<()> {
+    let (cluster, path) = (ctx.require_cluster()?, action.locate_list(&ctx.caller_dirs().state));
+    if !path.exists() {
+        return Err(NothingToUndo { id: write.run.clone() }.into());
+    }
+    let (list, node) = (EditFile::open(&path)?, find_reader(cluster, ReadConsistency::Linearizable).await?);
+    let first = KeySelection::List(list_keys(&list.read_edits()?.read_batch(1, 1)?));
+    // The keys did not change between the plan and their own transaction.
+    let (source, now) = (find_old_state(ctx, write, &first).await?, read_revision(cluster, &node, &first).await?);
+    let (mut reader, mut builder, mut skipped) = (list.read_edits()?, DifferenceBuilder::new(ctx, now)?, 0);
+    while let edits @ [_, ..] = &reader.read_batch(UNDONE_KEYS, usize::MAX)?[..] {
+        let (keys, mut old) = (list_keys(edits), Vec::new());
+        let current = read_listed_keys(cluster, &node, &keys, now, false).await?;
+        let existed = KeySelection::List(
+            edits.iter().filter(|it| it.unchanged.0 != 0).map(|it| KeyBytes(it.key.clone())).collect(),
+        );
+        if !existed.first_key().is_empty() {
+            let collect = async |page| {
+                old.extend(page);
+                Ok(())
+            };
+            read_stored_keys(ctx, &existed, &source, false, collect).await?;
+        }
+        for edit in edits {
+            let find = |items: &[KeyValue]| {
+                items.binary_search_by(|it| it.key.cmp(&edit.key)).ok().and_then(|at| items.get(at).cloned())
+            };
+            let (current, old) = (find(&current), find(&old));
+            let unchanged = current.as_ref().map_or(Revision(0), |it| it.mod_revision);
+            if old.as_ref().map_or(Revision(0), |it| it.mod_revision) != edit.unchanged {
+                return Err(OldStateCompacted { run: write.run.clone(), keys: first }.into());
+            } else if current.as_ref().map(|it| &it.value) == old.as_ref().map(|it| &it.value) {
+                continue;
+            } else if current.map(|it| hash_value(&it.value)) != edit.value || unchanged > write.last {
+                skipped += 1;
+                continue;
+            }
+            let lease = match &old {
+                Some(old) => select_lease(ctx, old, without_lease).await?,
+                None => None,
+            };
+            builder.add_edit(&KeyEdit { key: edit.key.clone(), value: old.map(|it| it.value), lease, unchanged })?;
+        }
+    }
+    if skipped > 0 {
+        ctx.warn(format!("keys that are left alone, because another client has changed them since: {skipped}"));
+    }
+    view.inputs.difference = Some(builder.finish(false)?);
+    Ok(())
+}
+
+/// The number of keys whose current and old values are read at once.
+const UNDONE_KEYS: usize = 1_000;
+
 /// Returns the lease of an old value, if it still exists.
 async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool) -> Result<Option<LeaseId>> {
     let Some(lease) = old.lease else { return Ok(None) };
@@ -242,7 +313,7 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
 #[error("run {id} has no write that can be undone")]
 #[info(code = "nothing_to_undo", argument = "id", sent = SendState::Never)]
 #[help(
-    "only completed runs of `put` and `delete` can be undone; `change show {id}` shows the steps of this run. To \
+    "only completed runs of `put`, `delete` and `import` can be undone; `change show {id}` shows the steps of this run. To \
      restore other deleted keys, use `undelete`"
 )]
 struct NothingToUndo {

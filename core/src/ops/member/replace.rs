@@ -8,6 +8,7 @@ use crate::change::actions::{
     StartMember, StopMember,
 };
 use crate::change::hosts::{NoHostDriver, observe_member_hosts};
+use crate::change::recovery::refuse_last_copy;
 use crate::change::{HostClosures, HostRequirements, PlanStep};
 use crate::endpoint::parse_peer_urls;
 use crate::host::{DataOwner, HostProcessState, MemberDriver};
@@ -108,6 +109,12 @@ impl ClusterChange for MemberReplace {
         let by_hash = if needs_hashes || can_compare { Some(compare_for_plan(ctx, view).await?) } else { None };
         let is_relevant = |found: &DataComparison| needs_hashes || found.is_undecided || !found.differing.is_empty();
         view.inputs.comparison = by_hash.filter(is_relevant).or(by_status);
+        let old = MemberReplacement::from_view(view, &args)
+            .ok()
+            .map(|case| case.old.map_or(case.name, |old| old.member.name.clone()));
+        if let Some(old) = old.filter(|_| ctx.replay().is_none() && args.host.is_none()) {
+            view.inputs.last_copy = refuse_last_copy(ctx, view, &old).await?;
+        }
         Ok(args)
     }
 
@@ -221,6 +228,9 @@ impl<'v> MemberReplacement<'v> {
         );
         plan.refusals.extend(self.refuse_unknown_process(view));
         plan.refusals.extend(self.refuse_undecided_data(view));
+        plan.refusals.extend(view.inputs.last_copy.clone());
+        // The new member copies the leader's data, so that data must be correct.
+        plan.steps.extend(self.plan_transfer(view, |leader| view.is_unfit_to_lead(leader)));
         let (mut leave, join) = (self.plan_removal(view), self.plan_addition(view));
         leave.extend(plan_disarming(view, self.old.map(|old| old.member.id)));
         plan.steps.extend(if self.adds_before_removing() {
@@ -246,23 +256,21 @@ impl<'v> MemberReplacement<'v> {
         self.old.is_some_and(|old| old.known_status().is_some() && differs(old))
     }
 
+    fn plan_transfer(&self, view: &ClusterView, must_resign: impl Fn(MemberId) -> bool) -> Option<PlanStep> {
+        let from = Some(view.find_leader()?.member.id).filter(|leader| must_resign(*leader))?;
+        let to =
+            Some(view.choose_transferee()?.member.id).filter(|to| self.old.is_none_or(|old| old.member.id != *to))?;
+        let reason = "transfer leadership away from a leader that is being replaced or has different data".to_owned();
+        Some(PlanStep { action: MoveLeader { to, from: Some(from) }.into(), reason })
+    }
+
     /// Returns the steps that remove the old member.
     fn plan_removal(&self, view: &ClusterView) -> Vec<PlanStep> {
         let Some(old) = self.old else { return Vec::new() };
-        let (id, mut steps) = (old.member.id, Vec::new());
+        let id = old.member.id;
+        let mut steps =
+            Vec::from_iter(self.plan_transfer(view, |leader| leader == id && !view.is_unfit_to_lead(leader)));
         let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
-        // The new member copies the leader's data, so that data must be correct.
-        let leader = view
-            .find_leader()
-            .map(|leader| leader.member.id)
-            .filter(|leader| *leader == id || view.is_unfit_to_lead(*leader));
-        if let (Some(from), Some(next)) = (leader, view.choose_transferee().filter(|next| next.member.id != id)) {
-            let to = next.member.id;
-            add_step(
-                MoveLeader { to, from: Some(from) }.into(),
-                "transfer leadership away from a leader that is being replaced or has different data",
-            );
-        }
         // A host driver knows one host per name. If the data there is not the old member's, the old member's host
         // cannot be reached. The old member exits when it learns that it was removed.
         let is_own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);

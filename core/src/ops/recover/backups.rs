@@ -1,10 +1,12 @@
 //! The backup that a recovery could restore, and whether it continues the best copy on a disk.
 
+use super::later_writes::add_later_writes;
 use crate::backup::hints::warn_of_losses;
 use crate::backup::point_in_time::open_newest;
 use crate::backup::{BackupLocation, BackupRepository};
 use crate::change::recovery::planner::{BackupCopy, ReplacedData};
-use crate::observe::state::data_copy::{DataCopy, DatabaseFacts};
+use crate::data_source::split_point_in_time;
+use crate::observe::state::data_copy::DatabaseFacts;
 use crate::observe::state::gather::{GatheredEvidence, read_database};
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::observe::state::{compare_files, compare_with_serving};
@@ -29,6 +31,7 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
         continues_best: true,
         installed_over: Some(replaced),
         later_log: None,
+        dropped_log: None,
     })
 }
 
@@ -71,15 +74,22 @@ pub(super) async fn find_backup(
                 ));
             }
         }
-        // The copy that a WAL is applied to would be the decrypted backup on a disk. A state from a change log has no Raft index.
-        let is_plain = crate::data_source::split_point_in_time(&file).is_none()
-            && !file_source::read_file(ctx, "backup", &file, |image| Ok(image.database_file().is_secret())).await?;
-        let (revision, later_log) =
-            (facts.revision, (own.is_none() && is_plain).then(|| find_later_log(facts, diagnosis)).flatten());
-        if continues_best || own.is_none() && later_log.is_none() {
-            warn_of_losses(ctx, &file).await;
+        let mut backup = BackupCopy {
+            file,
+            revision: facts.revision,
+            continues_best,
+            installed_over: None,
+            later_log: None,
+            dropped_log: None,
+        };
+        if own.is_none() {
+            add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))
+                .await?;
         }
-        Ok::<_, Error>(Some(BackupCopy { file, revision, continues_best, installed_over: None, later_log }))
+        if continues_best || own.is_none() && backup.later_log.is_none() {
+            warn_of_losses(ctx, &backup.file).await;
+        }
+        Ok::<_, Error>(Some(backup))
     };
     match compare.await {
         // A storage service that is down too must not keep the members from starting.
@@ -104,16 +114,6 @@ fn is_of_cluster(backup: &DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> bo
                 || own.peer_urls.is_empty() && stored.name == own.name
         })
     })
-}
-
-/// Finds the member whose WAL has the most writes for a backup of its cluster.
-fn find_later_log(backup: DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
-    let (ids, base) =
-        (backup.members.iter().map(|member| member.id).collect::<Vec<_>>(), DataCopy::of_snapshot(backup));
-    let own = diagnosis.members.iter().filter(|it| it.owner.is_some_and(|owner| ids.contains(&owner.member)));
-    let logs =
-        own.filter_map(|it| Some((it.copy.filter(|copy| copy.count_writes_after(&base) > 0)?.position(), &it.name)));
-    logs.max().map(|(_, name)| name.clone())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -3,6 +3,7 @@
 
 mod backups;
 mod interrupted;
+mod later_writes;
 
 use super::prelude::*;
 use super::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
@@ -179,7 +180,7 @@ impl RecoveryRun {
         if !recovery.refusals.is_empty() {
             let refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
             return if self.options.dry_run {
-                Ok(Some(report_refusal(plan, &diagnosis, refused)))
+                Ok(Some(report_refusal(plan, (&diagnosis, &request), refused)))
             } else {
                 Err(refused.into())
             };
@@ -281,6 +282,7 @@ impl RecoveryRun {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
+            allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,
             joining: interrupted.map(interrupted::list_joining).unwrap_or_default(),
             pinned: None,
@@ -484,11 +486,15 @@ fn format_steps(steps: &[String]) -> String {
     (1..).zip(steps).fold("By hand:".to_owned(), |text, (number, step)| format!("{text}\n{number}. {step}"))
 }
 
-fn report_refusal(plan: ChangePlan, diagnosis: &ClusterDiagnosis<'_>, mut refused: PlanRefused) -> ChangeReport {
+fn report_refusal(
+    plan: ChangePlan,
+    (diagnosis, request): (&ClusterDiagnosis<'_>, &RecoveryRequest),
+    mut refused: PlanRefused,
+) -> ChangeReport {
     let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
     let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
     for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
-        lines.push(format_steps(&list_quorum_steps(diagnosis)));
+        lines.push(format_steps(&list_quorum_steps(diagnosis, request.source.as_deref())));
         refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
     }
     let summary = lines.join("\n");

@@ -3,7 +3,7 @@
 
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::blocking::refuse_multiple_clusters;
-use etcdsh_core::catalogue::CLOSURE_RECORDS;
+use etcdsh_core::catalogue::{CLOSURE_RECORDS, COMMAND_PARAM};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::{Capability, OperationTarget};
 use etcdsh_core::value::{Record, Value};
@@ -45,7 +45,7 @@ impl<'a> FlowChecker<'a> {
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
-                self.inspect_closure(&closure.value, 1..=1, site);
+                self.inspect_closure(&closure.value, usize::from(*name != COMMAND_PARAM)..=1, site);
                 self.call_closure(&closure.value, &[&record], None);
             }
         }

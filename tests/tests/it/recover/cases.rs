@@ -238,10 +238,51 @@ fn quorum_with_the_same_ids_does_not_replace_the_only_copy() {
     let run = |args: &[&str]| broken.cluster.run_etcdctl_on("infra2", args);
     (0..30).for_each(|number| drop(run(&["put", &format!("/other/{number}"), "v"])));
     run(&["compact", "30", "--physical"]);
-    let refusal = broken.recover(json!({})).unwrap_err();
-    assert!(refusal.help().unwrap().contains("--source infra1"), "{refusal:?}");
+    let replaced = broken.cluster.call("member replace", json!({ "member": "infra1" })).unwrap_err();
+    for refusal in [replaced, broken.recover(json!({})).unwrap_err()] {
+        assert!(refusal.help().unwrap().contains("--source infra1"), "{refusal:?}");
+    }
     assert_eq!(broken.recover(json!({ "source": "infra1" })).unwrap()["ok"], true);
     broken.check_recovered();
+}
+
+#[test]
+fn wal_of_a_restored_cluster_is_dropped_only_with_the_override() {
+    let broken = break_cluster("3.6", &[Wiped]);
+    broken.recover(json!({})).unwrap();
+    broken.cluster.run_etcdctl(&["put", "/after", "1"]);
+    let fault = json!({ "member": "infra1", "how": "bad-disk", "leave_stopped": true });
+    broken.cluster.call("sandbox break", fault).unwrap();
+    let restored = broken.cluster.call("restore cluster", json!({ "file": broken.backups })).unwrap_err();
+    assert_eq!((restored.code(), broken.recover(json!({})).unwrap_err().code()), ("newer_data", "writes_missing"));
+    assert_eq!(broken.recover(json!({ "allow": ["writes_missing"] })).unwrap()["ok"], true);
+}
+
+#[test]
+fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let (backups, extracted) = (cluster.home().join("backups"), cluster.home().join("state.db"));
+    let mut follow = cluster.command(etcdsh_tests::find_program("etcdsh"));
+    let mut follow = follow.args(["backup", "follow", "--profile", "sandbox"]).arg(&backups).spawn().unwrap();
+    let wait_for = |key: &str| {
+        let read =
+            || cluster.caller.call_on_file(&backups, "get", json!({ "key": key })).map_err(|error| error.to_string());
+        etcdsh_tests::wait_until("the backup has the key", || {
+            read().and_then(|row| row.as_object().map(drop).ok_or(String::new()))
+        });
+    };
+    for key in ["/base", "/logged"] {
+        cluster.run_etcdctl(&["put", key, "1"]);
+        wait_for(key);
+    }
+    follow.kill().and_then(|()| follow.wait()).unwrap();
+    cluster.run_etcdctl(&["put", "/late", "1"]);
+    cluster.call("sandbox break", json!({ "member": "infra1", "how": "bad-disk", "leave_stopped": true })).unwrap();
+    cluster.call("backup extract", json!({ "folder": backups, "file": extracted })).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({ "backup": extracted })).unwrap_err().code(), "writes_missing");
+    cluster.call("cluster recover", json!({ "backup": backups })).unwrap();
+    let keys: Json = serde_json::from_str(&cluster.run_etcdctl(&["get", "--prefix", "/", "-w", "json"])).unwrap();
+    assert_eq!(get_column(&keys["kvs"], "version"), [1; 3], "{keys}");
 }
 
 #[test]

@@ -193,7 +193,7 @@ impl LocationChecker {
     pub(super) async fn check_unsent(&mut self, spool: &Path) {
         let mut catalog = self.host.repository.read_catalog().await.unwrap();
         for log in &mut catalog.logs.logs {
-            log.add_unsent(&self.host.build_context(), spool).await.unwrap();
+            log.add_unsent(&self.host.build_context(), spool, crate::backup::catalog::UnsentEvents::All).await.unwrap();
         }
         for log in &catalog.logs.logs {
             if let Some((_, last)) = log.summarize(self.host.journal.now()).spans.last() {

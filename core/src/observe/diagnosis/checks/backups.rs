@@ -171,7 +171,10 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let view = facts.later.iter().chain([&facts.view]).find(|view| view.accepts_writes())?;
     let current = view.newest_revision()?;
     if let BackupFacts::Listed { valid, status, .. } = &facts.backups
-        && let Some((highest, later)) = find_higher_backup(facts, valid, current)
+        && let Some((highest, later)) = find_higher_backup(facts, valid, current).or_else(|| {
+            let is_ahead = |end: &&ValidBackup| status.is_log_ahead && end.time <= facts.now && end.revision > current;
+            Some((status.fullest.as_ref().filter(is_ahead)?, current))
+        })
     {
         // After several losses, the highest revision may be that of a cluster that began empty.
         if status.abandoned.iter().any(|end| status.fullest.as_ref().is_none_or(|fullest| fullest.path != end.path)) {

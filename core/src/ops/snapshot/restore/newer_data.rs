@@ -84,10 +84,14 @@ impl PlannedRestore {
         Ok(())
     }
 
+    fn is_of_origin(&self, member: MemberId, cluster: ClusterId) -> bool {
+        self.is_in_snapshot(member) || self.new.origins.contains(&cluster.to_string())
+    }
+
     /// Returns the revision above which the data of a member are newer; none if its revisions are not comparable. For a cluster that was
     /// restored on this host, it is its initial revision.
     fn find_limit(&self, ctx: &CallContext<'_>, member: MemberId, cluster: ClusterId) -> Option<Revision> {
-        if self.is_in_snapshot(member) || self.new.origins.contains(&cluster.to_string()) {
+        if self.is_of_origin(member, cluster) {
             Some(Revision(self.checked.span.newest_revision()))
         } else {
             find_first_revision(ctx.caller_dirs(), self.new.origins.clone(), cluster)
@@ -97,7 +101,7 @@ impl PlannedRestore {
     /// Reads a member's data from its disk; none without data, or if its revisions are not comparable.
     async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<MemberData>> {
         let owner = host.inspect_member(ctx).await?.data;
-        let is_own_log = matches!(owner, DataOwner::Member { member, .. } if self.is_in_snapshot(member));
+        let is_own_log = matches!(owner, DataOwner::Member { member, cluster } if self.is_of_origin(member, cluster));
         let (limit, has_log) = match owner {
             DataOwner::None => (None, false),
             DataOwner::Member { member, cluster } => (self.find_limit(ctx, member, cluster), true),
@@ -112,7 +116,8 @@ impl PlannedRestore {
             Err(error) => {
                 let is_snapshot = ctx.find_point_in_time(&self.args.file).is_none();
                 let index = self.checked.records.applied.consistent_index.filter(|_| is_own_log && is_snapshot);
-                let Some(index) = index else { return Err(error) };
+                // A cluster that was restored from it has only later writes.
+                let Some(index) = index.or((has_log && !is_own_log).then_some(0)) else { return Err(error) };
                 let writes = host.list_pending_writes(ctx, index, &OWN_KEYS).await.unwrap_or_default();
                 return match writes.into_iter().filter(|is_other| *is_other).count() {
                     0 => Err(error),

@@ -1,0 +1,332 @@
+//! The operation `import`.
+
+use crate::change::actions::edit_keys::list_keys;
+use crate::change::actions::write_keys::read_revision;
+use crate::change::engine::lock::LOCK_KEY;
+use crate::change::observe_keys::{
+    find_kubernetes_use, find_storage_prefixes, find_use_below, find_use_by_value, refuse_kubernetes_key,
+    refuse_unexpected_count,
+};
+use crate::key_rows::{KeyRow, RowInput};
+use crate::observe::edits::{DifferenceBuilder, EditFile, EditWriter};
+use crate::observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
+use crate::observe::refusal::{RefusalCode, refusal};
+use crate::ops::prelude::*;
+use crate::rpc::KeyEdit;
+
+/// The number of keys and of bytes of the input that are compared with the cluster at once.
+const COMPARED: (usize, usize) = (5_000, 8 << 20);
+
+args! {
+    pub struct Args(
+        /// File with the rows of `keys`, in JSON Lines or JSON. On the command line, - is standard input. Rhai also takes the rows here.
+        file: Option<RowInput>,
+    ) {
+        /// The rows themselves, in a script.
+        rows: Option<Vec<KeyRow>>,
+        /// Prefix that all keys of the input must have.
+        prefix: Option<KeyBytes>,
+        /// Write the keys with this prefix in place of `--prefix`.
+        to_prefix: Option<KeyBytes>,
+        /// Also delete the keys with the prefix that the input lacks. Requires `--prefix` and `--expect`.
+        prune: bool,
+        /// Expected number of keys that `--prune` deletes; a dry run shows the number.
+        expect: Option<i64>,
+        /// Accept rows with a lease. They are written without one, and never expire.
+        without_lease: bool,
+        /// Save a snapshot first, so that the old values can be restored even after a compaction.
+        snapshot_first: bool,
+    }
+}
+
+pub(crate) struct ImportOperation;
+
+impl ClusterChange for ImportOperation {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "import",
+        summary: "Write many keys, from the rows that `keys` returns.",
+        details: "The whole input is checked and compared with the cluster before the first write, and keys that already have \
+                  their value are left alone. A dry run shows the difference. The keys are written in transactions of up to 128, \
+                  and the command stops if another client has changed one of them meanwhile.\n\n\
+                  `change undo` reverts the run, also an interrupted one, until etcd compacts its history. A copy of the input is \
+                  kept in the state directory while the command runs. Memory use does not depend on the number of keys if they are \
+                  sorted, as those of `keys` are.\n\n\
+                  Kubernetes objects are refused; create them through the API server.",
+        search: &["load", "bulk", "copy", "sync", "migrate", "mirror", "make-mirror"],
+        examples: &[
+            example!("Show what a file would change", file = "keys.jsonl", dry_run = true),
+            example!(
+                "Write its keys below another prefix",
+                file = "keys.jsonl",
+                prefix = "/staging/",
+                to_prefix = "/prod/"
+            ),
+            example!(
+                "Make a prefix equal to the file, which deletes 3 keys",
+                file = "keys.jsonl",
+                prefix = "/config/",
+                prune = true,
+                expect = 3
+            ),
+        ],
+        ..changes(Capability::Write)
+    };
+    type Args = Args;
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+        let pruned = check_options(&args)?;
+        let input = match (args.file.take(), args.rows.take()) {
+            (Some(RowInput::File(path)), None) if path.exists() || ctx.resume_state().is_none() => {
+                args.file = Some(RowInput::File(path.clone()));
+                RowInput::File(path)
+            }
+            _ if ctx.resume_state().is_some() => return Err(ImportNotResumable.into()),
+            (Some(input), None) => input,
+            (None, Some(rows)) => RowInput::Rows(rows),
+            (file, _) => {
+                let problem = if file.is_some() { "cannot be combined with `--rows`" } else { "is missing" };
+                return Err(BadArgument::invalid("file", problem, "pass either a file or rows").into());
+            }
+        };
+        let (wanted, first) = read_input(ctx, input, &args)?;
+        let keys = pruned.clone().unwrap_or(KeySelection::List(first));
+        let mut comparison = Comparison::begin(ctx, &keys).await?;
+        match &pruned {
+            Some(prefix) => comparison.compare_prefix(ctx, &wanted, prefix).await?,
+            None => comparison.compare_rows(ctx, &wanted).await?,
+        }
+        let difference = comparison.builder.finish(!comparison.has_met_keys)?;
+        let (first, kubernetes) = comparison.kubernetes.map(|(key, kind)| (vec![KeyBytes(key)], kind)).unzip();
+        let (revision, first) = (comparison.revision, first.unwrap_or_default());
+        view.inputs.keys =
+            Some(ObservedKeys { revision, count: difference.count(), first, mod_revision: None, kubernetes });
+        // The interrupted run has deleted some of them.
+        if ctx.resume_state().is_some() {
+            args.expect = args.expect.map(|expect| expect.min(difference.deleted.count));
+        }
+        view.inputs.difference = Some(difference);
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+        let (observed, difference) = (view.inputs.keys.as_ref().zip(view.inputs.difference.as_ref()))
+            .ok_or_else(|| Error::internal("the keys were not compared"))?;
+        // Values are not stored in the journal.
+        let mut plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("rows", Value::Null);
+        if args.file.is_none() {
+            plan = plan.with_resume_argument("file", Value::Null);
+        }
+        let keys = match observed.first.as_slice() {
+            [only] if observed.count == 1 => KeySelection::Key(only.clone()),
+            first => KeySelection::List(first.to_vec()),
+        };
+        plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
+        let deleted = &difference.deleted;
+        plan.refusals.extend(match args.expect {
+            None if args.prune => {
+                let what = if deleted.count == 0 { "no keys".to_owned() } else { deleted.describe() };
+                let remedy = format!(
+                    "an input that was cut off looks complete, so confirm the number with `--expect {}`",
+                    deleted.count
+                );
+                Some(refusal(RefusalCode::UnexpectedCount, format!("`--prune` would delete {what}"), remedy))
+            }
+            expect => refuse_unexpected_count(deleted, expect),
+        });
+        if args.snapshot_first && observed.count > 0 {
+            plan = plan.with_step(
+                SaveSnapshot { path: None, except: None },
+                "keep a copy of the old values that survives a compaction",
+            );
+        }
+        Ok(plan.with_difference(difference, ""))
+    }
+}
+
+/// Returns the keys among which `--prune` deletes.
+fn check_options(args: &Args) -> Result<Option<KeySelection>> {
+    let target = args.to_prefix.as_ref().or(args.prefix.as_ref()).filter(|prefix| !prefix.0.is_empty());
+    let (argument, problem, help) = match () {
+        () if args.to_prefix.is_some() && args.prefix.is_none() => {
+            ("to_prefix", "requires `--prefix`", "pass the prefix that it replaces")
+        }
+        () if args.prune && target.is_none() => ("prune", "requires a prefix that is not empty", "pass `--prefix`"),
+        () if args.expect.is_some() && !args.prune => {
+            ("expect", "requires `--prune`", "omit it: without that, no key is deleted")
+        }
+        () => return Ok(target.filter(|_| args.prune).cloned().map(KeySelection::Prefix)),
+    };
+    Err(BadArgument::invalid(argument, problem, help).into())
+}
+
+/// Checks all rows, and returns them sorted, with the first key if there is one.
+fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(EditFile, Vec<KeyBytes>)> {
+    let (mut writer, mut last, mut is_sorted) = (EditWriter::create_temporary(ctx)?, Vec::new(), true);
+    let from = args.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
+    let to = args.to_prefix.as_ref().map_or(from, |prefix| &prefix.0);
+    input.read_rows(|KeyRow { key, value, lease, .. }| {
+        ctx.check_cancelled()?;
+        let refuse = |problem, help| Err(RowRefused { key: label_key(&key.0), problem, help }.into());
+        let key = match key.0.strip_prefix(from).map(|rest| [to, rest].concat()) {
+            None => return refuse("does not have the prefix", "pass the prefix of the input as `--prefix`"),
+            Some(key) if key.is_empty() || key == LOCK_KEY.as_bytes() => {
+                return refuse("cannot be written", "remove the row");
+            }
+            _ if value.is_none() => {
+                return refuse("has no value", "read the rows with their values, without `--keys-only`");
+            }
+            _ if lease.is_some() && !args.without_lease => {
+                return refuse(
+                    "has a lease",
+                    "remove such rows, or pass `--without-lease` to write keys that never expire",
+                );
+            }
+            Some(key) => key,
+        };
+        is_sorted &= last < key;
+        last.clone_from(&key);
+        writer.add_edit(&KeyEdit { key, value: value.map(|value| value.0), lease: None, unchanged: Revision(0) })
+    })?;
+    let mut wanted = writer.finish(false)?;
+    if !is_sorted {
+        wanted = wanted.sort_edits(EditWriter::create_temporary(ctx)?)?;
+        let (mut reader, mut last) = (wanted.read_edits()?, Vec::new());
+        while let Some(KeyEdit { key, .. }) = reader.read_edit()? {
+            if key == last {
+                return Err(RowRefused {
+                    key: label_key(&key),
+                    problem: "is in the input twice",
+                    help: "keep one row for each key",
+                }
+                .into());
+            }
+            last = key;
+        }
+    }
+    let first = list_keys(&wanted.read_edits()?.read_batch(1, 1)?);
+    Ok((wanted, first))
+}
+
+/// Compares the input with the cluster at one revision.
+struct Comparison {
+    node: Arc<Node>,
+    revision: Revision,
+    storage_prefixes: std::collections::BTreeSet<Vec<u8>>,
+    builder: DifferenceBuilder,
+    /// The first key of Kubernetes that would change.
+    kubernetes: Option<(Vec<u8>, KubernetesUse)>,
+    /// True if the cluster may have a key between the first and the last one of the input.
+    has_met_keys: bool,
+}
+
+impl Comparison {
+    async fn begin(ctx: &CallContext<'_>, keys: &KeySelection) -> Result<Self> {
+        let cluster = ctx.require_cluster()?;
+        let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+        let revision =
+            if keys.first_key().is_empty() { Revision(0) } else { read_revision(cluster, &node, keys).await? };
+        let (storage_prefixes, builder) =
+            (find_storage_prefixes(cluster).await?, DifferenceBuilder::new(ctx, revision)?);
+        Ok(Comparison { node, revision, storage_prefixes, builder, kubernetes: None, has_met_keys: false })
+    }
+
+    /// Adds the edit that gives a key its new value, or deletes it, unless nothing would change.
+    fn add_key(&mut self, key: Vec<u8>, value: Option<Vec<u8>>, old: Option<&KeyValue>) -> Result<()> {
+        if value.as_ref() == old.map(|old| &old.value) || key == LOCK_KEY.as_bytes() {
+            return Ok(());
+        }
+        let by_name = find_kubernetes_use(&key)
+            .or_else(|| self.storage_prefixes.iter().find_map(|prefix| find_use_below(prefix, &key)));
+        let by_value = value.iter().chain(old.map(|old| &old.value)).find_map(|value| find_use_by_value(value));
+        if let Some(kind) = by_name.max(by_value).filter(|_| self.kubernetes.is_none()) {
+            self.kubernetes = Some((key.clone(), kind));
+        }
+        self.builder.add_edit(&KeyEdit {
+            key,
+            value,
+            lease: None,
+            unchanged: old.map_or(Revision(0), |old| old.mod_revision),
+        })
+    }
+
+    /// Merges the input with all keys that have a prefix.
+    async fn compare_prefix(&mut self, ctx: &CallContext<'_>, wanted: &EditFile, prefix: &KeySelection) -> Result<()> {
+        let (mut reader, source) = (wanted.read_edits()?, ValueSource::Revision(self.revision));
+        let mut next = reader.read_edit()?;
+        let merge = async |page: Vec<KeyValue>| {
+            for old in page {
+                self.has_met_keys = true;
+                let mut value = None;
+                while let Some(row) = next.take_if(|row| row.key <= old.key) {
+                    if row.key == old.key {
+                        value = row.value
+                    } else {
+                        self.add_key(row.key, row.value, None)?
+                    }
+                    next = reader.read_edit()?;
+                }
+                self.add_key(old.key.clone(), value, Some(&old))?;
+            }
+            Ok(())
+        };
+        read_stored_keys(ctx, prefix, &source, false, merge).await?;
+        while let Some(row) = next {
+            self.add_key(row.key, row.value, None)?;
+            next = reader.read_edit()?;
+        }
+        Ok(())
+    }
+
+    /// Looks up the keys of the input: by their range, unless that has many others, or the user may not read it.
+    async fn compare_rows(&mut self, ctx: &CallContext<'_>, wanted: &EditFile) -> Result<()> {
+        let (cluster, mut reader) = (ctx.require_cluster()?, wanted.read_edits()?);
+        loop {
+            let rows = reader.read_batch(COMPARED.0, COMPARED.1)?;
+            if rows.is_empty() {
+                return Ok(());
+            }
+            let (keys, mut found) = (list_keys(&rows), FoundKeys(Vec::new()));
+            let range = KeySelection::List(keys.clone()).to_query(self.revision, false);
+            let count = self
+                .node
+                .read_if_permitted(&RangeQuery { count_only: true, ..range.clone() }, cluster.call_deadline())
+                .await?;
+            let count = count.and_then(|page| usize::try_from(page.count).ok());
+            match count {
+                Some(0) => {}
+                Some(count) if count <= 2 * rows.len() => drop(read_keys(cluster, range, None, &mut found).await?),
+                _ => found.0 = read_listed_keys(cluster, &self.node, &keys, self.revision, false).await?,
+            }
+            self.has_met_keys |= count != Some(0);
+            for row in rows {
+                let old = found.0.binary_search_by(|old| old.key.cmp(&row.key)).ok().and_then(|at| found.0.get(at));
+                self.add_key(row.key, row.value, old)?;
+            }
+        }
+    }
+}
+
+struct FoundKeys(Vec<KeyValue>);
+
+impl KeySink for FoundKeys {
+    async fn accept_keys(&mut self, items: Vec<KeyValue>) -> Result<()> {
+        self.0.extend(items);
+        Ok(())
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("nothing was imported, because the key {key} {problem}")]
+#[info(code = "invalid_row", sent = SendState::Never)]
+#[help("{help}")]
+struct RowRefused {
+    key: String,
+    problem: &'static str,
+    help: &'static str,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the import cannot be resumed: its rows are not stored in the journal")]
+#[info(code = "not_resumable", sent = SendState::Never)]
+#[help("run `import` again with the same input; keys that already have their value are left alone")]
+struct ImportNotResumable;

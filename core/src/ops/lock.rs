@@ -1,0 +1,104 @@
+//! The operation `lock`.
+
+use super::prelude::*;
+use crate::change::engine::named_lock::NamedLock;
+use crate::units::ClosureId;
+
+args! {
+    pub struct Args(
+        /// Name of the lock. Its keys begin with the name and a slash.
+        name: String,
+        /// What runs while the lock is held.
+        command: ClosureId,
+    ) {
+        /// Time after which the lock of a holder that has died is free.
+        ttl: ElapsedTime = "10s",
+        /// Time limit for getting the lock; by default there is none.
+        wait: Option<ElapsedTime>,
+        /// Take no lock. The command does not run either, except in the dry run of a Rhai script.
+        dry_run: bool,
+    }
+}
+
+record! {
+    /// The lock that a closure holds.
+    pub struct HeldLock {
+        /// The key of this holder.
+        key: String,
+        /// The revision at which the lock was acquired. Each later holder gets a higher one.
+        revision: Revision,
+    }
+}
+
+record! {
+    /// The result of a run under a lock.
+    pub struct LockReport {
+        /// The key of this holder.
+        key: String,
+        /// The revision at which the lock was acquired; 0 for a dry run.
+        revision: Revision,
+        /// The time until the lock was acquired.
+        waited: ElapsedTime,
+        /// What the closure has returned.
+        result: Option<Value>,
+    }
+}
+
+pub(crate) struct LockOperation;
+
+impl Operation for LockOperation {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "lock",
+        summary: "Run a command or a closure while holding a lock.",
+        details: "The lock excludes `etcdctl lock` and other clients of etcd's lock API with the same name. If its key is deleted, or \
+                  its lease cannot be renewed for three quarters of the TTL, the command is stopped as by Ctrl-C, and the call \
+                  fails with lock_lost.\n\n\
+                  On the command line, the command gets ETCD_LOCK_KEY and ETCD_LOCK_REV and keeps its own output, and its exit code \
+                  is that of etcdsh. Put -- before a command with options.",
+        search: &["etcdctl", "mutex", "exclusive", "flock"],
+        examples: &[example!(
+            "Wait at most a minute for a lock",
+            name = "/locks/nightly",
+            command = CLOSURE,
+            wait = "1min"
+        )],
+        ..changes(Capability::Write)
+    };
+    type Args = Args;
+    type Report = LockReport;
+
+    async fn run(ctx: &CallContext<'_>, Args { name, command, ttl, wait, dry_run }: Args) -> Result<LockReport> {
+        if name.is_empty() {
+            return Err(BadArgument::invalid("name", "is empty", "pass a name such as /locks/nightly").into());
+        }
+        let (ttl, start) = (Duration::from_secs(ttl.to_duration().as_secs()), Instant::now());
+        if ttl < Duration::from_secs(2) {
+            return Err(BadArgument::invalid("ttl", "is less than two seconds", "pass a duration such as 10s").into());
+        }
+        let call = |held: HeldLock, is_called: bool| {
+            let waited = start.elapsed().into();
+            let result = is_called
+                .then(|| ctx.call_closure(command, &held))
+                .transpose()?
+                .filter(|result| *result != Value::Null);
+            Ok(LockReport { key: held.key, revision: held.revision, waited, result })
+        };
+        if dry_run || ctx.replay().is_some() {
+            let is_called = if dry_run { ctx.predicts_result } else { ctx.simulated_runs.is_some() };
+            return call(HeldLock { key: format!("{name}/0"), revision: Revision(0) }, is_called);
+        }
+        let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
+        let lock = NamedLock::request(ctx, &view, &name, ttl).await?;
+        let done = lock
+            .wait_for_turn(ctx, &name, wait.map_or(Duration::from_secs(u32::MAX.into()), ElapsedTime::to_duration))
+            .await
+            .and_then(|revision| {
+                let watching = ctx.stop_closure.clone().map(|stop| lock.stop_on_loss(stop, ttl));
+                let report = call(HeldLock { key: lock.key.clone(), revision }, true);
+                watching.inspect(tokio::task::JoinHandle::abort);
+                lock.check_held().and(report)
+            });
+        lock.release().await;
+        done
+    }
+}

@@ -1,0 +1,66 @@
+//! The processes that a caller's command has started. The command stays in the process group of its caller, so that it can use the
+//! terminal. So its processes are found through their parents, in `/proc`. One that has detached itself is not found.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// A process ID and the start time of the process, because an ID can be used again.
+type Process = (i32, u64);
+
+/// The descendants of a process that have started since some moment.
+pub struct ProcessTree {
+    root: i32,
+    earlier: BTreeSet<Process>,
+    /// They remain part of the tree after their parent has ended.
+    found: Mutex<BTreeSet<Process>>,
+}
+
+impl ProcessTree {
+    /// Starts with no process.
+    pub fn watch(root: Pid) -> Self {
+        let root = root.as_raw_nonzero().get();
+        ProcessTree {
+            root,
+            earlier: list_children().remove(&root).into_iter().flatten().collect(),
+            found: Mutex::default(),
+        }
+    }
+
+    /// Sends a signal, if one is given, to all processes that still run. Returns whether there is one.
+    pub fn signal_running(&self, signal: Option<Signal>) -> bool {
+        let (mut children, mut found) = (list_children(), self.found.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut next: Vec<_> = children.values().flatten().filter(|it| found.contains(it)).copied().collect();
+        next.extend(children.remove(&self.root).into_iter().flatten().filter(|it| !self.earlier.contains(it)));
+        let mut running = BTreeSet::new();
+        while let Some(process) = next.pop() {
+            next.extend(children.remove(&process.0).into_iter().flatten());
+            if running.insert(process)
+                && let Some((pid, signal)) = Pid::from_raw(process.0).zip(signal)
+            {
+                // It may have exited since.
+                let _ = kill_process(pid, signal);
+            }
+        }
+        *found = running;
+        !found.is_empty()
+    }
+}
+
+/// Returns the running processes by their parent.
+fn list_children() -> BTreeMap<i32, Vec<Process>> {
+    let read = |entry: std::fs::DirEntry| {
+        let (pid, stat) = (entry.file_name().to_str()?.parse().ok()?, std::fs::read(entry.path().join("stat")).ok()?);
+        // After the name come the state, the parent and, as the 20th field, the start time.
+        let stat = String::from_utf8_lossy(&stat);
+        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+        let (state, parent, started) = (fields.next()?, fields.next()?.parse().ok()?, fields.nth(17)?.parse().ok()?);
+        (state != "Z").then_some((parent, (pid, started)))
+    };
+    let mut children = BTreeMap::<_, Vec<_>>::new();
+    for (parent, process) in std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read) {
+        children.entry(parent).or_default().push(process);
+    }
+    children
+}

@@ -1,0 +1,79 @@
+//! A command that is the caller's own work, as in `etcdsh lock NAME -- COMMAND`. Its words are passed as they are, it uses the standard
+//! streams and the terminal of etcdsh, and its exit code becomes that of etcdsh.
+
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use etcdsh_core::args::BadArgument;
+use etcdsh_core::catalogue::{COMMAND_PARAM, COMMAND_VARIABLES};
+use etcdsh_core::error::{CallInterrupted, Error, Result};
+use etcdsh_core::process_tree::ProcessTree;
+use etcdsh_core::value::Value;
+use rustix::process::{Signal, getpid};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::template::{format_field, is_program};
+use crate::script::program::TERMINATION_GRACE;
+use crate::script::session::ScriptSession;
+
+pub struct OwnCommand {
+    program: OsString,
+    arguments: Vec<OsString>,
+    exit_code: OnceLock<i32>,
+}
+
+impl OwnCommand {
+    pub fn from_words(mut words: impl Iterator<Item = OsString>) -> Option<Self> {
+        Some(OwnCommand { program: words.next()?, arguments: words.collect(), exit_code: OnceLock::new() })
+    }
+
+    /// Returns the exit code, as a shell reports it, once the command has ended by itself.
+    pub fn exit_code(&self) -> Option<i32> {
+        self.exit_code.get().copied()
+    }
+
+    /// # Errors
+    /// There is no such program.
+    pub fn check_program(&self, session: &ScriptSession) -> Result<(), BadArgument> {
+        if is_program(&self.program.to_string_lossy(), session) { Ok(()) } else { Err(self.refuse("it was not found")) }
+    }
+
+    fn refuse(&self, reason: &str) -> BadArgument {
+        let help = "pass a program and its arguments as separate words after --; to use a shell, pass -- sh -c 'LINE'";
+        BadArgument::invalid(COMMAND_PARAM, format!("cannot run {:?}: {reason}", self.program), help)
+    }
+
+    /// Runs the command. After an interrupt, it returns only when all processes of the command have ended or were killed.
+    ///
+    /// # Errors
+    /// It cannot be started, or was stopped.
+    pub fn run(&self, session: &ScriptSession, record: &Value) -> Result<Value> {
+        let field = |column| record.as_record().and_then(|record| record.get(column)).map(format_field);
+        let mut command = Command::new(&self.program);
+        command.args(&self.arguments).current_dir(&session.setup.dirs.cwd).kill_on_drop(true);
+        command.envs(COMMAND_VARIABLES.iter().filter_map(|(name, column)| Some((name, field(column)?))));
+        let (stop, kill) = (session.interrupt.stop_token(), session.interrupt.kill_token());
+        let processes = ProcessTree::watch(getpid());
+        session.driver()?.block_on(async {
+            let mut child = command.spawn().map_err(|error| self.refuse(&error.to_string()))?;
+            if let Some(status) = stop.run_until_cancelled(child.wait()).await {
+                let status = status.map_err(Error::internal)?;
+                self.exit_code
+                    .get_or_init(|| status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1));
+                return Ok(Value::Null);
+            }
+            let mut signal = Some(Signal::TERM);
+            let ended = async {
+                while processes.signal_running(signal.take()) {
+                    let _ = timeout(Duration::from_millis(50), std::future::pending::<()>()).await;
+                }
+            };
+            let _ = timeout(TERMINATION_GRACE, kill.run_until_cancelled(ended)).await;
+            processes.signal_running(Some(Signal::KILL));
+            Err(CallInterrupted.into())
+        })
+    }
+}

@@ -1,0 +1,62 @@
+#!/usr/bin/env -S etcdsh run --allow membership,exec
+//! Moves a cluster to new hosts without downtime, one member at a time.
+//!
+//! When to use: to replace the hardware of a healthy cluster.
+//! Command: etcdsh run --allow membership,exec --profile NAME scripts/migrate-cluster.rhai PLAN [--dry-run]
+//! Each line of the file PLAN has an old member, a new one, and its peer URL: infra1 new1 https://10.0.1.1:2380
+//! The names of the members must be the names of their hosts for ssh. On each new host, the etcd service must be configured, have no
+//! data, and read the settings file. A new member joins as a learner, and is promoted before the old one is removed. After an
+//! interruption, run the script again. At the end, put the new endpoints into your profile and your clients.
+import "lib/steps" as steps;
+
+let params = options(["plan"], #{
+    settings_file: "/etc/etcd/join.env", // File on a new host that gets the start settings, as environment variables.
+    start: "systemctl start --no-block etcd", // Command that starts etcd.
+    stop: "systemctl disable --now etcd", // Command that stops etcd for good.
+    wait: "30min", // Time limit for a new member to copy the data.
+    dry_run: false, // Show the steps, and change nothing.
+});
+
+let moves = read_file(params.plan).split("\n").map(|line| line.split()).filter(|words| !words.is_empty());
+let members = etcd.member_list();
+for words in moves {
+    if words.len() != 3 || words[0] == words[1] {
+        throw `expected an old member, a new name and a peer URL, but found: ${words.join(" ")}`;
+    }
+    if !members.some(|member| member.name == words[0] || words[2] in member.peer_urls) {
+        throw `there is no member named ${words[0]}`;
+    }
+    if members.some(|member| words[2] in member.peer_urls && member.name != words[1] && member.status != "unstarted") {
+        throw `another member has the peer URL ${words[2]}`;
+    }
+}
+
+for words in moves {
+    let old = words[0];
+    let name = words[1];
+    // A member has no name until it has started, so the URL identifies it.
+    let url = words[2];
+    let joined = etcd.member_list().find(|member| url in member.peer_urls);
+    if joined == () || joined.status == "unstarted" {
+        let start = steps::show_plan(etcd.member_add(name, #{ peer_urls: [url] })).start;
+        let settings = "";
+        for variable in start.keys() {
+            settings += `${variable}=${start[variable]}` + "\n";
+        }
+        steps::change_host(name, `tee ${params.settings_file}`, #{ stdin: settings, dry_run: params.dry_run });
+        steps::change_host(name, params.start, #{ dry_run: params.dry_run });
+    }
+    if params.dry_run {
+        print(`then ${name} would be promoted, and ${old} would be removed`);
+    } else {
+        if joined == () || joined.is_learner {
+            etcd.member_promote(url, #{ wait: params.wait });
+        }
+        if etcd.member_list().some(|member| member.name == old) {
+            etcd.member_remove(old);
+        }
+        print(`${name} has replaced ${old}`);
+    }
+    steps::change_host(old, params.stop, #{ dry_run: params.dry_run });
+}
+print(table(etcd.member_list(), ["name", "role", "client_url"]));
