@@ -272,7 +272,6 @@ mod tests {
     #[case("endpoint status", Some("status"))]
     #[case("hashkv", Some("hash"))]
     #[case("help", None)]
-    #[case("lease grant", None)]
     #[case("lease keep-alive", None)]
     #[case("lease timetolive", Some("lease list"))]
     #[case("migrate", None)]

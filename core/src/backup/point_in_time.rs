@@ -464,7 +464,7 @@ async fn open_route(
     if !route.is_snapshot() {
         let file =
             DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
-        let (snapshot, losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep).await?;
+        let (snapshot, losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep, false).await?;
         revision = Revision(snapshot.revision);
         time = snapshot.time.filter(|_| matches!(asked, PastLimit::Revision(_))).unwrap_or(time);
         let newest = catalog
@@ -492,6 +492,7 @@ pub(crate) async fn write_route(
     route: &RecoveryRoute,
     to: &Path,
     compaction: PastCompaction,
+    is_marked: bool,
 ) -> Result<(PastSnapshot, Vec<String>)> {
     let segments = route.fetch_segments(ctx).await?;
     warn_of_pause(ctx, route.limit, &segments);
@@ -505,7 +506,8 @@ pub(crate) async fn write_route(
     let (until, path, base_time) = (route.limit, to.to_owned(), route.base.time);
     let is_exact = route.is_snapshot() && route.time <= base_time;
     let write = move |base: &BoltFile| {
-        let snapshot = PastStore { base, segments: &segments.files, until }.write_snapshot(&file, &path, compaction)?;
+        let snapshot =
+            PastStore { base, segments: &segments.files, until }.write_snapshot(&file, &path, compaction, is_marked)?;
         let losses = if is_exact {
             Vec::new()
         } else {

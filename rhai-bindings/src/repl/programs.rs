@@ -168,7 +168,7 @@ impl InteractiveShell<'_> {
                 let word = line.split_whitespace().next().unwrap_or_default();
                 let is_of_nushell = ["where", "select", "sort-by", "each", "get", "first", "length"].contains(&word);
                 if is_of_nushell && !is_program(word, &self.interpreter.session) {
-                    let help = "| passes the result to a program, as in `status | jq .`; to filter rows here, use Rhai: etcd.status().filter(|row| row.lag > 0)";
+                    let help = "| passes the result to a program, such as jq; to filter rows here, use Rhai: etcd.status().filter(|row| row.lag > 0)";
                     return self.fail(&format!("{word} is a command of Nushell\n  = help: {help}"));
                 }
                 TargetWriter::Pipe { command: Box::new(self.build_command(line)?), running: None }

@@ -215,11 +215,12 @@ async fn choose_source(
         Some((data, _)) if !is_backup => {
             let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
-            if let NewData::Backup(backup) = data
+            if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())
                 && saved.revision < backup.revision
             {
-                let state = crate::units::quote_argument(&format!("{}@r{}", backup.file.display(), backup.revision));
-                return Err(WalBehindChangeLog { state }.into());
+                let limit = backup.later_log.as_ref().map(|_| format!("@r{}", backup.revision)).unwrap_or_default();
+                let file = crate::units::quote_argument(&format!("{}{limit}", backup.file.display()));
+                return Err(WalBehindChangeLog { file }.into());
             }
             restore.set_snapshot_revision(saved.revision)?;
             format!("{detail}; revision {} is saved in {}", saved.revision, file.display())
@@ -350,11 +351,11 @@ fn keep_as_snapshot(database: &Path, length: u64, to: &Path) -> std::io::Result<
 struct DisksChanged;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the WAL ends before the change log does, so the members were stopped, and no data were replaced")]
+#[error("the WAL ends before the backup does, so the members were stopped, and no data were replaced")]
 #[info(code = "writes_missing")]
-#[help("restore the end of the change log with `cluster recover --backup {state} --allow writes_missing`")]
+#[help("restore the backup with `cluster recover --backup {file} --allow writes_missing`")]
 struct WalBehindChangeLog {
-    state: String,
+    file: String,
 }
 
 #[cfg(test)]

@@ -56,7 +56,13 @@ pub(super) fn refuse_conflict(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let members = || conflict.members.iter().filter_map(|at| diagnosis.members.get(*at));
-    let choices: Vec<_> = members().filter(|it| it.copy().is_some()).map(|it| format_source(request, it)).collect();
+    let has_database = |member: &&DiagnosedMember<'_>| member.copy().is_some_and(|copy| copy.database.is_ok());
+    let choices: Vec<_> = members().filter(has_database).map(|it| format_source(request, it)).collect();
+    let only_log =
+        members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
+    let by_log = only_log.map(|it| {
+        format!("to apply the WAL of {} to another database, stop etcd on all members, and run `cluster recover`. Otherwise ", it.name)
+    });
     let is_serving = members().filter(|member| member.is_serving).count() > 1;
     let keys = if is_serving {
         "`hash --keys` lists the keys that differ"
@@ -64,8 +70,9 @@ pub(super) fn refuse_conflict(
         "`snapshot diff` compares two data directories"
     };
     let remedy = format!(
-        "choose the member whose data are kept: {}. The data that contradict them are archived, and their writes are not in the \
+        "{}choose the member whose data are kept: {}. The data that contradict them are archived, and their writes are not in the \
          cluster afterwards; {keys}",
+        by_log.unwrap_or_default(),
         choices.join(" or ")
     );
     refusal(conflict.code, format!("{}: {}", conflict.problem, describe_holdings(members())), remedy)
@@ -173,6 +180,23 @@ pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> O
         message,
         format!("`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}"),
     ))
+}
+
+pub(super) fn refuse_orphaned_log(
+    orphaned: &DiagnosedMember<'_>,
+    best: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let message = format!(
+        "the database of {} is corrupt, and its WAL shows later writes than the best copy has, but does not continue it: {}",
+        orphaned.name,
+        describe_holdings([best, orphaned].into_iter())
+    );
+    let remedy = format!(
+        "pass a recent backup with `cluster recover --backup LOCATION`. To go on without those writes, run {}",
+        format_source(request, best)
+    );
+    refusal(RefusalCode::WritesMissing, message, remedy)
 }
 
 pub(super) fn refuse_all_lost() -> StepRefusal {

@@ -409,6 +409,7 @@ fn check_recovery(faults: &[Fault], leader: usize) {
     let backup = BackupCopy {
         file: "b.db".into(),
         revision: Revision(2),
+        index: 0,
         continues_best: true,
         installed_over: None,
         later_log: None,

@@ -50,6 +50,9 @@ pub(crate) struct JoiningMember {
 pub(crate) struct BackupCopy {
     pub(crate) file: PathBuf,
     pub(crate) revision: Revision,
+    /// The last Raft entry that it is known to have.
+    #[serde(default)]
+    pub(crate) index: u64,
     /// True if it is shown to have the data of the best copy.
     pub(crate) continues_best: bool,
     /// Set if an interrupted run had begun to install it.
@@ -149,6 +152,9 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     {
         return planner.plan_new_cluster(NewData::Backup(backup.clone()));
     }
+    if let Some((orphaned, best)) = diagnosis.find_orphaned_log().zip(diagnosis.get(diagnosis.best)) {
+        return RecoveryPlan::refused(advice::refuse_orphaned_log(orphaned, best, request));
+    }
     if !planner.needs_rebuild() {
         return planner.plan_repair();
     }
@@ -190,8 +196,11 @@ impl<'d> Planner<'d> {
         let best = self.diagnosis.get(self.diagnosis.best).and_then(|best| best.copy).filter(|it| !it.holds_nothing());
         let Some((best, log)) = best.zip(self.diagnosis.choose_log().and_then(|it| it.copy)) else { return true };
         let later = i64::try_from(log.count_writes_after(best)).unwrap_or(i64::MAX);
-        backup.continues_best
-            && best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later))
+        // Not every write has a revision, so the index can tell more.
+        let has_more = backup.index > log.position().1
+            || self.request.allows_dropped_log
+            || best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later));
+        backup.later_log.is_some() || backup.continues_best && has_more
     }
 
     /// Lists the members that can run, and have every write that is known to be committed.

@@ -127,10 +127,7 @@ pub(crate) async fn refuse_last_copy(
     name: &str,
 ) -> Result<Option<StepRefusal>> {
     let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
-    if is_serving
-        || !view.accepts_writes()
-        || !matches!(view.host_data(name), Some(DataOwner::Member { cluster, .. }) if *cluster == view.cluster_id)
-    {
+    if is_serving || !view.accepts_writes() || matches!(view.host_data(name), None | Some(DataOwner::None)) {
         return Ok(None);
     }
     let Ok(evidence) = gather_about(ctx, view).await else { return ctx.check_cancelled().map(|()| None) };

@@ -412,6 +412,15 @@ impl<'e> ClusterDiagnosis<'e> {
         None
     }
 
+    /// Finds a member with a corrupt database whose WAL has writes that the best copy lacks, and cannot get from any WAL.
+    pub(crate) fn find_orphaned_log(&self) -> Option<&DiagnosedMember<'e>> {
+        let kept = [self.get(self.best).filter(|best| !best.is_serving)?.copy?, self.choose_log()?.copy?];
+        let is_orphaned = |copy: &DataCopy| {
+            copy.database.is_err() && !copy.continues(kept[0]) && kept.iter().all(|own| !own.covers(copy))
+        };
+        self.members.iter().find(|member| member.copy.is_some_and(is_orphaned))
+    }
+
     /// Returns the member whose WAL has the most writes for the database of the best copy.
     pub(crate) fn choose_log(&self) -> Option<&DiagnosedMember<'e>> {
         let best = self.get(self.best)?;

@@ -114,7 +114,7 @@ impl Operation for BackupExtract {
                 .map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted()))
                 .transpose()?;
             let to = whole.as_ref().map_or(file.part_path(), DatabaseFile::data_path);
-            Ok((write_route(ctx, &route, to, compaction).await?, route, whole))
+            Ok((write_route(ctx, &route, to, compaction, !route.is_snapshot()).await?, route, whole))
         };
         let write = async || {
             let (mut catalog, base) = read_catalog_of(ctx, &location).await?;

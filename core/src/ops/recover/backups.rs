@@ -28,6 +28,7 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
     Ok(BackupCopy {
         file,
         revision: facts.revision,
+        index: facts.applied,
         continues_best: true,
         installed_over: Some(replaced),
         later_log: None,
@@ -49,8 +50,10 @@ pub(super) async fn find_backup(
     let Some(path) = named.map(Path::to_owned).or(of_profile) else { return Ok(None) };
     let best = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()));
     let own = best.and_then(|best| Some((best, best.copy?.database.as_ref().ok()?)));
+    let needs_log = own.is_none() || diagnosis.find_orphaned_log().is_some();
     let compare = async {
-        if named.is_none() && !has_revision_above(ctx, &path, own.map(|(_, own)| own.revision)).await? {
+        let own_revision = own.filter(|_| !needs_log).map(|(_, own)| own.revision);
+        if named.is_none() && !has_revision_above(ctx, &path, own_revision).await? {
             return Ok(None);
         }
         let (file, facts) = open_backup(ctx, &path).await?;
@@ -77,12 +80,17 @@ pub(super) async fn find_backup(
         let mut backup = BackupCopy {
             file,
             revision: facts.revision,
+            index: facts.applied,
             continues_best,
             installed_over: None,
             later_log: None,
             dropped_log: None,
         };
-        if own.is_none() {
+        if own.is_none()
+            || needs_log
+                && (continues_best
+                    || own.is_some_and(|(_, own)| own.applied <= facts.applied && is_of_cluster(&facts, diagnosis)))
+        {
             add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))
                 .await?;
         }

@@ -1,15 +1,16 @@
 //! The writes that only the WAL beside a corrupt database has, and whether a backup can get them.
 
-use crate::backup::point_in_time::read_catalog_of;
 use crate::change::recovery::planner::BackupCopy;
 use crate::data_source::split_point_in_time;
 use crate::format::bolt::BoltFile;
+use crate::format::changes::is_extracted;
 use crate::format::mvcc::for_each_row;
 use crate::format::proto::MessageWriter;
+use crate::format::storage_error;
 use crate::format::wal::read_store_requests;
 use crate::observe::state::data_copy::{DataCopy, DatabaseFacts};
 use crate::observe::state::gather::{GatheredEvidence, read_database};
-use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+use crate::observe::state::states::ClusterDiagnosis;
 use crate::ops::prelude::*;
 
 /// Names the member whose WAL is applied to a backup, or else one whose writes would be lost. A state from a change log has the Raft
@@ -29,65 +30,88 @@ pub(super) async fn add_later_writes(
         None => (of_state.is_none().then(|| backup.file.clone()), facts),
     };
     let logged = usize::try_from(backup.revision.0 - facts.revision.0).unwrap_or(0);
-    let (ids, applied): (Vec<_>, _) = (facts.members.iter().map(|member| member.id).collect(), facts.applied);
-    let base = DataCopy::of_snapshot(facts);
-    // A restored cluster has other IDs, and counts its entries from 1 again.
-    let is_own = |member: &DiagnosedMember<'_>| member.owner.is_some_and(|owner| ids.contains(&owner.member));
-    let has_more = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| match is_own(member) {
+    let (ids, base): (Vec<_>, _) =
+        (facts.members.iter().map(|member| member.id).collect(), DataCopy::of_snapshot(facts));
+    let signs = match &file {
+        Some(file) => file_source::read_file(ctx, "backup", file, SnapshotSigns::read).await?,
+        None => SnapshotSigns { is_built: true, is_encrypted: false, last_put: None },
+    };
+    let mut later = Vec::new();
+    for (member, copy) in diagnosis.members.iter().filter_map(|member| Some((member, member.copy?))) {
+        let (Some(last), Some(wal)) =
+            (copy.log.list_writes().next(), gathered.files.get(member.at).and_then(|it| it.wal.as_deref()))
+        else {
+            continue;
+        };
+        let (is_before, is_after) = signs.find_last_put(wal, (copy.log.start, base.position().1))?;
+        // A restored cluster counts its entries from 1 again, and may have the same IDs. Its WAL begins after one entry for each member.
+        let is_complete = copy.log.start <= ids.len() as u64;
+        let has_other_start = is_complete
+            && !signs.is_built
+            && !is_before
+            && copy.log.list_writes().any(|index| index <= base.position().1);
+        let obstacle = match () {
+            () if member.owner.is_none_or(|owner| !ids.contains(&owner.member)) => {
+                Some("the cluster was restored or rebuilt since that backup")
+            }
+            () if signs.is_built || is_after && !is_before => {
+                Some("a state from a change log has no Raft index of its own; pass its base snapshot as `--backup`")
+            }
+            () if has_other_start && signs.last_put.is_some() => {
+                Some("that WAL lacks the last write of the backup, so the cluster may have been restored since")
+            }
+            () if !copy.continues(&base) => Some("that WAL does not reach back to the backup"),
+            // The copy that the WAL is applied to would be the decrypted backup on a disk.
+            () => signs.is_encrypted.then_some("the backup is encrypted"),
+        };
+        let is_foreign = has_other_start || member.owner.is_none_or(|owner| !ids.contains(&owner.member));
         // Each revision in the change log has taken one write.
-        true if copy.continues(&base) => copy.count_writes_after(&base) > logged,
-        is_own => copy.log.list_writes().next().is_some_and(|last| !is_own || last > applied),
-    };
-    let later = diagnosis.members.iter().filter_map(|member| Some((member, member.copy?))).filter(has_more);
-    let Some((member, copy)) =
-        later.max_by_key(|(member, copy)| (is_own(member) && copy.continues(&base), copy.position()))
-    else {
-        return Ok(());
-    };
-    let wal = gathered.files.get(member.at).and_then(|files| files.wal.as_deref());
-    let obstacle = match file.zip(wal) {
-        _ if !is_own(member) => "the cluster was restored or rebuilt since that backup",
-        _ if !copy.continues(&base) => "that WAL does not reach back to the backup",
-        None => "a state from a change log has no Raft index",
-        // The copy that the WAL is applied to would be the decrypted backup on a disk.
-        Some((file, _))
-            if file_source::read_file(ctx, "backup", &file, |image| Ok(image.database_file().is_secret())).await? =>
-        {
-            "the backup is encrypted"
-        }
-        Some((file, wal)) if may_be_built(ctx, &file, (wal, base.find_replay_start())).await? => {
-            "the backup seems to have some of them already, as a file from a change log has; pass its base snapshot as `--backup`"
-        }
-        Some((file, _)) => {
-            (backup.file, backup.later_log) = (file, Some(member.name.clone()));
-            return Ok(());
-        }
-    };
-    backup.dropped_log = Some((member.name.clone(), obstacle.to_owned()));
+        let has_more =
+            if copy.continues(&base) { copy.count_writes_after(&base) > logged } else { last > base.position().1 };
+        later.extend((has_more || is_foreign && obstacle.is_some()).then_some((
+            obstacle,
+            copy.position(),
+            &member.name,
+        )));
+    }
+    match (later.into_iter().max_by_key(|(obstacle, position, _)| (obstacle.is_none(), *position)), file) {
+        (Some((Some(obstacle), _, name)), _) => backup.dropped_log = Some((name.clone(), obstacle.to_owned())),
+        (Some((None, _, name)), Some(file)) => (backup.file, backup.later_log) = (file, Some(name.clone())),
+        _ => {}
+    }
     Ok(())
 }
 
-/// Returns true if the last put in a snapshot is also among the requests after its Raft index. `backup extract` and earlier versions of
-/// `backup follow` write such files, with no sign of it. Applying a write twice would shift all later revisions.
-async fn may_be_built(ctx: &CallContext<'_>, file: &Path, (wal, after): (&Path, u64)) -> Result<bool> {
-    let wal = wal.to_owned();
-    let search = move |image: &BoltFile| {
-        let mut last = None;
+/// What shows whether a WAL continues a snapshot. Its Raft index alone does not.
+struct SnapshotSigns {
+    is_built: bool,
+    is_encrypted: bool,
+    /// The key and value of its newest put, as a request has them.
+    last_put: Option<Vec<u8>>,
+}
+
+impl SnapshotSigns {
+    fn read(image: &BoltFile) -> storage_error::Result<Self> {
+        let mut last_put = None;
         for_each_row(image, None, |_, _, pair| {
             if pair.created != 0 {
-                last = Some((pair.key.to_vec(), pair.value.to_vec()));
+                let put = MessageWriter::default().with_bytes(1, pair.key);
+                last_put = Some(if pair.value.is_empty() { put } else { put.with_bytes(2, pair.value) }.into_bytes());
             }
             true
         })?;
-        let Some((key, value)) = last else { return Ok(false) };
-        let put = MessageWriter::default().with_bytes(1, &key);
-        let put = if value.is_empty() { put } else { put.with_bytes(2, &value) }.into_bytes();
-        Ok(read_store_requests(&wal, after)?.iter().any(|request| request.windows(put.len()).any(|part| part == put)))
-    };
-    if !file_source::read_file(ctx, "backup", file, search).await? {
-        return Ok(false);
+        Ok(SnapshotSigns { is_built: is_extracted(image), is_encrypted: image.database_file().is_secret(), last_put })
     }
-    // A client may also have repeated its put. Only snapshots that come from a cluster have a lineage.
-    let backups = read_catalog_of(ctx, file).await.map(|(catalog, _)| catalog.snapshots.backups).unwrap_or_default();
-    Ok(!backups.iter().any(|backup| backup.path == file && backup.metadata.lineage.is_some()))
+
+    /// Returns whether a WAL has that put between its start and an index, and whether it has it after that index. Earlier versions did
+    /// not mark the files that they built from a change log, whose last put comes only after their index.
+    fn find_last_put(&self, wal: &Path, (start, index): (u64, u64)) -> Result<(bool, bool)> {
+        let Some(put) = &self.last_put else { return Ok((false, false)) };
+        let count_after = |index| {
+            let has_put = |request: &&Vec<u8>| request.windows(put.len()).any(|part| part == put);
+            read_store_requests(wal, index).map(|requests| requests.iter().filter(has_put).count())
+        };
+        let (all, after) = (count_after(start)?, count_after(start.max(index))?);
+        Ok((all > after, after > 0))
+    }
 }

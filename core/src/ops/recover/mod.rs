@@ -161,7 +161,9 @@ impl RecoveryRun {
         let request =
             RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
         let source = self.args.source.as_ref().and_then(|name| diagnosis.get(gathered.evidence.find(name)));
-        if let Some(source) = source.filter(|it| it.copy.is_none() && self.plans.is_empty() && interrupted.is_none()) {
+        if let Some(source) = source.filter(|it| {
+            it.copy.is_none_or(|copy| copy.database.is_err()) && self.plans.is_empty() && interrupted.is_none()
+        }) {
             let problem = format!("names {}, whose data cannot be used: {}", source.name, source.reason);
             return Err(BadArgument::invalid(
                 "source",

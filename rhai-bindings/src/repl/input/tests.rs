@@ -24,6 +24,8 @@ fn with_parser<T>(work: impl FnOnce(InputParser<'_>) -> T) -> T {
 #[case("del /k", Command("del /k", Screen))]
 #[case("ls /", Command("ls /", Screen))]
 #[case("etcdctl member list | wc", Command("etcdctl member list ", Pipe("wc")))]
+#[case("import rows.jsonl --dry-run", Command("import rows.jsonl --dry-run", Screen))]
+#[case("import \"lib\" as lib", Rhai("import \"lib\" as lib", Screen))]
 #[case("a /b", Rhai("a /b", Screen))]
 #[case("!ls", Program("ls"))]
 #[case("! ls -l /tmp", Program("ls -l /tmp"))]

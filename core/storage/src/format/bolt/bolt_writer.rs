@@ -458,11 +458,13 @@ pub(in crate::format) struct DatabaseRewriter<'i, W> {
     out: BoltWriter<W>,
     /// The rows of the root: the buckets that were written.
     entries: BucketRows,
+    /// The transaction that the file follows; by default that of the original.
+    pub(in crate::format) transaction: u64,
 }
 
 impl<'i, W: Write + Seek> DatabaseRewriter<'i, W> {
     pub(in crate::format) fn new(image: &'i BoltFile, out: BoltWriter<W>) -> Self {
-        DatabaseRewriter { image, out, entries: BucketRows::new() }
+        DatabaseRewriter { image, out, entries: BucketRows::new(), transaction: image.active_meta().transaction }
     }
 
     /// Writes a bucket with the rows that `fill` pushes, in the order of their keys.
@@ -479,7 +481,7 @@ impl<'i, W: Write + Seek> DatabaseRewriter<'i, W> {
 
     /// Copies the other buckets, and completes the file.
     pub(in crate::format) fn finish(self) -> Result<W> {
-        let DatabaseRewriter { image, mut out, mut entries } = self;
+        let DatabaseRewriter { image, mut out, mut entries, transaction } = self;
         let mut visited = PageSet::new(image.active_meta().pages);
         for bucket in image.read_buckets()? {
             if !entries.contains_key(&*bucket.name) {
@@ -491,7 +493,7 @@ impl<'i, W: Write + Seek> DatabaseRewriter<'i, W> {
         let mut root = TreeWriter::new();
         entries.iter().try_for_each(|(name, entry)| root.push_row(&mut out, name, entry, true))?;
         let root = root.finish_pages(&mut out)?;
-        out.finish(root, image.active_meta().transaction)
+        out.finish(root, transaction)
     }
 }
 

@@ -28,7 +28,7 @@ use super::proto::{MessageWriter, ProtobufError};
 use crate::error::ErrorInfo;
 use crate::units::UtcTimestamp;
 
-pub use past_store::{GUESSED_LEASE_TTL, PastCompaction, PastLimit, PastSnapshot, PastStore};
+pub use past_store::{GUESSED_LEASE_TTL, PastCompaction, PastLimit, PastSnapshot, PastStore, is_extracted};
 pub use reader::{ChangeReader, ChangeRecord, SegmentFile, SegmentSummary};
 
 /// The tag of a record in a segment: field 1, with a length.

@@ -81,6 +81,15 @@ pub struct PastStore<'p> {
     pub until: PastLimit,
 }
 
+/// A transaction ID that no database reaches by counting: "etcdsh" in ASCII.
+const EXTRACTED_MARK: u64 = 0x6574_6364_7368;
+
+/// Returns true for a file that `backup extract` has built from a change log. It has the Raft index of its base snapshot, so it has
+/// writes that follow that index. etcd removes the mark with its first transaction.
+pub fn is_extracted(image: &BoltFile) -> bool {
+    image.active_meta().transaction == EXTRACTED_MARK + 1
+}
+
 /// The position of one pass through the segments.
 struct ChangeCursor<'c> {
     until: PastLimit,
@@ -103,14 +112,23 @@ impl PastStore<'_> {
     }
 
     /// Writes a snapshot with its SHA-256 into an empty file that is open for reading and writing. The caller syncs it. The base's
-    /// [`BoltFile::read_control`] stops the work.
+    /// [`BoltFile::read_control`] stops the work. A file for the user is marked; see [`is_extracted`].
     ///
     /// # Errors
     /// The base snapshot or a segment is corrupt, a revision is missing, or the file cannot be written.
-    pub fn write_snapshot(&self, to: &File, path: &Path, compaction: PastCompaction) -> Result<PastSnapshot> {
+    pub fn write_snapshot(
+        &self,
+        to: &File,
+        path: &Path,
+        compaction: PastCompaction,
+        is_marked: bool,
+    ) -> Result<PastSnapshot> {
         let retained = self.find_retained_rows(compaction)?;
         let out = BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, to), path, self.base.active_meta().page_size)?;
         let mut database = DatabaseRewriter::new(self.base, out);
+        if is_marked {
+            database.transaction = EXTRACTED_MARK;
+        }
         let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
         let (mut lookups, mut ordinal) = (Vec::new(), 0);
         let reached = database.write_bucket(KEY_BUCKET, |push| {
