@@ -135,6 +135,8 @@ pub struct OperationCall<'a> {
     pub cancel: CancellationToken,
     /// True if a dry run also fills in what a real run would have created, so that a script can go on.
     pub predicts_result: bool,
+    /// True if an earlier change of the script was only a dry run, so that what it would have created is missing.
+    pub follows_dry_run: bool,
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub simulated_runs: Option<crate::context::SimulatedRunsFn<'a>>,
     /// Stops the closure that is running, if the caller can do that.
@@ -156,6 +158,7 @@ impl<'a> OperationCall<'a> {
             secrets: &refuse_secret,
             cancel: CancellationToken::new(),
             predicts_result: false,
+            follows_dry_run: false,
             simulated_runs: None,
             stop_closure: None,
         }
@@ -233,6 +236,7 @@ impl OperationRunner {
             secrets,
             cancel,
             predicts_result,
+            follows_dry_run,
             simulated_runs,
             stop_closure,
         } = call;
@@ -274,6 +278,7 @@ impl OperationRunner {
                 output,
                 secrets,
                 predicts_result,
+                follows_dry_run,
                 simulated_runs,
                 stop_closure,
                 new_password: OnceLock::new(),

@@ -154,6 +154,8 @@ pub struct CallContext<'a> {
     pub(crate) secrets: SecretFn<'a>,
     /// True if a dry run also fills in what a real run would have created.
     pub(crate) predicts_result: bool,
+    /// True if an earlier change of the script was only a dry run.
+    pub(crate) follows_dry_run: bool,
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub(crate) simulated_runs: Option<SimulatedRunsFn<'a>>,
     pub(crate) stop_closure: Option<StopFn>,
@@ -186,6 +188,7 @@ impl<'a> CallContext<'a> {
             output: None,
             secrets: &refuse_secret,
             predicts_result: false,
+            follows_dry_run: false,
             simulated_runs: None,
             stop_closure: None,
             new_password: OnceLock::new(),
@@ -344,6 +347,7 @@ impl CallContext<'_> {
             output: self.output,
             secrets: self.secrets,
             predicts_result: self.predicts_result,
+            follows_dry_run: self.follows_dry_run,
             simulated_runs: self.simulated_runs,
             stop_closure: self.stop_closure.clone(),
             new_password: OnceLock::new(),

@@ -9,6 +9,8 @@ fn test_each_node_is_drained_patched_rebooted_and_uncordoned() {
     assert_eq(run_script("../patch-nodes.rhai", ["--settle", "1s"]).exit_code, 0);
     let commands = list_commands();
     assert_eq(commands.len(), 12);
+    // Only the guarded restart moves the leadership.
+    assert(etcd.member_list().find(|member| member.is_leader).name != leader);
     assert_eq(commands.extract(8), [
         `kubectl drain --ignore-daemonsets -- ${leader}`,
         `ssh ${leader} sudo apt-get -y upgrade`,

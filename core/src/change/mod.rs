@@ -28,6 +28,7 @@ use crate::change::actions::ActionTraits;
 use crate::change::engine::ClusterChanged;
 use crate::change::hosts::observe_member_hosts;
 use crate::change::report::QuorumReport;
+use crate::codes;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{Error, Result};
 use crate::id::{ClusterId, MemberId};
@@ -248,9 +249,28 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
         let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
         let ctx = for_keys.as_ref().unwrap_or(ctx);
-        run_change::<C>(ctx, args).await.map(ChangeReport::with_summary)
+        let may_lack_input = ctx.follows_dry_run && args.options.dry_run;
+        match run_change::<C>(ctx, args).await {
+            Err(error)
+                if may_lack_input
+                    && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease")) =>
+            {
+                let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
+                let (name, problem) = (C::SPEC.name, error.to_single_line());
+                let summary = format!(
+                    "{name} was not checked, because it may depend on a change that this dry run has not made: {problem}"
+                );
+                ctx.warn(summary.clone());
+                Ok(ChangeReport { summary, ..report_dry_run(ChangePlan::new(name, &view), &view, &[]) })
+            }
+            done => done.map(ChangeReport::with_summary),
+        }
     }
 }
+
+/// The errors for something that an earlier change can create.
+const MISSING_INPUT_CODES: [&str; 4] =
+    [codes::LEASE_NOT_FOUND, codes::MEMBER_NOT_FOUND, codes::ROLE_NOT_FOUND, codes::USER_NOT_FOUND];
 
 /// Observes the cluster, plans the change, and carries it out unless it is a dry run.
 async fn run_change<C: ClusterChange>(

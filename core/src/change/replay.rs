@@ -152,7 +152,13 @@ impl Replay {
                 None => (StepOutcome::Done, "predicted".to_owned()),
             };
             if ctx.simulated_runs.is_some() && outcome == StepOutcome::Done {
-                step.action.find_closure(closures, &view).map(|closure| closure.call(ctx)).transpose()?;
+                let called = step.action.find_closure(closures, &view).map(|closure| closure.call(ctx)).transpose()?;
+                if called.flatten().is_some() {
+                    ctx.warn(format!(
+                        "the closure has run no program for {}; the replay assumes that it has done its task",
+                        step.action.word()
+                    ));
+                }
             }
             let mut recording = self.lock();
             if let ChangeAction::AddMember(AddMember { name, peer_urls, .. }) = &step.action

@@ -95,6 +95,12 @@ impl ClusterChange for ImportOperation {
             Some(prefix) => comparison.compare_prefix(ctx, &wanted, prefix).await?,
             None => comparison.compare_rows(ctx, &wanted).await?,
         }
+        if comparison.detached > 0 {
+            ctx.warn(format!(
+                "keys that lose their lease with the import, and then never expire: {}",
+                comparison.detached
+            ));
+        }
         let difference = comparison.builder.finish(!comparison.has_met_keys)?;
         let (first, kubernetes) = comparison.kubernetes.map(|(key, kind)| (vec![KeyBytes(key)], kind)).unzip();
         let (revision, first) = (comparison.revision, first.unwrap_or_default());
@@ -217,6 +223,8 @@ struct Comparison {
     kubernetes: Option<(Vec<u8>, KubernetesUse)>,
     /// True if the cluster may have a key between the first and the last one of the input.
     has_met_keys: bool,
+    /// The number of keys that lose their lease.
+    detached: usize,
 }
 
 impl Comparison {
@@ -227,14 +235,16 @@ impl Comparison {
             if keys.first_key().is_empty() { Revision(0) } else { read_revision(cluster, &node, keys).await? };
         let (storage_prefixes, builder) =
             (find_storage_prefixes(cluster).await?, DifferenceBuilder::new(ctx, revision)?);
-        Ok(Comparison { node, revision, storage_prefixes, builder, kubernetes: None, has_met_keys: false })
+        Ok(Comparison { node, revision, storage_prefixes, builder, kubernetes: None, has_met_keys: false, detached: 0 })
     }
 
     /// Adds the edit that gives a key its new value, or deletes it, unless nothing would change.
     fn add_key(&mut self, key: Vec<u8>, value: Option<Vec<u8>>, old: Option<&KeyValue>) -> Result<()> {
-        if value.as_ref() == old.map(|old| &old.value) || key == LOCK_KEY.as_bytes() {
+        let has_lease = old.is_some_and(|old| old.lease.is_some());
+        if value.as_ref() == old.map(|old| &old.value) && !has_lease || key == LOCK_KEY.as_bytes() {
             return Ok(());
         }
+        self.detached += usize::from(has_lease && value.is_some());
         let by_name = find_kubernetes_use(&key)
             .or_else(|| self.storage_prefixes.iter().find_map(|prefix| find_use_below(prefix, &key)));
         let by_value = value.iter().chain(old.map(|old| &old.value)).find_map(|value| find_use_by_value(value));

@@ -96,7 +96,7 @@ impl Operation for LockOperation {
                 let watching = ctx.stop_closure.clone().map(|stop| lock.stop_on_loss(stop, ttl));
                 let report = call(HeldLock { key: lock.key.clone(), revision }, true);
                 watching.inspect(tokio::task::JoinHandle::abort);
-                lock.check_held().and(report)
+                lock.check_held().and(report).and_then(|report| ctx.check_cancelled().map(|()| report))
             });
         lock.release().await;
         done

@@ -61,6 +61,10 @@ impl OwnCommand {
             let mut child = command.spawn().map_err(|error| self.refuse(&error.to_string()))?;
             if let Some(status) = stop.run_until_cancelled(child.wait()).await {
                 let status = status.map_err(Error::internal)?;
+                // Ctrl-C reaches the command and this process at once.
+                if status.signal() == Some(Signal::INT.as_raw()) {
+                    let _ = timeout(Duration::from_secs(1), stop.cancelled()).await;
+                }
                 self.exit_code
                     .get_or_init(|| status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1));
                 return Ok(Value::Null);

@@ -3,6 +3,7 @@
 
 use std::any::TypeId;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
@@ -18,6 +19,7 @@ use etcdsh_core::spec::Capability;
 use etcdsh_core::value::{Record, Value};
 use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext, RhaiFunc};
 
+use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
@@ -82,7 +84,8 @@ fn run_operation(
         return Err(refuse_selection(entry).into());
     }
     let (function, is_dry_run) = (entry.spec.to_identifier(), session.is_dry_run() && !session.ignores_dry_run());
-    if is_dry_run && entry.has_dry_run() && args.get(DRY_RUN).is_none_or(|given| *given == Value::Null) {
+    let is_held_back = is_dry_run && entry.has_dry_run() && args.get(DRY_RUN).is_none_or(|given| *given == Value::Null);
+    if is_held_back {
         args.insert(DRY_RUN, true);
     }
     let capability = entry.required_capability(&session.setup.dirs, &args);
@@ -116,15 +119,34 @@ fn run_operation(
         secrets: &|what| read_secret(&session.interrupt, what),
         cancel: session.interrupt.stop_token(),
         predicts_result: is_dry_run,
+        follows_dry_run: is_held_back && session.has_held_back.swap(true, Ordering::Relaxed),
         ..OperationCall::new(entry, args, &session.setup.dirs)
     })?;
     Ok(match answer {
         OperationOutput::Value(value) => {
             simulation.zip(source).into_iter().for_each(|(simulation, source)| simulation.note_result(source, &value));
+            is_held_back.then(|| show_held_back(session, &function, &value));
             to_dynamic(value)
         }
         OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.spec.name, stream)),
     })
+}
+
+/// Says what a call would have done. The script has not asked for its dry run, so it may not look at the report.
+fn show_held_back(session: &ScriptSession, function: &str, report: &Value) {
+    let list = |name: &str, columns: &[&str]| -> Vec<String> {
+        let rows = report.as_record().and_then(|report| report.get(name)?.as_list()).unwrap_or_default().iter();
+        let cells = |row: &Value| {
+            columns.iter().filter_map(|column| row.as_record()?.get(column)?.as_text()).collect::<Vec<_>>().join(" ")
+        };
+        rows.map(|row| translate_text(cells(row).trim())).collect()
+    };
+    let steps = list("plan", &["step", "target"]);
+    let steps = if steps.is_empty() { String::new() } else { format!("; its plan: {}", steps.join(", ")) };
+    session.debug(&format!("dry run: {function} changes nothing{steps}"));
+    for refusal in list("refusals", &["message"]) {
+        session.debug(&format!("warning: {function} would be refused: {refusal}"));
+    }
 }
 
 /// Returns the error for a call that has `profiles` or `label` among its arguments.

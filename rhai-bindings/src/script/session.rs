@@ -130,6 +130,8 @@ pub struct ScriptSession {
     /// True once the script has read its arguments or options.
     has_read_words: AtomicBool,
     has_printed: AtomicBool,
+    /// True once the dry run of the script has made a change a dry run.
+    pub(super) has_held_back: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
     declared_dry_run: OnceLock<bool>,
     script_io: OnceLock<Arc<dyn ScriptIo>>,
@@ -152,6 +154,7 @@ impl ScriptSession {
             exhausted,
             has_read_words,
             has_printed,
+            has_held_back: AtomicBool::new(false),
             declared_dry_run,
             script_io,
             simulation: OnceLock::new(),

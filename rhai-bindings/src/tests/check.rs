@@ -169,6 +169,12 @@ fn unquoted_strings_get_help(#[case] script: &str) {
 #[case("let rows = [1]; rows.retain(|it| rows.len() > 1);", "locked_variable")]
 #[case(r#""a".regex_match("(")"#, "invalid_argument")]
 #[case(r#"etcd.status().sum("db_sise")"#, "unknown_field")]
+#[case("for m in etcd.status() { print(m.quota_usage > 80 || m.quota_usage > 0.8); }", "wrong_scale")]
+#[case("etcd.cert_list().some(|it| it.remaining < 30 || it.remaining < 0)", "wrong_scale")]
+#[case(r#"etcd.health().some(|it| it.error != "")"#, "wrong_value")]
+#[case("let a = [1]; for i in 0..=a.len() { print(a[i]); } for i in 1..=a.len() { print(i); }", "wrong_value")]
+#[case(r#"etcd.put("/a", "1", #{ mod_revision: etcd.get("/a").version });"#, "wrong_value")]
+#[case(r#"etcd.import_keys(etcd.keys()); etcd.delete(#{ rows: etcd.keys() }); etcd.import_keys([#{ key: "a", value: "b" }]);"#, "")]
 fn traps_are_found(#[case] script: &str, #[case] expected: &str) {
     let found = lint_text(script);
     let codes: Vec<_> = found.iter().filter_map(|line| line.split([' ', ':']).nth(2)).collect();

@@ -123,6 +123,11 @@ fn granted_lease_takes_keys_and_certificates_are_listed() {
     cluster.call("put", json!({ "key": "/k", "value": "v", "lease": id })).unwrap();
     let lease = cluster.run_etcdctl(&["lease", "timetolive", "--keys", id.as_str().unwrap()]);
     assert!(lease.contains("TTL(600s)") && lease.contains("[/k]"), "{lease}");
+    cluster
+        .call("import", json!({ "rows": [{ "key": "/k", "value": "v", "lease": id }], "without_lease": true }))
+        .unwrap();
+    cluster.run_etcdctl(&["lease", "revoke", id.as_str().unwrap()]);
+    assert_eq!(read_pairs(&cluster, "/k").len(), 1);
 
     let rows = cluster.call("cert list", json!({})).unwrap();
     assert_eq!(get_column(&rows, "member").iter().filter(|member| **member == "infra1").count(), 2, "{rows:#}");

@@ -186,8 +186,8 @@ async fn find_outcome(step: &RunningStep<'_>, edits: &[KeyEdit]) -> Result<Optio
     let (node, keys) = (find_reader(step.cluster, ReadConsistency::Linearizable).await?, list_keys(edits));
     let now = super::write_keys::read_revision(step.cluster, &node, &KeySelection::List(keys.clone())).await?;
     let found = read_listed_keys(step.cluster, &node, &keys, now, false).await?;
-    let written = edits.iter().filter_map(|edit| Some((&edit.key, edit.value.as_ref()?)));
-    let is_applied = found.iter().map(|item| (&item.key, &item.value)).eq(written);
+    let written = edits.iter().filter_map(|edit| Some((&edit.key, edit.value.as_ref()?, edit.lease)));
+    let is_applied = found.iter().map(|item| (&item.key, &item.value, item.lease)).eq(written);
     Ok(is_applied.then(|| found.iter().map(|item| item.mod_revision).min().unwrap_or(now)))
 }
 

@@ -81,7 +81,7 @@ impl NamedLock {
         tokio::spawn(async move {
             lost.cancelled().await;
             stop(ClosureStop::Interrupt);
-            sleep(ttl / 5).await;
+            sleep(ttl / 8).await;
             stop(ClosureStop::Kill);
         })
     }
@@ -114,8 +114,9 @@ async fn keep_alive(
 ) {
     let (query, mut failures) = (KeySelection::Key(KeyBytes(key.into())).to_probe(Revision(0)), 0);
     loop {
-        sleep(CHECK_INTERVAL.min(ttl / 8)).await;
-        let (asked, limit) = (Instant::now(), renewed + ttl * 3 / 4);
+        let limit = renewed + ttl * 3 / 4;
+        sleep(CHECK_INTERVAL.min(ttl / 8).min(limit.saturating_duration_since(Instant::now()))).await;
+        let asked = Instant::now();
         let Some(node) = voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < limit) else { break };
         let deadline = limit.min(asked + ENDPOINT_TIMEOUT);
         // A leader that is cut off still renews leases, but serves no linearizable read.

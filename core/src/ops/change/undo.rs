@@ -274,7 +274,7 @@ async fn undo_edits(
             let unchanged = current.as_ref().map_or(Revision(0), |it| it.mod_revision);
             if old.as_ref().map_or(Revision(0), |it| it.mod_revision) != edit.unchanged {
                 return Err(OldStateCompacted { run: write.run.clone(), keys: first }.into());
-            } else if current.as_ref().map(|it| &it.value) == old.as_ref().map(|it| &it.value) {
+            } else if current.as_ref().map(|it| (&it.value, it.lease)) == old.as_ref().map(|it| (&it.value, it.lease)) {
                 continue;
             } else if current.map(|it| hash_value(&it.value)) != edit.value || unchanged > write.last {
                 skipped += 1;

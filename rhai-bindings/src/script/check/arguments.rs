@@ -42,6 +42,11 @@ impl<'a> FlowChecker<'a> {
         {
             self.report_error(refuse_multiple_clusters(&entry.spec), site.pos);
         }
+        given
+            .iter()
+            .filter(|it| it.name == "mod_revision")
+            .filter_map(|it| it.expr)
+            .for_each(|it| self.inspect_mod_revision(it));
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
@@ -243,6 +248,7 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
         (ScriptType::Int(_, Some(NumberUnit::Nanoseconds | NumberUnit::TimeDifference)), Some(Kind::Size)) => {
             Some(("a size", "a duration"))
         }
+        (ScriptType::Rows(_), Some(Kind::List(_) | Kind::Path)) => None,
         (ScriptType::Cluster | ScriptType::Clusters | ScriptType::Rows(_) | ScriptType::Range, _) => {
             argument.value.name().map(|found| ("a data value", found))
         }

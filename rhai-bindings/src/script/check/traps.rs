@@ -2,12 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use etcdsh_core::args::DRY_RUN;
+use etcdsh_core::args::{DRY_RUN, Kind};
+use etcdsh_core::catalogue::CATALOGUE;
 use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
 
 use super::calls::CallSite;
 use super::flow::{FlowChecker, TypedExpr, ValueSlot};
 use super::types::{ScriptType, TextType};
+use crate::script::quantities::NumberUnit;
 
 const INTEGER_DIVISION: &str = "integer_division";
 const WRONG_QUOTES: &str = "wrong_quotes";
@@ -15,8 +17,18 @@ const IGNORED_RESULT: &str = "ignored_result";
 const MISSING_DRY_RUN: &str = "missing_dry_run";
 const LOST_CHANGE: &str = "lost_change";
 const TEXT_AS_NUMBER: &str = "string_as_number";
-pub(super) const WARNING_CODES: [&str; 6] =
-    [INTEGER_DIVISION, WRONG_QUOTES, IGNORED_RESULT, MISSING_DRY_RUN, LOST_CHANGE, TEXT_AS_NUMBER];
+const WRONG_SCALE: &str = "wrong_scale";
+const WRONG_VALUE: &str = "wrong_value";
+pub(super) const WARNING_CODES: [&str; 8] = [
+    WRONG_SCALE,
+    WRONG_VALUE,
+    INTEGER_DIVISION,
+    WRONG_QUOTES,
+    IGNORED_RESULT,
+    MISSING_DRY_RUN,
+    LOST_CHANGE,
+    TEXT_AS_NUMBER,
+];
 
 /// The number of functions through which an unused result is followed.
 const MAX_CALL_DEPTH: usize = 4;
@@ -58,6 +70,54 @@ fn find_call(statement: &Stmt) -> Option<(&FnCallExpr, Position)> {
     Some(found).filter(|(call, _)| call.namespace.is_empty())
 }
 
+/// Returns the name of the field or method at the end of an expression.
+fn find_last_name(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Dot(chain, ..) | Expr::Index(chain, ..) => find_last_name(&chain.rhs),
+        Expr::Property(property, _) => Some(&property.2),
+        Expr::MethodCall(call, _) => Some(&call.name),
+        _ => None,
+    }
+}
+
+/// Returns the problem and the help if an operator gets a result of an operation and a literal that cannot be meant.
+fn find_wrong_literal(
+    operator: &str,
+    result: &TypedExpr<'_>,
+    literal: &ScriptType,
+) -> Option<(&'static str, &'static str, &'static str)> {
+    let (name, is_order) = (find_last_name(result.expr)?, matches!(operator, "<" | "<=" | ">" | ">="));
+    let is_share =
+        || CATALOGUE.iter().flat_map(|entry| entry.shape.columns()).any(|it| it.name == name && it.kind == Kind::Share);
+    let is_above_one = matches!(literal, ScriptType::Int(Some(2..), None) | ScriptType::Float(Some(2.0..)));
+    match (&result.value, literal) {
+        (ScriptType::Float(None), _) if is_order && is_above_one && is_share() => {
+            Some((WRONG_SCALE, "this column is a fraction from 0 to 1", "write 0.8 for 80 %"))
+        }
+        (ScriptType::Int(None, Some(NumberUnit::Nanoseconds)), ScriptType::Int(Some(1..100_000), None)) if is_order => {
+            Some((
+                WRONG_SCALE,
+                "a duration is compared with this number of nanoseconds",
+                "write a duration such as \"30s\" or \"30d\"",
+            ))
+        }
+        (ScriptType::Int(None, Some(NumberUnit::Bytes)), ScriptType::Int(Some(2..=16), None)) if is_order => {
+            Some((WRONG_SCALE, "a size is compared with this number of bytes", "write a size such as \"2GB\""))
+        }
+        (ScriptType::Text(TextType::Name), _)
+            if ["error", "lease", "leader"].contains(&name)
+                && matches!(operator, "==" | "!=")
+                && literal.as_literal() == Some("") =>
+        {
+            Some((WRONG_VALUE, "this column is never an empty string", "compare it with (), the missing value"))
+        }
+        (_, ScriptType::Int(Some(0), None)) if operator == "..=" && name == "len" => {
+            Some((WRONG_VALUE, "this range includes the length, which is not an index", "write .. instead of ..="))
+        }
+        _ => None,
+    }
+}
+
 /// Reports whether a statement leaves its block, depending on the dry run.
 pub(super) fn is_dry_run_exit(statement: &Stmt) -> bool {
     let Stmt::If(flow, _) = statement else { return false };
@@ -89,6 +149,9 @@ impl<'a> FlowChecker<'a> {
             self.traps.quotients.remove(&pos);
         }
         for (one, other) in [(left, right), (right, left)] {
+            if let Some((code, problem, help)) = find_wrong_literal(operator, one, &other.value) {
+                self.report(code, problem.to_owned(), Some(help.to_owned()), pos);
+            }
             let is_fraction =
                 matches!(other.value, ScriptType::Float(number) if number.is_none_or(|it| it.fract() != 0.0));
             // Rounding down to a multiple divides by a number that is written too.
@@ -110,6 +173,18 @@ impl<'a> FlowChecker<'a> {
                     pos,
                 );
             }
+        }
+    }
+
+    pub(super) fn inspect_mod_revision(&mut self, value: &Expr) {
+        if let Some(name @ ("version" | "create_revision")) = find_last_name(value) {
+            let help = "pass the mod_revision of the row that was read".to_owned();
+            self.report(
+                WRONG_VALUE,
+                format!("{name} is not the revision of the last change"),
+                Some(help),
+                value.start_position(),
+            );
         }
     }
 

@@ -40,6 +40,7 @@ fn tests_on_a_recording_notice_a_broken_step() {
     let edits = [
         ("patch-nodes.rhai", "member.name, params.reboot", "member.nam, params.reboot"),
         ("patch-nodes.rhai", "defer(|| if cordoned != ()", "defer(|| if false"),
+        ("patch-nodes.rhai", "etcd.rolling_restart(patch, restart);", "patch.call(#{ name: name });"),
         ("migrate-cluster.rhai", "etcd.member_promote", "//"),
         ("migrate-cluster.rhai", "steps::change_host(name,", "//"),
     ];
@@ -73,6 +74,17 @@ fn dry_run_changes_no_key_and_quiet_hides_the_steps() {
         )
     };
     assert_eq!((&*run(&["--dry-run"]).stdout, &*cluster.run_etcdctl(&["get", "/victim"])), ("false\n", "/victim\n1\n"));
+    let later =
+        "options(#{ dry_run: false }); etcd.put(\"/k\", \"v\", #{ lease: etcd.lease_grant(\"1min\").lease_id });
+                 etcd.delete(#{ prefix: \"/\", expect: 7 });";
+    cluster.write_file("s.rhai", later);
+    let output = run(&["--dry-run"]);
+    assert!(
+        output.status.success()
+            && ["was not checked", "would be refused"].iter().all(|text| output.stderr.contains(text)),
+        "{output:?}"
+    );
+    cluster.write_file("s.rhai", script);
     let output = run(&[]);
     assert_eq!((&*output.stdout, &*output.stderr, &*cluster.run_etcdctl(&["get", "/victim"])), ("true\n", "", ""));
 }
