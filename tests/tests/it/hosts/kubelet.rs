@@ -24,6 +24,8 @@ use super::systemd_unit::{SSH, etcd_command, write_program};
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before the restart of an ended process.
 const BACK_OFF: Duration = Duration::from_secs(3);
+/// The time between SIGTERM and SIGKILL, as in a real kubelet. A frozen process does not react to the first.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// A running kubelet with the manifest of one member.
 pub(crate) struct KubeletHost<'c> {
@@ -219,8 +221,12 @@ fn start_pod(manifest: &str, log: &Path) -> Child {
     command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
 }
 
+#[expect(clippy::disallowed_methods, reason = "a kubelet polls its containers")]
 fn stop_pod(process: Option<Child>) {
-    let Some(mut process) = process else { return };
+    let (Some(mut process), start) = (process, Instant::now()) else { return };
     let _ = kill_process(Pid::from_child(&process), Signal::TERM);
-    let _ = process.wait();
+    while start.elapsed() < GRACE_PERIOD && process.try_wait().unwrap().is_none() {
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+    let _ = process.kill().and_then(|()| process.wait());
 }
