@@ -38,6 +38,7 @@ pub const IDENTITY_MISSING: &str = "identity_missing";
 pub const IDENTITY_WRONG: &str = "identity_wrong";
 pub const INTERRUPTED: &str = "interrupted";
 pub const INVALID_ARGUMENT: &str = "invalid_argument";
+pub const KEYS_CHANGED: &str = "keys_changed";
 pub const LEARNER_NOT_READY: &str = "learner_not_ready";
 pub const LEASE_NOT_FOUND: &str = "lease_not_found";
 pub const MEMBER_ENDED: &str = "member_ended";

@@ -11,6 +11,7 @@ use crate::caller_dirs::CallerDirs;
 use crate::data_source::name_point_in_time;
 use crate::format::changes::PastLimit;
 use crate::observe::revision_samples::find_first_revision;
+use crate::observe::state::gather::RAISED_REVISION;
 
 pub(crate) struct BackupCatalog {
     pub(crate) location: BackupLocation,
@@ -49,6 +50,13 @@ impl BackupFile {
             .zip(&other.metadata.lineage)
             .all(|(own, other)| own.origin.is_same(&other.origin));
         self.metadata.cluster_id == other.metadata.cluster_id && (has_origin || self.history_id() == other.history_id())
+    }
+
+    /// Returns true if it is of a restored cluster at the URLs of one that is far behind it. Members that lose their disks after a
+    /// restore bootstrap with their original settings, and so with another cluster ID.
+    pub(super) fn is_of_lost_restore(&self, origin: &ClusterOrigin, revision: Revision) -> bool {
+        let has_origin = self.metadata.lineage.as_ref().is_some_and(|lineage| lineage.origin.is_known_same(origin));
+        has_origin && self.metadata.revision.0 > RAISED_REVISION && revision.0 < RAISED_REVISION
     }
 
     /// Returns true if both have the same snapshot. A renamed backup never expires, so its copy needs its name too.
@@ -239,6 +247,10 @@ impl BackupCatalog {
         let Some(own) = own.first() else { return Vec::new() };
         others.retain(|old| {
             let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_same(&own.find_origin());
+            let lost_restore = old.backups.first().zip(own.backups.first());
+            let is_own = is_own
+                || lost_restore
+                    .is_some_and(|(old, new)| old.is_of_lost_restore(&own.find_origin(), new.metadata.revision));
             let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
             is_own && has_ended && !replaced.contains_key(&old.id)
         });

@@ -4,6 +4,7 @@
 use futures_util::future::join_all;
 
 use super::catalog::{BackupCatalog, UnsentEvents};
+use super::identity::HistoryId;
 use super::metadata::{has_backup_name, metadata_path};
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
@@ -136,7 +137,14 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
             quote_argument(&route.to_name().to_string_lossy())
         )
     });
-    Some(RestoreSource { cluster_id, time, newest, losses: omission.into_iter().collect() })
+    let has_replaced =
+        |id: &HistoryId| catalog.list_replaced_by(ctx.caller_dirs(), *id).get(&own.history_id()) == Some(&true);
+    let successors = catalog.list_histories().into_iter().map(|history| history.id).filter(has_replaced);
+    let successor = successors.filter_map(|id| catalog.find_newest_of(id)).max_by_key(|route| route.time).map(|route| {
+        let (name, time) = (quote_argument(&route.to_name().to_string_lossy()), format_seconds(route.time.0));
+        format!("this snapshot is from before a restore. The restored cluster has later backups, of which the newest is {name}, from {time}")
+    });
+    Some(RestoreSource { cluster_id, time, newest, losses: omission.into_iter().chain(successor).collect() })
 }
 
 /// Warns of what a restore from a snapshot or a point in time leaves out, and returns its source.

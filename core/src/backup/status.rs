@@ -82,10 +82,13 @@ pub(crate) async fn read_backup_facts(
         end.map_or(backup.metadata.revision, |end| end.revision)
     };
     let mut histories = BTreeSet::new();
-    let ends = own
-        .iter()
-        .filter(|it| it.metadata.verified)
-        .map(|it| (if histories.insert(it.history_id()) { find_end(it) } else { it.metadata.revision }, *it));
+    let is_lost = |it: &&BackupFile| {
+        view.newest_revision().is_some_and(|now| it.is_of_lost_restore(&ClusterOrigin::of_view(view), now))
+    };
+    let candidates =
+        own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_lost)).filter(|it| it.metadata.verified);
+    let ends =
+        candidates.map(|it| (if histories.insert(it.history_id()) { find_end(it) } else { it.metadata.revision }, it));
     let (end, highest) = ends.max_by_key(|(end, _)| *end).unzip();
     let is_log_ahead = log.is_none() && view.newest_revision().is_some_and(|now| end > Some(now));
     let (fullest, mut abandoned) =

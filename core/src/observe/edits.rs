@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -151,6 +152,30 @@ impl EditReader<'_> {
             batch.push(edit);
         }
         Ok(batch)
+    }
+}
+
+/// A file beside a list of edits, with one byte for each: 1 if the edit may have been applied. It is written before each request, so that
+/// the undo of an interrupted run leaves the other keys alone.
+pub(crate) struct SentMarks(File, PathBuf);
+
+impl SentMarks {
+    pub(crate) fn create(list: &Path) -> Result<Self> {
+        let path = list.with_extension("sent");
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        Ok(SentMarks(file.map_err(|source| FileWriteError::from_io("create", &path, source))?, path))
+    }
+
+    pub(crate) fn mark(&self, edits: Range<usize>, is_sent: bool) -> Result<()> {
+        let written = self.0.write_all_at(&vec![is_sent.into(); edits.len()], edits.start as u64);
+        Ok(written.map_err(|source| FileWriteError::from_io("write to", &self.1, source))?)
+    }
+
+    /// Returns for each edit whether it may have been applied. Without the file, any may have been.
+    pub(crate) fn read(list: &Path) -> impl Iterator<Item = bool> + use<> {
+        let marks = std::fs::read(list.with_extension("sent")).ok();
+        let rest = std::iter::repeat(marks.is_none());
+        marks.into_iter().flatten().map(|mark| mark != 0).chain(rest)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use crate::change::engine::named_lock::NamedLock;
+use crate::context::ClosureStop;
 use crate::units::ClosureId;
 
 args! {
@@ -96,6 +97,8 @@ impl Operation for LockOperation {
                 let watching = ctx.stop_closure.clone().map(|stop| lock.stop_on_loss(stop, ttl));
                 let report = call(HeldLock { key: lock.key.clone(), revision }, true);
                 watching.inspect(tokio::task::JoinHandle::abort);
+                // A program of the closure may have outlived it.
+                ctx.stop_closure.iter().filter(|_| lock.check_held().is_err()).for_each(|stop| stop(ClosureStop::Kill));
                 lock.check_held().and(report).and_then(|report| ctx.check_cancelled().map(|()| report))
             });
         lock.release().await;

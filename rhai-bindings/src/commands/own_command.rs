@@ -57,17 +57,19 @@ impl OwnCommand {
         command.envs(COMMAND_VARIABLES.iter().filter_map(|(name, column)| Some((name, field(column)?))));
         let (stop, kill) = (session.interrupt.stop_token(), session.interrupt.kill_token());
         let processes = ProcessTree::watch(getpid());
-        session.driver()?.block_on(async {
+        let driver = session.driver()?;
+        adopt_orphans(true);
+        let ended = driver.block_on(async {
             let mut child = command.spawn().map_err(|error| self.refuse(&error.to_string()))?;
             if let Some(status) = stop.run_until_cancelled(child.wait()).await {
                 let status = status.map_err(Error::internal)?;
+                let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1);
                 // Ctrl-C reaches the command and this process at once.
-                if status.signal() == Some(Signal::INT.as_raw()) {
-                    let _ = timeout(Duration::from_secs(1), stop.cancelled()).await;
+                let delay = Duration::from_millis(if code > 128 { 1000 } else { 20 });
+                if timeout(delay, stop.cancelled()).await.is_err() {
+                    self.exit_code.get_or_init(|| code);
+                    return Ok(Value::Null);
                 }
-                self.exit_code
-                    .get_or_init(|| status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1));
-                return Ok(Value::Null);
             }
             let mut signal = Some(Signal::TERM);
             let ended = async {
@@ -78,6 +80,16 @@ impl OwnCommand {
             let _ = timeout(TERMINATION_GRACE, kill.run_until_cancelled(ended)).await;
             processes.signal_running(Some(Signal::KILL));
             Err(CallInterrupted.into())
-        })
+        });
+        adopt_orphans(false);
+        ended
     }
+}
+
+/// Lets this process become the parent of the command's processes whose own parent has ended, so that they are still found.
+fn adopt_orphans(is_on: bool) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(is_on.then(getpid));
+    #[cfg(not(target_os = "linux"))]
+    let _ = is_on;
 }

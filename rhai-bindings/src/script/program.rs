@@ -9,7 +9,7 @@ use etcdsh_core::args::BadArgument;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::units::ElapsedTime;
 use etcdsh_core::value::Value;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -126,8 +126,14 @@ pub(crate) async fn run_program(
         limit = wait_until_elapsed(limit) => Error::from(RunProgramError::Timeout { program: program.clone(), limit }),
     };
     signal_process_group(group, Signal::TERM);
+    let all_ended = async {
+        let _ = work.await;
+        while group.is_some_and(|group| test_kill_process_group(group).is_ok()) {
+            wait_until_elapsed(Some(Duration::from_millis(20))).await;
+        }
+    };
     tokio::select! {
-        _ = &mut work => {}
+        () = all_ended => {}
         () = abandon.cancelled() => signal_process_group(group, Signal::KILL),
         _ = wait_until_elapsed(Some(TERMINATION_GRACE)) => signal_process_group(group, Signal::KILL),
     }

@@ -3,8 +3,9 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, get_column, wait_until};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, get_column, json_to_record, wait_until};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -167,7 +168,10 @@ fn lock_excludes_etcdctl_and_passes_on_the_exit_code(#[values("3.4", "3.7")] ver
 #[rstest]
 fn lost_lock_stops_the_command_and_its_children(#[values("cli", "rhai", "nu")] front_end: &str) {
     let cluster = start_one("3.6");
-    cluster.write_file("job", "sleep 300 & echo $! > pid.new; mv pid.new pid; wait; touch ended");
+    cluster.write_file(
+        "job",
+        "(trap '' TERM; exec sleep 300 >/dev/null 2>&1) & echo $! > pid.new; mv pid.new pid; wait; touch ended",
+    );
     let closure = "try { etcd.lock(\"/l\", || run([\"sh\", \"job\"])) } catch (error) { print(error.code); exit(1) }";
     let (command, expected) = match front_end {
         "cli" => (etcdsh(&cluster, &["lock", "/l", "sh", "job"]), "the lock is lost"),
@@ -186,4 +190,21 @@ fn lost_lock_stops_the_command_and_its_children(#[values("cli", "rhai", "nu")] f
     assert!(!output.status.success() && format!("{output:?}").contains(expected), "{output:?}");
     let command_line = std::fs::read(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
     assert!(command_line.is_empty() && !cluster.home().join("ended").exists());
+}
+
+#[test]
+fn undo_of_a_stopped_import_leaves_the_keys_that_it_did_not_write() {
+    let cluster = start_one("3.6");
+    cluster.call("import", json!({ "rows": build_rows(100..400, "old") })).unwrap();
+    let delete_last = |event: &OperationEvent| {
+        if matches!(event, OperationEvent::Intent { .. }) {
+            cluster.run_etcdctl(&["del", "/app/399"]);
+        }
+    };
+    let args =
+        json_to_record(json!({ "rows": build_rows(100..399, "new"), "prefix": "/app/", "prune": true, "expect": 1 }));
+    let stopped = cluster.caller.call_for_value_with_events(&cluster.profile(), "import", args, &delete_last);
+    assert_eq!(stopped.unwrap_err().code(), "keys_changed");
+    cluster.call("change undo", json!({ "id": cluster.call("change list", json!({})).unwrap()[0]["id"] })).unwrap();
+    assert_eq!(cluster.run_etcdctl(&["get", "--prefix", "/app/", "--print-value-only"]), "old\n".repeat(299));
 }

@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::event::OperationEvent;
 use crate::file::{FileWriteError, random_suffix};
 use crate::id::Revision;
-use crate::observe::edits::{EditFile, EditWriter, KeyDifference};
+use crate::observe::edits::{EditFile, EditWriter, KeyDifference, SentMarks};
 use crate::observe::keys::{KeySelection, format_key_count, read_listed_keys};
 use crate::observe::view::{ClusterView, to_i64};
 use crate::rpc::{KeyEdit, ReadConsistency, find_reader};
@@ -65,7 +65,9 @@ impl Action for EditKeys {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let difference = step.plan().difference.as_ref().ok_or_else(|| Error::internal("the plan has no edits"))?;
-        if let Some(largest) = self.save_list(&step.ctx.caller_dirs().state, &difference.edits)? {
+        let largest = self.save_list(&step.ctx.caller_dirs().state, &difference.edits)?;
+        let (marks, mut next) = (SentMarks::create(&self.locate_list(&step.ctx.caller_dirs().state))?, 0);
+        if let Some(largest) = largest {
             // The condition is never true, so this only shows whether the members accept the size.
             let probe = [KeyEdit { unchanged: Revision(-1), ..largest }];
             let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, false, deadline).await).await;
@@ -77,11 +79,27 @@ impl Action for EditKeys {
             while failure.is_none() && running.len() < PARALLEL_BATCHES {
                 match step.ctx.check_cancelled().and_then(|()| reader.read_batch(BATCH_KEYS, BATCH_BYTES / 2)) {
                     Ok(batch) if batch.is_empty() => break,
-                    Ok(batch) => running.push(write_batch(step, batch, difference.is_range_empty)),
+                    Ok(batch) => {
+                        let range = next..next + batch.len();
+                        next = range.end;
+                        match marks.mark(range.clone(), true) {
+                            Ok(()) => running.push(async move {
+                                (range, write_batch(step, batch, difference.is_range_empty).await)
+                            }),
+                            Err(error) => failure = Some(error),
+                        }
+                    }
                     Err(error) => failure = Some(error),
                 }
             }
-            let Some((written, error)) = running.next().await else { break };
+            let Some((range, (written, error))) = running.next().await else { break };
+            if error.as_ref().is_some_and(|error| {
+                error.code() == crate::codes::KEYS_CHANGED || error.send_state() == Some(SendState::Never)
+            }) {
+                // If this fails, undo still compares the values.
+                let _ =
+                    marks.mark(range.start + written.iter().map(|(count, _)| count).sum::<usize>()..range.end, false);
+            }
             for (count, at) in written {
                 done += to_i64(count);
                 revisions = Some(revisions.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));

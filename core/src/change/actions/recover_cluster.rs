@@ -248,6 +248,8 @@ pub(crate) async fn find_programs(
     etcd: Option<&str>,
 ) -> Result<Vec<EtcdProgram>> {
     let version = copy.database.as_ref().ok().and_then(|database| database.version);
+    // A cluster has the version 3.0 until all of its members have been seen.
+    let version = version.filter(|version| *version >= Version::new(3, 1, 0));
     require_driver(ctx, member)?.find_programs(ctx, etcd, version).await
 }
 

@@ -410,6 +410,7 @@ fn check_recovery(faults: &[Fault], leader: usize) {
         file: "b.db".into(),
         revision: Revision(2),
         index: 0,
+        is_named: false,
         continues_best: true,
         installed_over: None,
         later_log: None,

@@ -53,6 +53,9 @@ pub(crate) struct BackupCopy {
     /// The last Raft entry that it is known to have.
     #[serde(default)]
     pub(crate) index: u64,
+    /// True if the operator has passed it.
+    #[serde(default)]
+    pub(crate) is_named: bool,
     /// True if it is shown to have the data of the best copy.
     pub(crate) continues_best: bool,
     /// Set if an interrupted run had begun to install it.
@@ -198,7 +201,7 @@ impl<'d> Planner<'d> {
         let later = i64::try_from(log.count_writes_after(best)).unwrap_or(i64::MAX);
         // Not every write has a revision, so the index can tell more.
         let has_more = backup.index > log.position().1
-            || self.request.allows_dropped_log
+            || backup.is_named && self.request.allows_dropped_log
             || best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later));
         backup.later_log.is_some() || backup.continues_best && has_more
     }

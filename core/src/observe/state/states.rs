@@ -299,7 +299,8 @@ impl<'e> ClusterDiagnosis<'e> {
         for member in self.members.iter_mut().filter(|member| member.at != source) {
             let Some(copy) = member.copy else { continue };
             let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
-            let is_other_history = is_newer && (chosen.is_serving || !copy.covers(own) || copy.database.is_err())
+            let is_other_history = is_newer
+                && (chosen.is_serving || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
                 || member.is_serving && !chosen.is_serving && !copy.covers(own);
             if is_other_history {
                 member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));

@@ -153,10 +153,16 @@ impl Operation for BackupRun {
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
         let view = view.and_then(ClusterView::require_access).inspect_err(|error| record(Some(error)))?;
         record_revision(ctx.caller_dirs(), &view);
+        // The rules of a run for another location must not expire the copies of the profile's backups.
+        let profile = ctx.require_settings()?;
+        let only_pruned = locations
+            .first()
+            .filter(|first| args.also.is_empty() && profile.backups.is_some() && !first.is_of_profile(profile));
         let job = SnapshotJob {
             view: &view,
             member: args.member.as_ref(),
             rules,
+            only_pruned,
             recipients,
             allow_plaintext: args.allow_plaintext,
         };
@@ -212,6 +218,8 @@ struct SnapshotJob<'j> {
     view: &'j ClusterView,
     member: Option<&'j MemberRef>,
     rules: RetentionRules,
+    /// The one location to which the rules apply, if they do not apply to all.
+    only_pruned: Option<&'j BackupLocation>,
     recipients: Recipients,
     allow_plaintext: bool,
 }
@@ -252,10 +260,21 @@ impl SnapshotJob<'_> {
                 None if locations.len() > 1 => first = Some(repository.read_catalog_if_any().await?),
                 None => {}
             }
-            outcomes
-                .push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), self.rules)).await?);
+            outcomes.push(
+                ctx.run_cancellable(plan_rules(
+                    ctx,
+                    (&repository, catalog),
+                    planned.clone(),
+                    self.choose_rules(&repository.location),
+                ))
+                .await?,
+            );
         }
         Ok(outcomes)
+    }
+
+    fn choose_rules(&self, location: &BackupLocation) -> RetentionRules {
+        if self.only_pruned.is_none_or(|only| only == location) { self.rules } else { RetentionRules::default() }
     }
 
     /// Reports the files that have expired in the copy of the cluster's change log.
@@ -266,7 +285,7 @@ impl SnapshotJob<'_> {
         planned: &BackupFile,
     ) -> Result<()> {
         let [source, copy] = [from, to].map(|it| it.find_log(it.guess_history(planned)?));
-        if let Some((log, source)) = copy.zip(source).filter(|_| self.rules.is_set()) {
+        if let Some((log, source)) = copy.zip(source).filter(|_| self.choose_rules(&to.location).is_set()) {
             let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
             for path in plan_copy_expiry((log, Some(source)), keep, UtcTimestamp::now()).list_paths() {
                 ctx.inform(format!("would delete the expired file {}", path.display()));
@@ -338,7 +357,8 @@ impl SnapshotJob<'_> {
             }
         };
         saved.backups.push(backup.clone());
-        let outcome = apply_rules(ctx, &target, (&backup, snapshot), &live, self.rules).await;
+        let outcome =
+            apply_rules(ctx, &target, (&backup, snapshot), &live, self.choose_rules(&repository.location)).await;
         if !backup.metadata.verified {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
         }
@@ -359,7 +379,7 @@ impl SnapshotJob<'_> {
     async fn copy_log(&self, ctx: &CallContext<'_>, copier: &BackupCopier<'_>, history: HistoryId) -> Result<()> {
         let in_copy = copier.histories.get(history);
         let copied = copier.copy_log(ctx, in_copy).await;
-        if self.rules.is_set() {
+        if self.choose_rules(&copier.to.location).is_set() {
             let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
             let (logs, sources) = (copier.to.list_logs().await?.logs, copier.from.list_logs().await?.logs);
             let source = sources.iter().find(|log| log.manifest.history_id == history);

@@ -8,7 +8,7 @@ use crate::change::actions::{DeleteKeys, EditKeys, PutKey, RestoreKeys};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunName, RunRecord, find_last_resume, find_run};
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
-use crate::observe::edits::{DifferenceBuilder, EditFile};
+use crate::observe::edits::{DifferenceBuilder, EditFile, SentMarks};
 use crate::observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
     read_stored_key, read_stored_keys,
@@ -253,6 +253,7 @@ async fn undo_edits(
     // The keys did not change between the plan and their own transaction.
     let (source, now) = (find_old_state(ctx, write, &first).await?, read_revision(cluster, &node, &first).await?);
     let (mut reader, mut builder, mut skipped) = (list.read_edits()?, DifferenceBuilder::new(ctx, now)?, 0);
+    let mut is_sent = SentMarks::read(&path);
     while let edits @ [_, ..] = &reader.read_batch(UNDONE_KEYS, usize::MAX)?[..] {
         let (keys, mut old) = (list_keys(edits), Vec::new());
         let current = read_listed_keys(cluster, &node, &keys, now, false).await?;
@@ -266,7 +267,7 @@ async fn undo_edits(
             };
             read_stored_keys(ctx, &existed, &source, false, collect).await?;
         }
-        for edit in edits {
+        for edit in edits.iter().filter(|_| is_sent.next() == Some(true)) {
             let find = |items: &[KeyValue]| {
                 items.binary_search_by(|it| it.key.cmp(&edit.key)).ok().and_then(|at| items.get(at).cloned())
             };

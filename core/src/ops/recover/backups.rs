@@ -7,7 +7,7 @@ use crate::backup::{BackupLocation, BackupRepository};
 use crate::change::recovery::planner::{BackupCopy, ReplacedData};
 use crate::data_source::split_point_in_time;
 use crate::observe::state::data_copy::DatabaseFacts;
-use crate::observe::state::gather::{GatheredEvidence, read_database};
+use crate::observe::state::gather::{GatheredEvidence, RAISED_REVISION, read_database};
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::observe::state::{compare_files, compare_with_serving};
 use crate::ops::prelude::*;
@@ -29,6 +29,7 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
         file,
         revision: facts.revision,
         index: facts.applied,
+        is_named: false,
         continues_best: true,
         installed_over: Some(replaced),
         later_log: None,
@@ -67,6 +68,7 @@ pub(super) async fn find_backup(
                 Some(local) => compare_files(ctx, [(local, own), (&file, &facts)]).await == Some(true),
                 None => compare_with_serving(ctx, (&file, &facts), best).await == Some(true),
             };
+            continues_best &= may_continue_log((&file, &facts), own, diagnosis);
             if !continues_best {
                 let (name, held) = (&best.name, own.revision);
                 ctx.warn(format!(
@@ -81,16 +83,13 @@ pub(super) async fn find_backup(
             file,
             revision: facts.revision,
             index: facts.applied,
+            is_named: named.is_some(),
             continues_best,
             installed_over: None,
             later_log: None,
             dropped_log: None,
         };
-        if own.is_none()
-            || needs_log
-                && (continues_best
-                    || own.is_some_and(|(_, own)| own.applied <= facts.applied && is_of_cluster(&facts, diagnosis)))
-        {
+        if own.is_none() || needs_log && continues_best {
             add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))
                 .await?;
         }
@@ -111,6 +110,21 @@ pub(super) async fn find_backup(
         }
         found => found.map_err(|error| error.with_renamed_argument("file", "backup")),
     }
+}
+
+/// Returns false if a backup that continues the best database may lack what only a WAL shows: later writes, users or leases.
+fn may_continue_log(
+    (file, backup): (&Path, &DatabaseFacts),
+    own: &DatabaseFacts,
+    diagnosis: &ClusterDiagnosis<'_>,
+) -> bool {
+    let Some(log) = diagnosis.choose_log().and_then(|member| member.copy).map(|copy| &copy.log) else { return true };
+    // A restore without a revision bump goes back on purpose, and the abandoned history still continues its database.
+    let is_restored = log.is_restored && own.revision.0 <= RAISED_REVISION;
+    // A state from a change log has the term of its base snapshot.
+    let term = backup.term.filter(|_| split_point_in_time(file).is_none());
+    let last_write = log.list_writes().next().and_then(|index| log.get(index));
+    !is_restored && term.zip(last_write).is_none_or(|(term, write)| term >= write.term)
 }
 
 /// Returns true if a backup has one of the members: by its ID or a peer URL, or by its name if no URL is known.

@@ -44,8 +44,8 @@ pub(super) async fn add_later_writes(
             continue;
         };
         let (is_before, is_after) = signs.find_last_put(wal, (copy.log.start, base.position().1))?;
-        // A restored cluster counts its entries from 1 again, and may have the same IDs. Its WAL begins after one entry for each member.
-        let is_complete = copy.log.start <= ids.len() as u64;
+        // A restored cluster counts its entries from 1 again, and may have the same IDs. A complete WAL shows that.
+        let is_complete = copy.log.start == 0;
         let has_other_start = is_complete
             && !signs.is_built
             && !is_before
@@ -68,16 +68,15 @@ pub(super) async fn add_later_writes(
         // Each revision in the change log has taken one write.
         let has_more =
             if copy.continues(&base) { copy.count_writes_after(&base) > logged } else { last > base.position().1 };
-        later.extend((has_more || is_foreign && obstacle.is_some()).then_some((
-            obstacle,
-            copy.position(),
-            &member.name,
-        )));
+        later.extend((has_more || is_foreign && obstacle.is_some()).then_some((obstacle, copy, &member.name)));
     }
-    match (later.into_iter().max_by_key(|(obstacle, position, _)| (obstacle.is_none(), *position)), file) {
-        (Some((Some(obstacle), _, name)), _) => backup.dropped_log = Some((name.clone(), obstacle.to_owned())),
-        (Some((None, _, name)), Some(file)) => (backup.file, backup.later_log) = (file, Some(name.clone())),
-        _ => {}
+    let applied = later.iter().filter(|(obstacle, ..)| obstacle.is_none()).max_by_key(|(_, copy, _)| copy.position());
+    let dropped = later.iter().filter(|(_, copy, _)| applied.is_none_or(|(_, applied, _)| !applied.covers(copy)));
+    let dropped =
+        dropped.filter_map(|(obstacle, copy, name)| Some((copy.position(), (*name).clone(), (*obstacle)?))).max();
+    backup.dropped_log = dropped.map(|(_, name, obstacle)| (name, obstacle.to_owned()));
+    if let Some(((.., name), file)) = applied.zip(file) {
+        (backup.file, backup.later_log) = (file, Some((*name).clone()));
     }
     Ok(())
 }
