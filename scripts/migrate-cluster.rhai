@@ -17,7 +17,7 @@ let params = options(["plan"], #{
     dry_run: false, // Show the steps, and change nothing.
 });
 
-let moves = read_file(params.plan).split("\n").map(|line| line.split()).filter(|words| !words.is_empty());
+let moves = read_file(params.plan).split("\n").map(|line| line.regex_find_all(`\S+`)).filter(|words| !words.is_empty());
 let members = etcd.member_list();
 for words in moves {
     if words.len() != 3 || words[0] == words[1] {
@@ -50,6 +50,7 @@ for words in moves {
         print(`then ${name} would be promoted, and ${old} would be removed`);
     } else {
         if joined == () || joined.is_learner {
+            wait_until(|| etcd.health().some(|row| row.name == name && row.reachable), params.wait);
             etcd.member_promote(url, #{ wait: params.wait });
         }
         if etcd.member_list().some(|member| member.name == old) {

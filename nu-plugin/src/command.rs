@@ -89,7 +89,12 @@ impl OperationCommand {
         let answer = plugin.driver()?.run_call(OperationCall {
             source: source.transpose()?,
             closures: &closures,
-            stop_closure: self.entry.all_params().any(|param| param.name == COMMAND_PARAM).then(prepare_stop).flatten(),
+            stop_closure: self
+                .entry
+                .all_params()
+                .any(|param| param.name == COMMAND_PARAM)
+                .then(|| prepare_stop(cancel.clone()))
+                .flatten(),
             events: &|event| notices.show_event(event),
             secrets: &|what| {
                 notices.clear_line();
@@ -123,9 +128,18 @@ fn cancel_on_interrupt(engine: &EngineInterface, cancel: &CancelToken) -> Result
 }
 
 /// Returns the function that stops a closure. A plugin can do that only as Ctrl-C does, which also ends the pipeline or script.
-fn prepare_stop() -> Option<StopFn> {
+fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
     let shell = getppid()?;
-    let programs = ProcessTree::watch(shell);
+    let programs = Arc::new(ProcessTree::watch(shell));
+    let (tracked, mut terminate) = (Arc::downgrade(&programs), Some(Signal::TERM));
+    // Ctrl-C may end a program and not its children, which could not be found afterwards.
+    std::thread::spawn(move || {
+        while let Some(programs) = tracked.upgrade() {
+            programs.signal_running(terminate.take_if(|_| cancel.is_cancelled()));
+            drop(programs);
+            std::thread::park_timeout(std::time::Duration::from_millis(200));
+        }
+    });
     Some(Arc::new(move |how| {
         if how == ClosureStop::Interrupt {
             // Nushell would show only that it was interrupted.

@@ -38,7 +38,7 @@ fn test_member_moves_to_a_new_host() {
     // The host of a member works for a recording and for a sandbox.
     let url = old.peer_urls[0].regex_replace(`:\d+$`, ":9380");
     for attempt in 0..2 {
-        assume_answer("read_file", `${old.name} new1 ${url}`);
+        assume_answer("read_file", `${old.name} new1 ${url}` + "\n\n");
         assert_eq(run_script("../migrate-cluster.rhai", ["plan.txt"]).exit_code, 0);
         let voters = etcd.member_list().filter(|member| !member.is_learner).map(|member| member.name);
         assert(voters.len() == 3 && "new1" in voters && old.name !in voters, voters);

@@ -96,8 +96,10 @@ fn test_effects_are_held_back() {
     assert_eq(effects()[4].body.text, "down");
 }
 
-fn test_host_closure_is_not_called() {
-    assert(etcd.rolling_restart(|member| { throw "it was called"; }).ok);
+fn test_host_closure_is_called() {
+    assert(etcd.rolling_restart(|member| run(["reboot", member.name])).ok);
+    assert_eq(effects().len(), 3);
+    assert_throws("it was called", || etcd.rolling_restart(|member| { throw "it was called"; }));
 }
 
 fn test_users_and_roles_change() {

@@ -52,13 +52,6 @@ impl BackupFile {
         self.metadata.cluster_id == other.metadata.cluster_id && (has_origin || self.history_id() == other.history_id())
     }
 
-    /// Returns true if it is of a restored cluster at the URLs of one that is far behind it. Members that lose their disks after a
-    /// restore bootstrap with their original settings, and so with another cluster ID.
-    pub(super) fn is_of_lost_restore(&self, origin: &ClusterOrigin, revision: Revision) -> bool {
-        let has_origin = self.metadata.lineage.as_ref().is_some_and(|lineage| lineage.origin.is_known_same(origin));
-        has_origin && self.metadata.revision.0 > RAISED_REVISION && revision.0 < RAISED_REVISION
-    }
-
     /// Returns true if both have the same snapshot. A renamed backup never expires, so its copy needs its name too.
     pub(crate) fn is_copy_of(&self, original: &BackupFile) -> bool {
         let identify = |BackupFile { metadata, .. }: &BackupFile| {
@@ -240,17 +233,44 @@ impl BackupCatalog {
         found
     }
 
+    /// Lists the restored clusters that were the last to run at the URLs of a cluster, and are ahead of its revision. Members that lose
+    /// their disks after a restore bootstrap with their original settings, and so with another cluster ID.
+    pub(super) fn list_lost_restores(
+        &self,
+        dirs: &CallerDirs,
+        origin: &ClusterOrigin,
+        revision: Revision,
+    ) -> Vec<HistoryId> {
+        let (mut histories, restores) = (self.list_histories(), self.list_restores(dirs));
+        histories.retain(|history| history.find_origin().is_known_same(origin));
+        let is_lost = |history: &&BackupHistory<'_>| {
+            let Some(end) = self.find_newest_of(history.id).map(|route| route.revision) else { return false };
+            // The backups of its source may have been deleted.
+            let is_restored = restores.iter().any(|it| it.new == history.id && it.is_in_place)
+                || end.0 > RAISED_REVISION && revision.0 < RAISED_REVISION;
+            let is_replaced = restores.iter().any(|it| it.old == history.id && it.is_in_place);
+            // The operator has gone back to the data from before the restore.
+            let is_abandoned = histories.iter().any(|old| {
+                old.find_first_time() < history.find_first_time() && old.find_last_time() > history.find_last_time()
+            });
+            end > revision && is_restored && !is_replaced && !is_abandoned
+        };
+        histories.iter().filter(is_lost).map(|history| history.id).collect()
+    }
+
     /// Lists the histories that ran before one at the same URLs, or at unknown ones, and that no restore has replaced.
     pub(super) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
         let (histories, replaced) = (self.list_histories(), self.list_replaced_by(dirs, id));
         let (own, mut others): (Vec<_>, Vec<_>) = histories.into_iter().partition(|history| history.id == id);
         let Some(own) = own.first() else { return Vec::new() };
+        let lost = own
+            .backups
+            .first()
+            .map(|newest| self.list_lost_restores(dirs, &own.find_origin(), newest.metadata.revision));
+        let lost = lost.unwrap_or_default();
         others.retain(|old| {
             let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_same(&own.find_origin());
-            let lost_restore = old.backups.first().zip(own.backups.first());
-            let is_own = is_own
-                || lost_restore
-                    .is_some_and(|(old, new)| old.is_of_lost_restore(&own.find_origin(), new.metadata.revision));
+            let is_own = is_own || lost.contains(&old.id);
             let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
             is_own && has_ended && !replaced.contains_key(&old.id)
         });

@@ -137,14 +137,19 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
             quote_argument(&route.to_name().to_string_lossy())
         )
     });
-    let has_replaced =
-        |id: &HistoryId| catalog.list_replaced_by(ctx.caller_dirs(), *id).get(&own.history_id()) == Some(&true);
+    let losses = omission.into_iter().chain(describe_successor(ctx, &catalog, own.history_id())).collect();
+    Some(RestoreSource { cluster_id, time, newest, losses })
+}
+
+/// Names the newest backup of the cluster that a restore has put in the place of a history.
+pub(super) fn describe_successor(ctx: &CallContext<'_>, catalog: &BackupCatalog, history: HistoryId) -> Option<String> {
+    let has_replaced = |id: &HistoryId| catalog.list_replaced_by(ctx.caller_dirs(), *id).get(&history) == Some(&true);
     let successors = catalog.list_histories().into_iter().map(|history| history.id).filter(has_replaced);
-    let successor = successors.filter_map(|id| catalog.find_newest_of(id)).max_by_key(|route| route.time).map(|route| {
-        let (name, time) = (quote_argument(&route.to_name().to_string_lossy()), format_seconds(route.time.0));
-        format!("this snapshot is from before a restore. The restored cluster has later backups, of which the newest is {name}, from {time}")
-    });
-    Some(RestoreSource { cluster_id, time, newest, losses: omission.into_iter().chain(successor).collect() })
+    let route = successors.filter_map(|id| catalog.find_newest_of(id)).max_by_key(|route| route.time)?;
+    let (name, time) = (quote_argument(&route.to_name().to_string_lossy()), format_seconds(route.time.0));
+    Some(format!(
+        "this snapshot is from before a restore. The restored cluster has later backups, of which the newest is {name}, from {time}"
+    ))
 }
 
 /// Warns of what a restore from a snapshot or a point in time leaves out, and returns its source.

@@ -82,9 +82,10 @@ pub(crate) async fn read_backup_facts(
         end.map_or(backup.metadata.revision, |end| end.revision)
     };
     let mut histories = BTreeSet::new();
-    let is_lost = |it: &&BackupFile| {
-        view.newest_revision().is_some_and(|now| it.is_of_lost_restore(&ClusterOrigin::of_view(view), now))
-    };
+    let lost = view
+        .newest_revision()
+        .map(|now| catalog.list_lost_restores(ctx.caller_dirs(), &ClusterOrigin::of_view(view), now));
+    let is_lost = |it: &&BackupFile| lost.iter().flatten().any(|id| *id == it.history_id());
     let candidates =
         own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_lost)).filter(|it| it.metadata.verified);
     let ends =

@@ -74,13 +74,12 @@ impl ClusterChange for ImportOperation {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+        // The input may have changed, so neither `--expect` nor one undo would cover both runs.
+        if ctx.resume_state().is_some() {
+            return Err(ImportNotResumable.into());
+        }
         let pruned = check_options(&args)?;
         let input = match (args.file.take(), args.rows.take()) {
-            (Some(RowInput::File(path)), None) if path.exists() || ctx.resume_state().is_none() => {
-                args.file = Some(RowInput::File(path.clone()));
-                RowInput::File(path)
-            }
-            _ if ctx.resume_state().is_some() => return Err(ImportNotResumable.into()),
             (Some(input), None) => input,
             (None, Some(rows)) => RowInput::Rows(rows),
             (file, _) => {
@@ -106,10 +105,6 @@ impl ClusterChange for ImportOperation {
         let (revision, first) = (comparison.revision, first.unwrap_or_default());
         view.inputs.keys =
             Some(ObservedKeys { revision, count: difference.count(), first, mod_revision: None, kubernetes });
-        // The interrupted run has deleted some of them.
-        if ctx.resume_state().is_some() {
-            args.expect = args.expect.map(|expect| expect.min(difference.deleted.count));
-        }
         view.inputs.difference = Some(difference);
         Ok(args)
     }
@@ -118,10 +113,9 @@ impl ClusterChange for ImportOperation {
         let (observed, difference) = (view.inputs.keys.as_ref().zip(view.inputs.difference.as_ref()))
             .ok_or_else(|| Error::internal("the keys were not compared"))?;
         // Values are not stored in the journal.
-        let mut plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("rows", Value::Null);
-        if args.file.is_none() {
-            plan = plan.with_resume_argument("file", Value::Null);
-        }
+        let mut plan = ChangePlan::new(Self::SPEC.name, view)
+            .with_resume_argument("rows", Value::Null)
+            .with_resume_argument("file", Value::Null);
         let keys = match observed.first.as_slice() {
             [only] if observed.count == 1 => KeySelection::Key(only.clone()),
             first => KeySelection::List(first.to_vec()),

@@ -50,7 +50,7 @@ pub(crate) struct LockOperation;
 impl Operation for LockOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "lock",
-        summary: "Run a command or a closure while holding a lock.",
+        summary: "Run a closure while holding a lock.",
         details: "The lock excludes `etcdctl lock` and other clients of etcd's lock API with the same name. If its key is deleted, or \
                   its lease cannot be renewed for three quarters of the TTL, the command is stopped as by Ctrl-C, and the call \
                   fails with lock_lost.\n\n\
@@ -98,7 +98,10 @@ impl Operation for LockOperation {
                 let report = call(HeldLock { key: lock.key.clone(), revision }, true);
                 watching.inspect(tokio::task::JoinHandle::abort);
                 // A program of the closure may have outlived it.
-                ctx.stop_closure.iter().filter(|_| lock.check_held().is_err()).for_each(|stop| stop(ClosureStop::Kill));
+                ctx.stop_closure
+                    .iter()
+                    .filter(|_| lock.check_held().and(ctx.check_cancelled()).is_err())
+                    .for_each(|stop| stop(ClosureStop::Kill));
                 lock.check_held().and(report).and_then(|report| ctx.check_cancelled().map(|()| report))
             });
         lock.release().await;

@@ -205,6 +205,8 @@ fn undo_of_a_stopped_import_leaves_the_keys_that_it_did_not_write() {
         json_to_record(json!({ "rows": build_rows(100..399, "new"), "prefix": "/app/", "prune": true, "expect": 1 }));
     let stopped = cluster.caller.call_for_value_with_events(&cluster.profile(), "import", args, &delete_last);
     assert_eq!(stopped.unwrap_err().code(), "keys_changed");
-    cluster.call("change undo", json!({ "id": cluster.call("change list", json!({})).unwrap()[0]["id"] })).unwrap();
+    let run = json!({ "id": cluster.call("change list", json!({})).unwrap()[0]["id"] });
+    assert_eq!(cluster.call("change resume", run.clone()).unwrap_err().code(), "not_resumable");
+    cluster.call("change undo", run).unwrap();
     assert_eq!(cluster.run_etcdctl(&["get", "--prefix", "/app/", "--print-value-only"]), "old\n".repeat(299));
 }

@@ -247,7 +247,7 @@ fn no_example_of_any_operation_leaves_a_file_in_a_replay() {
     let list_files = || etcdsh_tests::failures::file_names(home.path());
     let before = list_files();
     let (code, shown) = run_at_home(&home, &["run", "--replay", "prod.json", "--allow", "all", "all.rhai"]);
-    assert!(code == 0 && !shown.contains(" internal") && !shown.contains("closure has run"), "{shown}");
+    assert!(code == 0 && !shown.contains(" internal") && shown.contains("closure has run"), "{shown}");
     assert!(
         ["rolling_restart ok", "sandbox_start not_recorded", "snapshot_save not_recorded"]
             .iter()
