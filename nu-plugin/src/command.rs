@@ -84,17 +84,14 @@ impl OperationCommand {
         });
         let assumed = matches!(&source, Some(Ok(DataSource::Cluster(profile))) if profile.assumed);
         let notices = ProgressOutput::new();
+        let has_command = self.entry.all_params().any(|param| param.name == COMMAND_PARAM);
+        let on_signal = has_command.then(|| cancel.clone());
         let closures: Vec<ClosureFn<'_>> =
-            closures.iter().map(|closure| closure_callback(engine, closure, &notices)).collect();
+            closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
         let answer = plugin.driver()?.run_call(OperationCall {
             source: source.transpose()?,
             closures: &closures,
-            stop_closure: self
-                .entry
-                .all_params()
-                .any(|param| param.name == COMMAND_PARAM)
-                .then(|| prepare_stop(cancel.clone()))
-                .flatten(),
+            stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
             events: &|event| notices.show_event(event),
             secrets: &|what| {
                 notices.clear_line();
@@ -155,12 +152,17 @@ fn closure_callback<'a>(
     engine: &'a EngineInterface,
     closure: &'a Spanned<Closure>,
     notices: &'a ProgressOutput,
+    on_signal: Option<&'a CancelToken>,
 ) -> ClosureFn<'a> {
     Box::new(move |value| {
         // The closure may print.
         notices.clear_line();
         let value = to_nu(value, closure.span);
         let answer = call_closure(engine, closure, value).map_err(|error| {
+            // On a terminal, Ctrl-C reaches only the program that the closure runs.
+            let is_signal =
+                || LabeledError::from(error.clone()).code.as_deref() == Some("nu::shell::terminated_by_signal");
+            on_signal.filter(|_| is_signal()).into_iter().for_each(CancelToken::cancel);
             let error = explain_missing_parameter(error, closure);
             Error::from_closure(error.to_string(), error)
         })?;
