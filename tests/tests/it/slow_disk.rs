@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, VersionSetup, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{
+    ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, select_versions, wait_until,
+};
 use serde_json::json;
 
 use crate::doctor_faults::wait_during;
@@ -115,13 +117,14 @@ fn doctor_finds_a_slow_disk_from_few_writes() {
     });
 }
 
-/// Writes many small values, so that the database has many pages.
+/// Writes many small values, so that the database has many pages. The slow member might not apply a request within etcd's time limit.
 fn write_pages(cluster: &TestCluster) {
+    let fast = cluster.profile_of_members(&["infra1"]);
     let value = "x".repeat(2_000);
     for batch in 0..8 {
         let puts: String = (0..100).map(|number| format!("put page/{batch}/{number:03} {value}\n")).collect();
-        cluster
-            .run_etcdctl_with_input(&["--command-timeout=30s", "--dial-timeout=30s", "txn"], &format!("\n{puts}\n\n"))
+        let mut etcdctl = cluster.etcdctl_for_profile(&fast);
+        run_command(etcdctl.args(["--command-timeout=30s", "--dial-timeout=30s", "txn"]), &format!("\n{puts}\n\n"))
             .unwrap();
     }
 }
@@ -136,10 +139,18 @@ fn defragment_without_leader(setup: VersionSetup) {
     let (directory, version) = (tempfile::tempdir().unwrap(), setup.version);
     let (cluster, trace) = start_with_slow_disk(setup, directory.path(), "pwrite64", Duration::from_millis(20));
     wait_until_healthy(&cluster, 3);
-    write_pages(&cluster);
     if cluster.wait_for_leader() == "infra2" {
         cluster.call("leader move", json!({})).unwrap();
     }
+    write_pages(&cluster);
+    wait_until("the slow member has stored the pages", || {
+        let before = count_delays(&trace);
+        std::thread::park_timeout(Duration::from_secs(1));
+        (before > 0 && count_delays(&trace) == before)
+            .then_some(())
+            .ok_or_else(|| format!("{before} pages were written"))
+    });
+    wait_until_healthy(&cluster, 3);
     let (intent, begun) = mpsc::channel();
     let (waited, is_copying, start) = (Cell::new(0), Cell::new(false), Instant::now());
     let (cluster, trace) = (&cluster, &trace);
