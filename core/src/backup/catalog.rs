@@ -249,10 +249,12 @@ impl BackupCatalog {
             let is_restored = restores.iter().any(|it| it.new == history.id && it.is_in_place)
                 || end.0 > RAISED_REVISION && revision.0 < RAISED_REVISION;
             let is_replaced = restores.iter().any(|it| it.old == history.id && it.is_in_place);
-            // The operator has gone back to the data from before the restore.
-            let is_abandoned = histories.iter().any(|old| {
-                old.find_first_time() < history.find_first_time() && old.find_last_time() > history.find_last_time()
-            });
+            // The operator has gone back to the data from before the restore. Every empty cluster continues one that had none.
+            let had_data =
+                |it: &&BackupFile| it.metadata.timestamp() < history.find_first_time() && it.metadata.revision.0 > 1;
+            let is_abandoned = histories
+                .iter()
+                .any(|old| old.backups.iter().any(had_data) && old.find_last_time() > history.find_last_time());
             end > revision && is_restored && !is_replaced && !is_abandoned
         };
         histories.iter().filter(is_lost).map(|history| history.id).collect()

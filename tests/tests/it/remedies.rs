@@ -265,7 +265,7 @@ fn only_member_gets_space_an_address_and_its_data_back() {
         shared_runner().block_on(cluster.member("infra1").restart(Duration::from_secs(60))).unwrap();
         assert_eq!(find(&examine_quickly(&cluster), "revision_lost")["severity"], "warning");
         // The restored cluster has a new ID, and so no backup yet.
-        assert_eq!(find(&run_remedy(&cluster, "revision_lost", 0), "revision_lost")["severity"], "error");
+        assert_eq!(find(&run_remedy(&cluster, "revision_lost", 1), "revision_lost")["severity"], "error");
         assert!(cluster.run_etcdctl(&["get", "big"]).contains(&value));
     });
 }

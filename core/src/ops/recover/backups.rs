@@ -1,5 +1,6 @@
 //! The backup that a recovery could restore, and whether it continues the best copy on a disk.
 
+use super::disk_writes::has_disk_writes;
 use super::later_writes::add_later_writes;
 use crate::backup::hints::warn_of_losses;
 use crate::backup::point_in_time::open_newest;
@@ -7,10 +8,11 @@ use crate::backup::{BackupLocation, BackupRepository};
 use crate::change::recovery::planner::{BackupCopy, ReplacedData};
 use crate::data_source::split_point_in_time;
 use crate::observe::state::data_copy::DatabaseFacts;
-use crate::observe::state::gather::{GatheredEvidence, RAISED_REVISION, read_database};
+use crate::observe::state::gather::{GatheredEvidence, read_database};
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::observe::state::{compare_files, compare_with_serving};
 use crate::ops::prelude::*;
+use crate::units::quote_argument;
 
 /// Opens a snapshot, or the newest state of a location, and checks it.
 async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, DatabaseFacts)> {
@@ -43,7 +45,7 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
 /// The backup is needed or was named, and cannot be read.
 pub(super) async fn find_backup(
     ctx: &CallContext<'_>,
-    named: Option<&Path>,
+    (named, allows_missing): (Option<&Path>, bool),
     gathered: &GatheredEvidence,
     diagnosis: &ClusterDiagnosis<'_>,
 ) -> Result<Option<BackupCopy>> {
@@ -68,8 +70,17 @@ pub(super) async fn find_backup(
                 Some(local) => compare_files(ctx, [(local, own), (&file, &facts)]).await == Some(true),
                 None => compare_with_serving(ctx, (&file, &facts), best).await == Some(true),
             };
-            continues_best &= may_continue_log((&file, &facts), own, diagnosis);
-            if !continues_best {
+            let wal = diagnosis.choose_log().and_then(|log| gathered.files.get(log.at)?.wal.as_deref());
+            let is_forced = named.is_some() && allows_missing;
+            if continues_best && !is_forced && !has_disk_writes(ctx, &file, (own, local), wal).await? {
+                let (path, name) = (quote_argument(&file.to_string_lossy()), &best.name);
+                ctx.warn(format!(
+                    "{path} has revision {}, but lacks writes that the disk of {name} has, as after a rollback, so it is not \
+                     used; `cluster recover --backup {path} --allow writes_missing` prefers it",
+                    facts.revision
+                ));
+                continues_best = false;
+            } else if !continues_best {
                 let (name, held) = (&best.name, own.revision);
                 ctx.warn(format!(
                     "{} has revision {}, but is not shown to continue revision {held} of {name}, so it is not used; \
@@ -110,21 +121,6 @@ pub(super) async fn find_backup(
         }
         found => found.map_err(|error| error.with_renamed_argument("file", "backup")),
     }
-}
-
-/// Returns false if a backup that continues the best database may lack what only a WAL shows: later writes, users or leases.
-fn may_continue_log(
-    (file, backup): (&Path, &DatabaseFacts),
-    own: &DatabaseFacts,
-    diagnosis: &ClusterDiagnosis<'_>,
-) -> bool {
-    let Some(log) = diagnosis.choose_log().and_then(|member| member.copy).map(|copy| &copy.log) else { return true };
-    // A restore without a revision bump goes back on purpose, and the abandoned history still continues its database.
-    let is_restored = log.is_restored && own.revision.0 <= RAISED_REVISION;
-    // A state from a change log has the term of its base snapshot.
-    let term = backup.term.filter(|_| split_point_in_time(file).is_none());
-    let last_write = log.list_writes().next().and_then(|index| log.get(index));
-    !is_restored && term.zip(last_write).is_none_or(|(term, write)| term >= write.term)
 }
 
 /// Returns true if a backup has one of the members: by its ID or a peer URL, or by its name if no URL is known.

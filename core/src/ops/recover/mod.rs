@@ -2,6 +2,7 @@
 //! disk is outdated, and only a running member can be compared with a cluster that was compacted since.
 
 mod backups;
+mod disk_writes;
 mod interrupted;
 mod later_writes;
 
@@ -278,7 +279,15 @@ impl RecoveryRun {
             Some((file, replaced)) => Some(backups::open_installed(ctx, &file, replaced).await?),
             // A cluster that an earlier round has built has the backup.
             None if self.done.is_some() => None,
-            None => backups::find_backup(ctx, self.args.backup.as_deref(), gathered, diagnosis).await?,
+            None => {
+                backups::find_backup(
+                    ctx,
+                    (self.args.backup.as_deref(), self.options.allow.contains(&RefusalCode::WritesMissing)),
+                    gathered,
+                    diagnosis,
+                )
+                .await?
+            }
         };
         Ok(RecoveryRequest {
             source: self.args.source.clone(),

@@ -378,3 +378,29 @@ fn login_at_a_member_without_authentication_does_not_stop_the_recovery() {
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "own-cluster" })).unwrap();
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
 }
+
+/// The first restore raises the revision, so that nothing but the content shows the rollback.
+#[rstest]
+#[case(&["put", "/new", "1"], &["get", "/new"])]
+#[case(&["user", "add", "new", "--no-password"], &["user", "list"])]
+fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &[&str], #[case] read: &[&str]) {
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let [first, second, abandoned] = ["first.db", "second.db", "abandoned.db"].map(|name| cluster.home().join(name));
+    let save = |path| cluster.call("snapshot save", json!({ "path": path })).unwrap();
+    let restore = |file, bump: i64| {
+        let args = json!({ "file": file, "bump_revision": bump, "allow": ["cluster_serves", "newer_data"] });
+        cluster.call("restore cluster", args).unwrap();
+    };
+    cluster.run_etcdctl(&["put", "/old", "1"]);
+    save(&first);
+    restore(&first, 1_000_000_000);
+    cluster.run_etcdctl(&["put", "/old", "2"]);
+    save(&second);
+    (0..10).for_each(|_| drop(cluster.run_etcdctl(&["put", "/abandoned", "1"])));
+    save(&abandoned);
+    restore(&second, 0);
+    cluster.run_etcdctl(write);
+    cluster.kill(&["infra1"]);
+    cluster.call("cluster recover", json!({ "backup": abandoned })).unwrap();
+    assert!(cluster.run_etcdctl(read).contains("new") && cluster.run_etcdctl(&["get", "/abandoned"]).trim().is_empty());
+}

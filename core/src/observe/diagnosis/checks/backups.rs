@@ -190,7 +190,7 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
         );
         let remedy = if facts.has_hosts {
             format!(
-                "check that the members use their original data directories; if those are lost, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
+                "check that the members use their original data directories, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
             )
         } else {
             format!(

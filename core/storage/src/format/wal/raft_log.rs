@@ -28,8 +28,6 @@ pub struct RaftLog {
     pub commit: u64,
     /// The membership changes, each with its index.
     pub changes: Vec<(u64, ConfChange)>,
-    /// True if it begins with a restore, which adds the members and covers those entries with a snapshot.
-    pub is_restored: bool,
     /// The corruption that ended the reading. An incomplete last record is none: etcd repairs that.
     pub problem: Option<String>,
 }
@@ -63,8 +61,6 @@ impl RaftLog {
                 },
             }
         }
-        let first_changes = (1..).zip(&log.changes).take_while(|(number, (index, _))| number == index).count() as u64;
-        log.is_restored = snapshots.iter().any(|&(index, term)| term == 1 && (1..=first_changes).contains(&index));
         // A snapshot from the leader replaces the entries.
         if let Some(&(index, term)) = snapshots.iter().rfind(|(index, _)| *index <= log.commit)
             && (index > log.last_index() || log.get(index).is_some_and(|entry| entry.term != term))
