@@ -19,9 +19,16 @@ let params = options(["plan"], #{
 
 let moves = read_file(params.plan).split("\n").map(|line| line.regex_find_all(`\S+`)).filter(|words| !words.is_empty());
 let members = etcd.member_list();
+let seen = [];
 for words in moves {
-    if words.len() != 3 || words[0] == words[1] {
+    if words.len() != 3 {
         throw `expected an old member, a new name and a peer URL, but found: ${words.join(" ")}`;
+    }
+    for word in words {
+        if word in seen {
+            throw `the plan has ${word} twice`;
+        }
+        seen.push(word);
     }
     if !members.some(|member| member.name == words[0] || words[2] in member.peer_urls) {
         throw `there is no member named ${words[0]}`;

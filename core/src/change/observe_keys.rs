@@ -392,7 +392,7 @@ pub(crate) fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<
         None if count <= MAX_WITHOUT_EXPECT => return None,
         Some(expected) if count == 0 => (
             format!("there are no keys to delete; the expected count is {expected}"),
-            "check the keys; if none may match, omit `--expect`".to_owned(),
+            "check the keys; if none may match, pass `--expect 0`".to_owned(),
         ),
         Some(expected) => (
             format!("the command would delete {}; the expected count is {expected}", observed.describe()),

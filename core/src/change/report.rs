@@ -355,7 +355,7 @@ impl ChangeStopped {
         };
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
         let full = self.source.code() == RefusalCode::SpaceNotFree.word();
-        let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full);
+        let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full && self.operation != "import");
         let closure = if self.by_closure { SAME_CLOSURE } else { "" };
         let profile = self.profile.as_ref().map(|name| format!(" --profile {}", quote_argument(name)));
         let profile = profile.unwrap_or_default();

@@ -10,7 +10,7 @@ use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::units::ElapsedTime;
 use etcdsh_core::value::Value;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::script::session::ScriptSession;
@@ -170,7 +170,14 @@ async fn wait_for_exit(
 /// Reads all output of a program, and passes on each line when it is complete.
 async fn read_lines(pipe: Option<impl AsyncRead + Unpin>, show: impl Fn(&str)) -> std::io::Result<Vec<u8>> {
     let (Some(mut pipe), mut all) = (pipe.map(BufReader::new), Vec::new()) else { return Ok(Vec::new()) };
-    while let length @ 1.. = pipe.read_until(b'\n', &mut all).await? {
+    const LONGEST_LINE: usize = 1 << 16;
+    // An allocation that fails in the reader would abort the process, without the script's cleanup.
+    while let length @ 1.. = all
+        .try_reserve(LONGEST_LINE)
+        .map(|()| (&mut pipe).take(LONGEST_LINE as u64))?
+        .read_until(b'\n', &mut all)
+        .await?
+    {
         show(String::from_utf8_lossy(all.get(all.len() - length..).unwrap_or_default()).trim_end_matches(['\r', '\n']));
     }
     Ok(all)

@@ -210,9 +210,14 @@ async fn find_outcome(step: &RunningStep<'_>, edits: &[KeyEdit]) -> Result<Optio
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("a transaction failed after {done} of {count} keys were written or deleted")]
+#[error("a transaction failed after at least {done} of {count} keys were written or deleted")]
 #[info(code = source.code())]
-#[help("{help}`change undo` with the ID of this run reverts them", help = source.help_before(". "))]
+#[help(
+    if source.code() == crate::codes::NOSPACE,
+    "{help}That compaction ends `change undo` for this run; the old values are then only in the snapshot that is saved before it",
+    help = source.help_before(". ")
+)]
+#[help("{help}`change undo` with the ID of this run reverts what it has written", help = source.help_before(". "))]
 struct EditsStopped {
     done: i64,
     count: i64,

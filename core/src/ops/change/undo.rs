@@ -154,7 +154,7 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
         return Ok(ValueSource::Revision(before));
     }
     let Some((path, revision)) = write.snapshot.clone() else {
-        return Err(OldStateCompacted { run: write.run.clone(), keys: keys.clone() }.into());
+        return Err(OldStateCompacted::new(write, keys).into());
     };
     if let ChangeAction::DeleteKeys(DeleteKeys { revision: planned, .. }) = &write.action
         && revision < *planned
@@ -220,7 +220,7 @@ async fn undo_put(
     }
     let source = find_old_state(ctx, write, &keys).await?;
     let old = read_stored_key(ctx, &keys, &source).await?.filter(|old| old.mod_revision == unchanged);
-    let old = old.ok_or_else(|| OldStateCompacted { run: write.run.clone(), keys: keys.clone() })?;
+    let old = old.ok_or_else(|| OldStateCompacted::new(write, &keys))?;
     if current.as_ref().is_some_and(|current| current.value == old.value && !is_ours) {
         view.inputs.keys = Some(ObservedKeys { count: 0, ..observed });
         return Ok(());
@@ -274,7 +274,7 @@ async fn undo_edits(
             let (current, old) = (find(&current), find(&old));
             let unchanged = current.as_ref().map_or(Revision(0), |it| it.mod_revision);
             if old.as_ref().map_or(Revision(0), |it| it.mod_revision) != edit.unchanged {
-                return Err(OldStateCompacted { run: write.run.clone(), keys: first }.into());
+                return Err(OldStateCompacted::new(write, &first).into());
             } else if current.as_ref().map(|it| (&it.value, it.lease)) == old.as_ref().map(|it| (&it.value, it.lease)) {
                 continue;
             } else if current.map(|it| hash_value(&it.value)) != edit.value || unchanged > write.last {
@@ -324,11 +324,32 @@ struct NothingToUndo {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the values of {} from before run {run} have been compacted", keys.label())]
 #[info(code = "compacted", sent = SendState::Never)]
+#[help(
+    if *has_overwritten,
+    "read the old rows from a backup with `keys --db FILE --prefix PREFIX`, adding `--revision {before}` if it was saved after the \
+     run, and pass them to `import --dry-run` first: it also reverts what other clients have written below that prefix, and \
+     leaves the keys that the run has created"
+)]
 #[help(if let KeySelection::Key(_) = keys, "read the old value from a backup: `get {key} --db FILE`", key = keys.to_arguments())]
 #[help("restore the keys from a backup: `undelete {key} --snapshot FILE`", key = keys.to_arguments())]
 struct OldStateCompacted {
     run: String,
     keys: KeySelection,
+    /// The revision before the run.
+    before: i64,
+    /// True for an import, whose keys `undelete` would skip.
+    has_overwritten: bool,
+}
+
+impl OldStateCompacted {
+    fn new(write: &RecordedWrite, keys: &KeySelection) -> Self {
+        OldStateCompacted {
+            run: write.run.clone(),
+            keys: keys.clone(),
+            before: write.revision.0 - 1,
+            has_overwritten: matches!(write.action, ChangeAction::EditKeys(_)),
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
