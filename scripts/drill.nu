@@ -16,7 +16,7 @@ def is-file [location: string]: nothing -> bool {
     # BASE@TIME and BASE@rREVISION name one state, like a file.
     if $location =~ '(\.(db|age)@|@r\d+$|@\d{4}-\d\d-\d\dT)[^/]*$' { return true }
     if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
-    try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+    try { etcd backup list $location; false } catch {|error| $error.debug =~ 'etcd::not_a_folder' }
 }
 
 # Lists the states that the valid backups restore, newest first. A base snapshot also restores the end of its change log.

@@ -14,7 +14,7 @@ def is-file [location: string]: nothing -> bool {
     # BASE@TIME and BASE@rREVISION name one state, like a file.
     if $location =~ '(\.(db|age)@|@r\d+$|@\d{4}-\d\d-\d\dT)[^/]*$' { return true }
     if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
-    try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+    try { etcd backup list $location; false } catch {|error| $error.debug =~ 'etcd::not_a_folder' }
 }
 
 # Names the last state that a backup restores. For a base snapshot, that is the end of its change log.
@@ -34,7 +34,7 @@ def select-backup [backup: string, at: any, revision: any, cluster: any]: nothin
         let when = if $at == null { "" } else { $" from ($at | format date '%+') or earlier" }
         error make {msg: $"there is no valid backup in ($backup)($when)"}
     }
-    let newest = $all | where $cluster == null or cluster_id == ($cluster | str lowercase)
+    let newest = $all | where $cluster == null or ($it.cluster_id | default '') =~ ('(?i)^' + $cluster + '$')
     if ($newest | is-empty) {
         error make {msg: $"there is no backup of cluster ($cluster) in ($backup), only of ($all.cluster_id | str join ', ')"}
     }

@@ -15,7 +15,7 @@ def is-file [location: string]: nothing -> bool {
     # PATH@TIME and PATH@rREVISION name one state, like a file.
     if $location =~ '@[r12]\d[^/]*$' { return true }
     if $location !~ '^s3:/' { return (($location | path expand | path type) == file) }
-    try { etcd backup list $location; false } catch {|error| ($error.details.code? | default '') ends-with not_a_folder }
+    try { etcd backup list $location; false } catch {|error| $error.debug =~ 'etcd::not_a_folder' }
 }
 
 # Lists the states that the valid backups restore, newest first. A base snapshot also restores the end of its change log.
@@ -43,7 +43,7 @@ def main [
         let file = $state.path
         # If a backup lacks the definition of a custom resource, continue: an older backup may have it.
         mut object = try { etcd kube get $kind $name --namespace $namespace --manifest --db $file --at $at --revision $revision } catch {|error|
-            if ($states | is-empty) or ($error.details.code? | default '') =~ '(history_ambiguous|identity_missing)$' { $error.raw }
+            if ($states | is-empty) or $error.debug =~ 'etcd::(history_ambiguous|identity_missing)' { $error.raw }
             print --stderr $"error: ($file): ($error.rendered)"
             false
         }
@@ -58,7 +58,7 @@ def main [
             let base = $own | where {|base| $last != null and $base.revision <= $last.revision and $last.revision <= $base.restorable_revision } | get 0?
             if $base != null and $last.revision > $row.mod_revision {
                 $found = $"($base.path)@r($last.revision)"
-                $object = etcd kube get $kind $name --namespace $namespace --manifest --db $found
+                $object = (etcd kube get $kind $name --namespace $namespace --manifest --db $found)
             }
         }
         print --stderr $"found in ($found)"

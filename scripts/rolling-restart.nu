@@ -44,6 +44,6 @@ def run-reboot [command: string, member: record]: nothing -> nothing {
     let fill = {|word| $word | str replace --all "{name}" $member.name | str replace --all "{member_id}" $member.member_id }
     let words = $command | split row --regex '\s+' | where $it != "" | each $fill
     print ($words | str join " ")
-    let result = run-external ...$words | complete
+    let result = run-external $words.0 ...($words | skip 1) | complete
     if $result.exit_code != 0 { error make {msg: $"($words.0) exited with code ($result.exit_code): ($result.stderr | str trim)"} }
 }

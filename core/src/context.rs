@@ -266,7 +266,9 @@ impl CallContext<'_> {
     /// A file of keys is unreadable or invalid.
     pub(crate) fn load_identities(&self) -> Result<Identities> {
         let variable = || Some(self.dirs.absolute_path(&self.dirs.variables.read("ETCDSH_IDENTITY")?));
-        match self.identity.get().cloned().or_else(variable) {
+        let path = self.identity.get().cloned().or_else(variable);
+        self.dirs.variables.check_reads()?;
+        match path {
             Some(path) if path.iter().any(|part| part.to_string_lossy().contains("AGE-SECRET-KEY-")) => {
                 Err(BadArgument::invalid(
                     "identity",

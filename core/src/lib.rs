@@ -50,6 +50,7 @@ pub mod multi_cluster;
 pub mod observe;
 pub mod operation;
 pub mod ops;
+pub mod piped_input;
 pub mod process_tree;
 pub mod releases;
 pub mod result_level;

@@ -32,6 +32,23 @@ pub struct OperationSpec {
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.
     pub listed_by: &'static [(&'static str, &'static str)],
+    /// What it takes from a pipeline. A target with a file also takes the bytes of one.
+    pub input: Option<PipedInput>,
+}
+
+/// What an operation takes from a pipeline in place of arguments; see `piped_input.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PipedInput {
+    /// Keys or rows of `keys`, as its parameters `keys` and `rows`.
+    Keys,
+    /// Rows of `keys`, as its parameters `rows` and `file`.
+    Rows,
+    /// Text or bytes, as its parameter `value`.
+    Value,
+    /// Names or rows of members, as its parameter for members.
+    Members,
+    /// Rows of `backup list`, as its positional parameter.
+    Backup,
 }
 
 impl OperationSpec {

@@ -96,7 +96,7 @@ impl StandardStreams {
         Ok(streams)
     }
 
-    fn copy_input(&mut self, dirs: &CallerDirs, input: &mut dyn Read) -> Result<String> {
+    pub(crate) fn copy_input(&mut self, dirs: &CallerDirs, input: &mut dyn Read) -> Result<String> {
         let path = self.copy.insert(StagingDir::create_beside(&dirs.state.join("input"))?).path().join(INPUT_COPY);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| io::copy(input, &mut file))

@@ -119,7 +119,7 @@ impl ColumnOrder {
     }
 
     /// Orders the fields of a record. They are listed vertically and the last ones stay on the screen, so the important
-    /// tables come last, and tables that only repeat them come first.
+    /// tables and the summary come last, and tables that only repeat them come first.
     fn for_record(record: &Record, columns: &'static [Column]) -> Self {
         let mut follows_empty = true;
         let rank = |column: &Column| {
@@ -128,9 +128,10 @@ impl ColumnOrder {
             follows_empty = is_empty;
             let is_table = matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
             match (is_empty, is_table, is_detail) {
+                (false, ..) if column.name == "summary" => 4,
                 (false, true, true) => 0,
-                (false, false, _) => 1,
-                (true, ..) => 2,
+                (true, ..) => 1,
+                (false, false, _) => 2,
                 (false, true, false) => 3,
             }
         };
@@ -186,6 +187,13 @@ impl CellSize {
     }
 }
 
+/// Returns whether these are the columns of `doctor`, whose code and remedy matter most.
+pub fn is_findings_table(columns: &[Column]) -> bool {
+    ["severity", "code", "member", "message", "remedy", "evidence"]
+        .iter()
+        .all(|name| columns.iter().any(|column| column.name == *name))
+}
+
 fn is_empty(value: &Value) -> bool {
     value.is_nothing() || !matches!(value, Value::Binary { .. }) && value.is_empty()
 }
@@ -194,6 +202,8 @@ fn is_empty(value: &Value) -> bool {
 fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<MeasuredColumn> {
     let config = Config::default();
     let mut has_problem = false;
+    let has_remedy =
+        is_findings_table(columns) && rows.iter().any(|row| row.get("remedy").is_some_and(|it| !is_empty(it)));
     let measure = |(position, column): (usize, &Column)| {
         let cells = || rows.iter().filter_map(|row| row.get(column.name));
         let [folded, expanded] = [false, true].map(|expands| {
@@ -207,10 +217,14 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
         };
         let is_bad =
             |cell: &Value| cell.as_str().is_ok_and(|word| ResultLevel::of_word(word) > Some(ResultLevel::Good));
-        let is_problem =
-            column.kind == Kind::Message && group != ColumnGroup::Empty && !std::mem::replace(&mut has_problem, true);
+        let is_problem = column.kind == Kind::Message
+            && group != ColumnGroup::Empty
+            && !(column.name == "message" && has_remedy)
+            && !std::mem::replace(&mut has_problem, true);
         let hidden_cost = match (column.name, column.kind) {
             _ if group == ColumnGroup::Empty => 0,
+            ("code" | "remedy", _) if has_remedy => HIDDEN_SUBJECT,
+            ("message", _) if has_remedy => HIDDEN_PROBLEM,
             ("code", _) => HIDDEN_CAUSE,
             // A finding is useless without its message.
             ("name" | "member" | "target" | "key" | "message", _) => HIDDEN_SUBJECT,

@@ -3,15 +3,19 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use etcdsh_core::args::Kind;
+use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
-use etcdsh_core::error::{Error, Result, SendState};
+use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::piped_input::PipedCall;
 use etcdsh_core::process_tree::ProcessTree;
+use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::text_commands::TextCommand;
+use etcdsh_core::value::Value;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::{ArgType, Closure};
 use nu_protocol::{
@@ -22,6 +26,8 @@ use rustix::process::{Signal, getppid, kill_process};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
 use crate::error::to_labeled_error;
+use crate::examples::list_pipelines;
+use crate::piped_input::{convert_input, mark_closure_input};
 use crate::progress_output::ProgressOutput;
 use crate::secret_input::read_secret;
 use crate::settings::{CallerShell, wrap_shell_error};
@@ -41,19 +47,12 @@ impl OperationCommand {
     pub fn new(entry: &'static CatalogueEntry) -> Self {
         let format_example = |example| syntax::format_command(&TextCommand::from_example(entry, example));
         let examples = entry.spec.examples.iter().map(|example| (format_example(example), example.about));
-        let to_csv = entry.spec.examples.first().zip(signature::build_csv_pipeline(entry.shape));
-        let to_csv = to_csv.map(|(example, pipeline)| {
-            (
-                format!("{} | {pipeline}", format_example(example)),
-                "Convert the result of the first example to CSV, which cannot hold lists or records",
-            )
-        });
         OperationCommand {
             entry,
             name: format!("etcd {}", entry.spec.name),
             summary: syntax::translate_text(entry.spec.summary),
             extra: signature::extra_description(entry),
-            examples: examples.chain(to_csv).collect(),
+            examples: examples.collect(),
         }
     }
 
@@ -65,16 +64,19 @@ impl OperationCommand {
         input: PipelineData,
         spans: &mut ArgumentSpans,
     ) -> Result<PipelineData> {
-        // The other commands ignore their input, which may never end.
-        let input = if self.entry.asks_for_secret() { input } else { PipelineData::empty() };
-        let input = input.into_value(call.head).map_err(wrap_shell_error)?;
         let cancel = plugin.orphaned.child_token();
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
         let ParsedCall { args, flags, closures } = parse_call(self.entry, call, spans)?;
         let shell = CallerShell::new(engine)?;
         let is_multi_cluster = selects_multiple_clusters(&flags);
-        let source = self.entry.spec.needs_source(&args, is_multi_cluster).then(|| {
-            let usable = shell.resolve_source(flags).and_then(|source| {
+        let is_null = matches!(input, PipelineData::Value(NuValue::Nothing { .. }, _));
+        let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(input)?, &shell.dirs)?;
+        // Ctrl-C ends a stream as if it were complete.
+        if cancel.is_cancelled() {
+            return Err(CallInterrupted.into());
+        }
+        let source = self.entry.spec.needs_source(&piped.args, is_multi_cluster).then(|| {
+            let usable = shell.resolve_source(std::mem::take(&mut piped.settings)).and_then(|source| {
                 if let (DataSource::Cluster(profile), true) = (&source, self.entry.spec.target.connects()) {
                     plugin.driver()?.get_or_connect(profile.clone())?;
                 }
@@ -82,28 +84,53 @@ impl OperationCommand {
             });
             usable.inspect_err(|_| spans.remove_positional())
         });
-        let assumed = matches!(&source, Some(Ok(DataSource::Cluster(profile))) if profile.assumed);
+        let source = source.transpose()?;
+        let assumed = matches!(&source, Some(DataSource::Cluster(profile)) if profile.assumed);
+        piped.select_member(plugin.driver()?, source.as_ref(), &shell.dirs, &cancel)?;
         let notices = ProgressOutput::new();
+        if is_null && piped.lacks_members() {
+            let message =
+                "the input is null, so it selects no members and the default applies; after a filter, use `first 1` in place of `first`"
+                    .to_owned();
+            notices.show_event(&OperationEvent::Warning { message });
+        }
+        let is_change =
+            self.entry.spec.effect != OperationEffect::Reads && piped.args.get(DRY_RUN) != Some(&Value::Bool(true));
+        if let Some(message) = is_change.then(|| plugin.take_version_warning()).flatten() {
+            notices.show_event(&OperationEvent::Warning { message });
+        }
         let has_command = self.entry.all_params().any(|param| param.name == COMMAND_PARAM);
         let on_signal = has_command.then(|| cancel.clone());
         let closures: Vec<ClosureFn<'_>> =
             closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
-        let answer = plugin.driver()?.run_call(OperationCall {
-            source: source.transpose()?,
-            closures: &closures,
-            stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
-            events: &|event| notices.show_event(event),
-            secrets: &|what| {
-                notices.clear_line();
-                read_secret(engine, &input, what, call.head)
-            },
-            cancel,
-            ..OperationCall::new(self.entry, args, &shell.dirs)
+        let read_input =
+            |limit| piped.read_bytes(limit).unwrap_or_else(|| Err(std::io::Error::other("the pipeline has no text")));
+        let answer = piped.run_operation(|args| {
+            plugin.driver()?.run_call(OperationCall {
+                source: source.clone(),
+                closures: &closures,
+                stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
+                events: &|event| notices.show_event(&event.map_messages(|text| piped.streams.hide_copy(text))),
+                input: Some(&read_input),
+                secrets: &|what| {
+                    notices.clear_line();
+                    read_secret(engine, &piped, what, call.head)
+                },
+                cancel: cancel.clone(),
+                ..OperationCall::new(self.entry, args, &shell.dirs)
+            })
         });
+        notices.clear_line();
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
-        pipeline::to_pipeline(answer, self.entry.choose_shape(is_multi_cluster), engine, spans, interrupts)
+        pipeline::to_pipeline(
+            answer,
+            self.entry.choose_shape(is_multi_cluster),
+            engine,
+            spans,
+            (interrupts, piped.streams),
+        )
     }
 }
 
@@ -182,7 +209,7 @@ fn call_closure(engine: &EngineInterface, closure: &Spanned<Closure>, value: NuV
         .with_positional(NuValue::closure(closure.item.clone(), span))
         .with_positional(value.clone())
         .with_flag("capture-errors".into_spanned(span));
-    let answer = engine.call_decl(run, call, PipelineData::value(value, None), true, false)?;
+    let answer = engine.call_decl(run, call, PipelineData::value(mark_closure_input(value), None), true, false)?;
     match answer.into_value(span)? {
         NuValue::Error { error, .. } => Err(*error),
         value => Ok(value),
@@ -230,7 +257,9 @@ impl PluginCommand for OperationCommand {
     }
 
     fn examples(&self) -> Vec<Example<'_>> {
-        self.examples.iter().map(|(line, about)| Example { example: line, description: about, result: None }).collect()
+        let calls =
+            self.examples.iter().map(|(line, about)| Example { example: line, description: about, result: None });
+        calls.chain(list_pipelines(self.entry.spec.name)).collect()
     }
 
     fn run(
@@ -258,7 +287,7 @@ impl PluginCommand for OperationCommand {
             // Nushell completes files itself.
             Kind::Path | Kind::SecretFile | Kind::List(Kind::Path) => None,
             // Nushell offers files if the plugin returns `None`, so return an empty list.
-            kind => Some(complete::suggest_values(plugin, engine, self.entry, &call.call, kind).unwrap_or_default()),
+            _ => Some(complete::suggest_values(plugin, engine, self.entry, &call, param).unwrap_or_default()),
         }
     }
 }

@@ -5,17 +5,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::{Args, Kind, Param};
+use etcdsh_core::blocking::OperationCall;
+use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::change::engine::journal::{RunRecord, list_selectable};
+use etcdsh_core::change::overrides::list_overrides;
+use etcdsh_core::data_source::DataSource;
 use etcdsh_core::member::Member;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::profile::{self, ConnectionSettings};
-use etcdsh_core::rpc::{Cluster, ReadConsistency};
+use etcdsh_core::profile::{self, ConnectionSettings, Profile};
+use etcdsh_core::report::OperationOutput;
+use etcdsh_core::rpc::{Cluster, ReadConsistency, list_next_level};
 use etcdsh_core::sandbox::{MemberRow, Sandbox};
 use etcdsh_core::units::escape_word;
 use etcdsh_core::value::{Record, Value};
-use nu_plugin::EngineInterface;
+use nu_plugin::{DynamicCompletionCall, EngineInterface};
 use nu_protocol::DynamicSuggestion;
-use nu_protocol::ast::{Call, Expr, Expression, ListItem};
+use nu_protocol::ast::{Argument, Call, Expr, Expression, ListItem};
 use nu_protocol::engine::ArgType;
 
 use crate::EtcdPlugin;
@@ -23,8 +28,8 @@ use crate::settings::CallerShell;
 use crate::signature::command_params;
 use crate::syntax::{quote_word, to_flag_name};
 
-/// Time limit for reading the member list. With Nushell's own overhead, a completion takes less than half a second.
-const MEMBER_LIST_TIMEOUT: Duration = Duration::from_millis(350);
+/// Time limit for reading from the cluster. With Nushell's own overhead, a completion takes less than half a second.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(350);
 /// Lifetime of a cached member list. Nushell requests completions after every keystroke.
 const MEMBER_LIST_LIFETIME: Duration = Duration::from_secs(3);
 
@@ -72,40 +77,135 @@ pub fn find_param(entry: &CatalogueEntry, argument: &ArgType<'_>) -> Option<&'st
     }
 }
 
-/// Suggests values for an argument. Returns `None` if they are not available in time.
+/// Suggests values for an argument, or for the last item of its list. Returns `None` if they are not available in time.
 pub fn suggest_values(
     plugin: &EtcdPlugin,
     engine: &EngineInterface,
     entry: &CatalogueEntry,
-    call: &Call,
-    kind: Kind,
+    request: &DynamicCompletionCall,
+    param: &Param,
 ) -> Option<Vec<DynamicSuggestion>> {
-    let deadline = Instant::now() + MEMBER_LIST_TIMEOUT;
-    match kind {
-        Kind::Profile | Kind::List(Kind::Profile) => {
-            let shell = CallerShell::new(engine).ok()?;
+    let word = TypedWord::find(request);
+    let mut suggestions = list_values(plugin, engine, (entry, param), &request.call, &word.item)?;
+    // Nushell keeps the suggestions that begin with the whole argument.
+    suggestions.retain(|suggestion| !word.earlier.contains(&suggestion.value));
+    let to_argument = |suggestion: &DynamicSuggestion, start: &String| DynamicSuggestion {
+        value: format!("{start}{}", suggestion.value),
+        append_whitespace: suggestion.append_whitespace && start.is_empty(),
+        ..suggestion.clone()
+    };
+    Some(
+        word.starts
+            .iter()
+            .flat_map(|start| suggestions.iter().map(|suggestion| to_argument(suggestion, start)))
+            .collect(),
+    )
+}
+
+/// The argument at the cursor.
+struct TypedWord {
+    /// The possible spellings of the text before the last item. Nushell does not send the text itself.
+    starts: Vec<String>,
+    /// The items before the last one.
+    earlier: Vec<String>,
+    item: String,
+}
+
+impl TypedWord {
+    fn find(request: &DynamicCompletionCall) -> Self {
+        let is_at_cursor = |value: &&Expression| (value.span.start..=value.span.end).contains(&request.pos);
+        let argument = request.call.arguments.iter().filter_map(Argument::expr).find(is_at_cursor);
+        // Older releases add a letter at the cursor.
+        let to_text = |value: Option<&Expression>| {
+            let mut text =
+                value.and_then(literal_value).and_then(|it| it.as_text().map(str::to_owned)).unwrap_or_default();
+            request.strip.then(|| text.pop());
+            text
+        };
+        let Some(Expr::List(items)) = argument.map(|value| &value.expr) else {
+            // A list without its closing bracket is parsed as a string.
+            let text = to_text(argument);
+            let end = text.rfind(['[', ' ', ',']).filter(|_| text.starts_with('[')).map_or(0, |last| last + 1);
+            let (start, item) = text.split_at(end);
+            let earlier = start.split(['[', ' ', ',']).map(str::to_owned).collect();
+            return TypedWord { starts: vec![start.to_owned()], earlier, item: item.to_owned() };
+        };
+        let before =
+            items.iter().map(ListItem::expr).filter(|item| item.span.end < request.pos).filter_map(literal_value);
+        let earlier: Vec<_> = before.filter_map(|item| Some(quote_word(item.as_text()?).into_owned())).collect();
+        let spell = |separator: &str| {
+            format!("[{}", earlier.iter().map(|item| [item.as_str(), separator].concat()).collect::<String>())
+        };
+        let mut starts = [" ", ", "].map(spell).to_vec();
+        starts.dedup();
+        TypedWord { starts, earlier, item: to_text(items.iter().map(ListItem::expr).find(is_at_cursor)) }
+    }
+}
+
+fn list_values(
+    plugin: &EtcdPlugin,
+    engine: &EngineInterface,
+    (entry, param): (&CatalogueEntry, &Param),
+    call: &Call,
+    begun: &str,
+) -> Option<Vec<DynamicSuggestion>> {
+    let (deadline, has_caller) = (Instant::now() + LOOKUP_TIMEOUT, plugin.nushell.answers_during_completion());
+    let open_shell = || if has_caller { CallerShell::new(engine).ok() } else { Some(CallerShell::from_process()) };
+    let find_profile = || {
+        // The environment of the process may select another cluster than that of the caller.
+        let flags =
+            typed_settings(call).filter(|it| has_caller || it.get("profile").or(it.get("endpoints")).is_some())?;
+        match open_shell()?.resolve_source(flags).ok()? {
+            DataSource::Cluster(profile) => Some(profile),
+            _ => None,
+        }
+    };
+    if let Some((_, operation)) = entry.spec.listed_by.iter().find(|(name, _)| *name == param.name) {
+        let source = DataSource::Cluster(Profile { timeout: LOOKUP_TIMEOUT, ..find_profile()? });
+        let dirs = open_shell()?.dirs;
+        let call =
+            OperationCall { source: Some(source), ..OperationCall::new(find_entry(operation)?, Record::new(), &dirs) };
+        let Ok(OperationOutput::Value(Value::List(rows))) = plugin.driver().ok()?.run_call(call) else { return None };
+        let names = rows.iter().filter_map(|row| row.as_record()?.iter().next()?.1.as_text());
+        return Some(names.map(|name| new_suggestion(name, None)).collect());
+    }
+    match if let Kind::List(item) = param.kind { *item } else { param.kind } {
+        Kind::Choice(_) if param.name == "allow" && entry.is_change() => {
+            Some(list_overrides(entry.spec.name).iter().map(|code| new_suggestion(code.word(), None)).collect())
+        }
+        Kind::Choice(words) => Some(words.iter().map(|word| new_suggestion(word, None)).collect()),
+        Kind::Profile => {
+            let shell = open_shell()?;
             Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.dirs).ok()?))
         }
-        Kind::Sandbox => Some(suggest_names(Sandbox::list_names(&CallerShell::new(engine).ok()?.dirs))),
+        Kind::Sandbox => Some(suggest_names(Sandbox::list_names(&open_shell()?.dirs))),
         Kind::Run { open } => {
             let run = |run: RunRecord| new_suggestion(&run.id, Some(run.state.word().to_owned()));
-            Some(list_selectable(&CallerShell::new(engine).ok()?.dirs.state, open).map(run).collect())
+            Some(list_selectable(&open_shell()?.dirs.state, open).map(run).collect())
         }
         Kind::SandboxMember => {
-            let sandbox = Sandbox::with_name(&CallerShell::new(engine).ok()?.dirs, &sandbox_name(entry, call)?).ok()?;
+            let sandbox = Sandbox::with_name(&open_shell()?.dirs, &sandbox_name(entry, call)?).ok()?;
             let row = |row: MemberRow| new_suggestion(&row.name, Some(row.state.word().to_owned()));
             Some(sandbox.member_rows().ok()?.into_iter().map(row).collect())
         }
-        Kind::Member | Kind::List(Kind::Member) => {
-            let flags = typed_settings(call)?;
-            let profile = CallerShell::new(engine).ok()?.resolve_profile(flags).ok()?;
+        Kind::Member => {
             let driver = plugin.driver().ok()?;
-            let cluster = driver.get_or_connect(profile).ok()?;
+            let cluster = driver.get_or_connect(find_profile()?).ok()?;
             let ask = |cluster: &Cluster| {
                 let found = driver.block_on(cluster.list_members(ReadConsistency::Serializable, deadline));
                 found.ok().map(|list| list.members)
             };
             Some(suggest_members(&plugin.member_cache().get_or_fetch(cluster, ask)))
+        }
+        Kind::KeyBytes if param.name != "value" && !call.named_iter().any(|(flag, ..)| flag.item == "db") => {
+            let driver = plugin.driver().ok()?;
+            let cluster = driver.get_or_connect(find_profile()?).ok()?;
+            let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), deadline, deadline));
+            let suggest = |key: String| DynamicSuggestion {
+                append_whitespace: !key.ends_with('/'),
+                ..new_suggestion(&key, None)
+            };
+            Some(keys.into_iter().flat_map(String::from_utf8).map(suggest).collect())
         }
         _ => None,
     }
@@ -167,8 +267,7 @@ fn typed_settings(call: &Call) -> Option<Record> {
 
 fn literal_value(expression: &Expression) -> Option<Value> {
     match &expression.expr {
-        Expr::String(text) | Expr::RawString(text) | Expr::Filepath(text, _) => Some(Value::from(text.as_str())),
-        Expr::FullCellPath(path) if path.tail.is_empty() => literal_value(&path.head),
+        Expr::String(text) => Some(Value::from(text.as_str())),
         Expr::List(items) => {
             let item = |item: &ListItem| match item {
                 ListItem::Item(expression) => literal_value(expression),

@@ -14,7 +14,7 @@ use crate::signature::command_params;
 type Command = Box<dyn PluginCommand<Plugin = EtcdPlugin>>;
 
 fn commands() -> Vec<Command> {
-    EtcdPlugin::new(CATALOGUE).commands()
+    EtcdPlugin::new(CATALOGUE, crate::wire::NushellVersion::new("0.115.1")).commands()
 }
 
 fn is_sentence(text: &str) -> bool {
@@ -69,10 +69,7 @@ fn types_and_categories_are_declared() {
     for command in commands() {
         let signature = command.signature();
         assert_eq!(signature.category, Category::Custom("etcd".to_owned()));
-        // Only a new password or value may be piped, as text or as a file's bytes.
-        let ([(Type::Nothing, output)] | [(Type::Nothing, output), (Type::String, _), (Type::Binary, _)]) =
-            signature.input_output_types.as_slice()
-        else {
+        let [(Type::Nothing, output), ..] = signature.input_output_types.as_slice() else {
             panic!("{}: {:?}", command.name(), signature.input_output_types);
         };
         assert_ne!(*output, Type::Any, "{}", command.name());

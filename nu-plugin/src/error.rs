@@ -1,6 +1,9 @@
 //! Converts errors of core into Nushell errors.
 
+use std::path::PathBuf;
+
 use etcdsh_core::error::Error;
+use etcdsh_core::value::Value;
 use nu_protocol::{LabeledError, ShellError};
 
 use crate::call::ArgumentSpans;
@@ -26,8 +29,26 @@ fn with_change_report(native: ShellError, error: &Error, spans: &ArgumentSpans) 
         let stopped = label_core_error(error, spans);
         let help: Vec<String> = labeled.help.take().into_iter().chain([stopped.msg]).chain(stopped.help).collect();
         labeled.help = Some(help.join("\n"));
+        labeled.inner.extend(list_change_data(error).into_iter().map(ShellError::from));
     }
     labeled
+}
+
+/// Returns the refusals and the ID of a change as inner errors, because a Nushell error has no field for data.
+fn list_change_data(error: &Error) -> Vec<LabeledError> {
+    let text = |record: &Value, name| record.as_record()?.get(name)?.as_text().map(str::to_owned);
+    let to_refusal = |refusal: &Value| {
+        let labeled = LabeledError::new(translate_text(&text(refusal, "message")?));
+        Some(labeled.with_code(format!("etcd::{}", text(refusal, "code")?)))
+    };
+    let Some(report) = error.partial_report() else { return Vec::new() };
+    let journal = text(&report, "journal").map(PathBuf::from);
+    let id = journal.and_then(|path| Some(LabeledError::new(path.file_stem()?.to_str()?).with_code("etcd::change_id")));
+    let refusals = match report.as_record().map_or(Some(&report), |report| report.get("refusals")) {
+        Some(Value::List(refusals)) => refusals.as_slice(),
+        _ => &[],
+    };
+    refusals.iter().filter_map(to_refusal).chain(id).collect()
 }
 
 fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
@@ -45,6 +66,7 @@ fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
     for cause in causes.filter(|cause| !is_repeated(cause)) {
         labeled = labeled.with_inner(LabeledError::new(cause));
     }
+    labeled.inner.extend(list_change_data(error).into_iter().map(ShellError::from));
     if help.is_empty() { labeled } else { labeled.with_help(help) }
 }
 

@@ -11,9 +11,10 @@ pub mod column_order;
 pub mod command;
 pub mod complete;
 pub mod error;
+pub mod examples;
 pub mod group_command;
 pub mod log;
-pub mod msgpack;
+pub mod piped_input;
 pub mod pipeline;
 pub mod progress_output;
 pub mod secret_input;
@@ -21,34 +22,43 @@ pub mod settings;
 pub mod signature;
 pub mod syntax;
 pub mod value;
+pub mod wire;
 
 #[cfg(test)]
 mod contract;
 
+use std::process::ExitCode;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::error::Result;
 use etcdsh_core::operation::CatalogueEntry;
-use nu_plugin::{Plugin, PluginCommand, serve_plugin};
+use nu_plugin::{Plugin, PluginCommand};
 
 use crate::command::OperationCommand;
 use crate::complete::MemberCache;
 use crate::group_command::GroupCommand;
-use crate::msgpack::CompactMsgPack;
+use crate::wire::NushellVersion;
 
 /// Runs the plugin until Nushell stops it. `--version` prints the version and exits.
-pub fn run_plugin(catalogue: &'static [CatalogueEntry]) {
+pub fn run_plugin(catalogue: &'static [CatalogueEntry]) -> ExitCode {
     if std::env::args().nth(1).is_some_and(|argument| argument == "--version") {
         println!("nu_plugin_etcd {}", env!("CARGO_PKG_VERSION"));
-        return;
+        return ExitCode::SUCCESS;
     }
     log::start_logging();
-    let plugin = EtcdPlugin::new(catalogue);
-    cancel_when_shell_exits(&plugin.orphaned);
-    serve_plugin(&plugin, CompactMsgPack);
+    let served = wire::serve_nushell(|nushell| {
+        let plugin = EtcdPlugin::new(catalogue, nushell);
+        cancel_when_shell_exits(&plugin.orphaned);
+        plugin
+    });
+    if let Err(error) = &served {
+        eprintln!("nu_plugin_etcd: {error}");
+    }
+    served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Interval for checking whether Nushell still runs.
@@ -74,12 +84,24 @@ pub struct EtcdPlugin {
     members: MemberCache,
     /// Cancelled when Nushell has exited.
     orphaned: CancelToken,
+    nushell: NushellVersion,
+    has_warned: AtomicBool,
 }
 
 impl EtcdPlugin {
-    fn new(catalogue: &'static [CatalogueEntry]) -> Self {
+    fn new(catalogue: &'static [CatalogueEntry], nushell: NushellVersion) -> Self {
         let (driver, members, orphaned) = (OnceLock::new(), MemberCache::default(), CancelToken::new());
-        EtcdPlugin { catalogue, driver, members, orphaned }
+        EtcdPlugin { catalogue, driver, members, orphaned, nushell, has_warned: AtomicBool::new(false) }
+    }
+
+    /// Returns the warning about an untested Nushell, but only once.
+    pub(crate) fn take_version_warning(&self) -> Option<String> {
+        (self.nushell.is_untested() && !self.has_warned.swap(true, Ordering::Relaxed)).then(|| {
+            format!(
+                "nu_plugin_etcd was not tested with Nushell {}; preview changes with `--dry-run`",
+                self.nushell.as_str()
+            )
+        })
     }
 
     pub(crate) fn driver(&self) -> Result<&OperationRunner> {

@@ -1,5 +1,5 @@
 //! The plugin binary.
 
-fn main() {
-    nu_plugin_etcd::run_plugin(etcdsh_core::catalogue::CATALOGUE);
+fn main() -> std::process::ExitCode {
+    nu_plugin_etcd::run_plugin(etcdsh_core::catalogue::CATALOGUE)
 }

@@ -1,16 +1,19 @@
 //! Converts results of core into Nushell pipelines.
 
+use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::error::Result;
 use etcdsh_core::report::{Column, OperationOutput, ReportShape};
+use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::stream::ValueStream;
+use etcdsh_core::units::escape_text;
 use nu_plugin::EngineInterface;
 use nu_protocol::{HandlerGuard, ListStream, PipelineData, PipelineMetadata, Span, Value as NuValue};
 
 use crate::call::ArgumentSpans;
-use crate::column_order::{ColumnOrder, TableStyle, arrange_result};
+use crate::column_order::{ColumnOrder, TableStyle, arrange_result, is_findings_table};
 use crate::error::to_labeled_error;
 use crate::progress_output::find_terminal_width;
 use crate::value::to_nu;
@@ -31,12 +34,13 @@ pub fn to_pipeline(
     shape: ReportShape,
     engine: &EngineInterface,
     spans: &ArgumentSpans,
-    interrupts: HandlerGuard,
+    held: (HandlerGuard, StandardStreams),
 ) -> Result<PipelineData> {
     let metadata = table_metadata(shape, spans.head_span());
     let styles = TableStyle::list_for_terminal(find_terminal_width());
     let to_complete = |mut value| {
         arrange_result(&mut value, shape.columns(), &styles);
+        print_findings(&value, shape);
         Ok(PipelineData::value(value, metadata.clone()))
     };
     let mut stream = match result {
@@ -51,12 +55,25 @@ pub fn to_pipeline(
         return to_complete(NuValue::list(rows, spans.head_span()));
     }
     let order = ColumnOrder::choose(&rows, shape.columns(), &styles);
-    let rest = RemainingRows { stream, spans: spans.clone(), _interrupts: interrupts };
+    let rest = RemainingRows { stream, spans: spans.clone(), _held: held };
     let rows = rows.into_iter().chain(rest).map(move |mut row| {
         order.apply(&mut row);
         row
     });
     Ok(PipelineData::list_stream(ListStream::new(rows, spans.head_span(), engine.signals().clone()), metadata))
+}
+
+/// Prints the messages of findings on a terminal. Nushell draws only one column of long text, which is the remedy.
+fn print_findings(result: &NuValue, shape: ReportShape) {
+    let rows = result.as_list().ok().filter(|_| is_findings_table(shape.columns()) && std::io::stderr().is_terminal());
+    for row in rows.into_iter().flatten() {
+        let text = |name| row.as_record().ok()?.get(name)?.as_str().ok();
+        if let (Some(severity @ ("error" | "warning")), Some(message)) = (text("severity"), text("message")) {
+            let subject: String =
+                ["cluster", "member"].into_iter().filter_map(text).map(|name| [name, ": "].concat()).collect();
+            let _ = writeln!(std::io::stderr(), "{}", escape_text(&format!("{severity}: {subject}{message}")));
+        }
+    }
 }
 
 /// Returns the columns that a wide table keeps: `cluster`, `name`, and columns with a fixed set of words, such as
@@ -89,11 +106,12 @@ fn buffer_rows(stream: &mut ValueStream, span: Span) -> Result<BufferedRows> {
     Ok(BufferedRows { rows, ended: false })
 }
 
-/// The rows after the buffered ones. Dropping it stops the producer first, and then the handling of Ctrl-C.
+/// The rows after the buffered ones. Dropping it stops the producer first, and then ends the handling of Ctrl-C and
+/// deletes the copy of a piped file.
 struct RemainingRows {
     stream: ValueStream,
     spans: ArgumentSpans,
-    _interrupts: HandlerGuard,
+    _held: (HandlerGuard, StandardStreams),
 }
 
 impl Iterator for RemainingRows {

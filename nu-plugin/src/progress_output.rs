@@ -24,6 +24,9 @@ impl ProgressOutput {
     }
 
     pub fn show_event(&self, event: &OperationEvent) {
+        if matches!(event, OperationEvent::Step { of: 1, .. }) {
+            return;
+        }
         let event = event.map_messages(translate_text);
         match self.lock_progress() {
             Some(mut progress) => {

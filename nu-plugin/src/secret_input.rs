@@ -3,12 +3,16 @@
 
 use etcdsh_core::context::refuse_secret;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
+use etcdsh_core::piped_input::PipedCall;
 use etcdsh_core::profile::SecretText;
 use etcdsh_core::text_file::decode_secret;
 use nu_plugin::{EngineInterface, EvaluatedCall};
 use nu_protocol::{IntoSpanned, PipelineData, Span, Value as NuValue};
 
 use crate::settings::wrap_shell_error;
+
+/// The most bytes of a secret, as on the command line.
+const MAX_PIPED: usize = 1 << 16;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "invalid_password", sent = SendState::Never)]
@@ -26,20 +30,14 @@ enum SecretInputError {
 ///
 /// # Errors
 /// The input is not text, the two entries differ, or there is no terminal.
-pub fn read_secret(engine: &EngineInterface, input: &NuValue, what: &str, span: Span) -> Result<SecretText> {
-    match input {
-        NuValue::Nothing { .. } => {}
-        NuValue::String { val, .. } => return decode_input(val.as_bytes()),
-        NuValue::Binary { val, .. } => return decode_input(val),
-        _ => return Err(SecretInputError::NotText.into()),
+pub fn read_secret(engine: &EngineInterface, input: &PipedCall, what: &str, span: Span) -> Result<SecretText> {
+    if let Some(bytes) = input.read_bytes(MAX_PIPED) {
+        let secret = bytes.and_then(|bytes| decode_secret(&bytes));
+        return secret.map(SecretText::new).map_err(|_| SecretInputError::NotText.into());
     }
     let secret = enter_secret(engine, &format!("{what}: "), span)?;
     let again = enter_secret(engine, "Enter it again: ", span)?;
     if again == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
-}
-
-fn decode_input(bytes: &[u8]) -> Result<SecretText> {
-    decode_secret(bytes).map(SecretText::new).map_err(|_| SecretInputError::NotText.into())
 }
 
 fn enter_secret(engine: &EngineInterface, prompt: &str, span: Span) -> Result<SecretText> {

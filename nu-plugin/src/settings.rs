@@ -3,14 +3,15 @@
 
 use std::path::PathBuf;
 
-use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::caller_dirs::{CallerDirs, CallerVariables};
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, ErrorInfo, Result};
-use etcdsh_core::profile::{self, Profile, SettingLayers};
+use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::value::{Record, Value};
 use nu_plugin::EngineInterface;
 use nu_protocol::{ShellError, Value as NuValue};
 
+use crate::log::read_env;
 use crate::value::NuValueReader;
 
 /// Help for an error that a missing Nushell configuration may have caused.
@@ -18,8 +19,9 @@ const CONFIG_NOT_SET: &str = "`$env.config.plugins.etcd` is not set; for scripts
                               only with `--config FILE`, but `config.toml` is always read";
 
 pub struct CallerShell<'a> {
-    engine: &'a EngineInterface,
-    /// Directories of the caller.
+    /// None if Nushell does not answer the plugin's requests.
+    engine: Option<&'a EngineInterface>,
+    /// Directories and variables of the caller.
     pub dirs: CallerDirs,
 }
 
@@ -27,21 +29,19 @@ impl<'a> CallerShell<'a> {
     /// Reads the caller's directories.
     ///
     /// # Errors
-    /// The shell has no current directory.
+    /// The shell has no current directory, or a variable cannot be read.
     pub fn new(engine: &'a EngineInterface) -> Result<Self> {
-        let cwd = engine.get_current_dir().map_err(wrap_shell_error)?;
-        let (dirs, later) =
-            (CallerDirs::from_env(PathBuf::from(cwd), |name| read_env_var(engine, name)), engine.clone());
-        Ok(CallerShell { engine, dirs: dirs.with_variables(move |name| read_env_var(&later, name)) })
+        let (cwd, later) = (engine.get_current_dir().map_err(wrap_shell_error)?, engine.clone());
+        let variables = CallerVariables::new(move |name| read_env_var(&later, name));
+        let dirs = CallerDirs::from_env(PathBuf::from(cwd), |name| variables.read_exactly(name));
+        variables.check_reads()?;
+        Ok(CallerShell { engine: Some(engine), dirs: CallerDirs { variables, ..dirs } })
     }
 
-    /// Resolves the connection profile.
-    ///
-    /// # Errors
-    /// A setting is invalid. The error names its source.
-    pub fn resolve_profile(&self, flags: Record) -> Result<Profile> {
-        let env = |name: &str| read_env_var(self.engine, name);
-        profile::resolve_profile(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.dirs)
+    /// Uses the environment with which the plugin was started. It may be outdated, and lacks Nushell's configuration.
+    pub fn from_process() -> Self {
+        let dirs = CallerDirs::from_env(read_env("PWD").unwrap_or_default().into(), read_env);
+        CallerShell { engine: None, dirs }
     }
 
     /// Resolves the cluster or file to use.
@@ -49,9 +49,10 @@ impl<'a> CallerShell<'a> {
     /// # Errors
     /// A setting is invalid. The error names its source.
     pub fn resolve_source(&self, flags: Record) -> Result<DataSource> {
-        let env = |name: &str| read_env_var(self.engine, name);
+        let env = |name: &str| self.dirs.variables.read_exactly(name);
         let source =
             DataSource::from_layers(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.dirs);
+        self.dirs.variables.check_reads()?;
         source.map_err(
             |error| if error.argument_name() == Some("profile") { self.with_config_help(error) } else { error },
         )
@@ -67,7 +68,8 @@ impl<'a> CallerShell<'a> {
     /// # Errors
     /// It is not a record, or its closure failed.
     pub fn plugin_config(&self) -> Result<Option<Record>> {
-        let Some(value) = self.engine.get_plugin_config().map_err(wrap_shell_error)? else { return Ok(None) };
+        let Some(engine) = self.engine else { return Ok(None) };
+        let Some(value) = engine.get_plugin_config().map_err(wrap_shell_error)? else { return Ok(None) };
         match NuValueReader::default().read_value(value)? {
             Value::Record(record) => Ok(Some(record)),
             Value::Null => Ok(None),
@@ -77,22 +79,25 @@ impl<'a> CallerShell<'a> {
 }
 
 /// Reads an environment variable of the caller, as text in the form that external programs get.
-fn read_env_var(engine: &EngineInterface, name: &str) -> Option<String> {
-    // Reading fails only if Nushell has exited. Then the call fails anyway.
-    let Some(value) = engine.get_env_var(name).ok()? else { return etcdsh_core::caller_dirs::default_variable(name) };
-    env_value_text(&value, if name == "PATH" { ":" } else { "," })
+fn read_env_var(engine: &EngineInterface, name: &str) -> Result<Option<String>, String> {
+    match engine.get_env_var(name).map_err(|error| error.to_string())? {
+        Some(value) => env_value_text(&value, if name == "PATH" { ":" } else { "," }),
+        None => Ok(etcdsh_core::caller_dirs::default_variable(name)),
+    }
 }
 
-fn env_value_text(value: &NuValue, separator: &str) -> Option<String> {
-    Some(match value {
-        NuValue::Nothing { .. } => return None,
+fn env_value_text(value: &NuValue, separator: &str) -> Result<Option<String>, String> {
+    Ok(Some(match value {
+        NuValue::Nothing { .. } => return Ok(None),
         NuValue::List { vals, .. } => {
-            vals.iter().filter_map(|item| env_value_text(item, separator)).collect::<Vec<_>>().join(separator)
+            let items = vals.iter().filter_map(|item| env_value_text(item, separator).transpose());
+            items.collect::<Result<Vec<_>, _>>()?.join(separator)
         }
         NuValue::Duration { val, .. } => format!("{val}ns"),
+        NuValue::Filesize { val, .. } => val.get().to_string(),
         NuValue::Bool { val, .. } => val.to_string(),
-        other => other.coerce_string().ok()?,
-    })
+        other => other.coerce_string().map_err(|_| format!("it has the type {}", other.get_type()))?,
+    }))
 }
 
 /// Wraps a Nushell error.
@@ -121,6 +126,6 @@ mod tests {
     #[case(NuValue::test_list(vec![NuValue::test_string("/bin"), NuValue::test_string("/usr/bin")]), ":", Some("/bin:/usr/bin"))]
     #[case(NuValue::test_nothing(), ",", None)]
     fn variables_become_text(#[case] value: NuValue, #[case] separator: &str, #[case] expected: Option<&str>) {
-        assert_eq!(env_value_text(&value, separator).as_deref(), expected);
+        assert_eq!(env_value_text(&value, separator).unwrap().as_deref(), expected);
     }
 }

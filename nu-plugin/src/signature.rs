@@ -2,7 +2,8 @@
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::{Column, ColumnRole, ReportShape};
+use etcdsh_core::report::{Column, ReportShape};
+use etcdsh_core::spec::{OperationTarget, PipedInput};
 use nu_protocol::{Category, Completion, Flag, PositionalArg, Signature, Span, SyntaxShape, Type};
 
 use crate::syntax::{to_flag_name, translate_text};
@@ -23,6 +24,19 @@ const COLUMN_ORDER_HELP: &str = "\
 Long and empty columns come last, so that each row fits on one line. To show a hidden column or to set the order, use Nushell's \
 select command.";
 
+/// The short forms of frequent flags. Each has one meaning in all commands, and `--allow` has none.
+const SHORT_FLAGS: [(&str, char); 9] = [
+    ("dry_run", 'n'),
+    ("profile", 'P'),
+    ("endpoints", 'e'),
+    ("prefix", 'p'),
+    ("members", 'm'),
+    ("limit", 'l'),
+    ("revision", 'r'),
+    ("keys_only", 'k'),
+    ("file", 'f'),
+];
+
 /// Returns the category of all etcd commands in `help commands`.
 pub fn command_category() -> Category {
     Category::Custom("etcd".to_owned())
@@ -39,33 +53,59 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
         Some(_) => Type::one_of([output_type(entry.shape), output_type(entry.choose_shape(true))]),
         None => output_type(entry.shape),
     };
-    // A secret can come through the pipeline, and never as an argument.
-    let inputs =
-        [Type::Nothing, Type::String, Type::Binary].into_iter().take(if entry.asks_for_secret() { 3 } else { 1 });
-    let types = inputs.map(|input| (input, output.clone())).collect();
+    let to_types = |input| match input {
+        Type::List(_) | Type::Table(_) if entry.runs_for_each_backup() => {
+            (input, Type::Table(column_types(entry.shape.columns())))
+        }
+        Type::Any if entry.runs_for_each_backup() => (input, Type::Any),
+        _ => (input, output.clone()),
+    };
+    let types = list_input_types(entry).into_iter().map(to_types).collect();
     let start = Signature::build(name).category(command_category()).input_output_types(types);
     command_params(entry).fold(start, |signature, param| {
-        if param.positional { signature.param(build_positional(param)) } else { signature.param(build_flag(param)) }
+        if param.positional {
+            signature.param(build_positional(entry, param))
+        } else {
+            signature.param(build_flag(entry, param))
+        }
     })
 }
 
-fn build_positional(param: &Param) -> nu_protocol::Parameter {
+/// Returns the types of input. Nushell refuses all others, unless `nothing` is the only one. So `any` lets a loop pass its item.
+fn list_input_types(entry: &CatalogueEntry) -> Vec<Type> {
+    let (names, rows) = (Type::list(Type::String), Type::table());
+    let own = match entry.spec.input {
+        Some(PipedInput::Keys) => vec![rows, names, Type::Any],
+        Some(PipedInput::Rows) => vec![rows, Type::Binary, Type::Any],
+        Some(PipedInput::Value) => vec![Type::String, Type::Binary, Type::Any],
+        Some(PipedInput::Members) => vec![rows, names, Type::record(), Type::String, Type::Any],
+        Some(PipedInput::Backup) => vec![rows, names, Type::record(), Type::Binary, Type::Any],
+        None if entry.spec.target == OperationTarget::ClusterOrFile => vec![Type::Binary, Type::Any],
+        // A secret can come through the pipeline, and never as an argument.
+        None if entry.asks_for_secret() => vec![Type::String, Type::Binary],
+        None => Vec::new(),
+    };
+    [vec![Type::Nothing], own].concat()
+}
+
+fn build_positional(entry: &CatalogueEntry, param: &Param) -> nu_protocol::Parameter {
     let doc = translate_text(param.trimmed_doc());
     let mut argument = PositionalArg::new(param.name, syntax_shape(param.kind)).desc(doc);
     argument.completion = fixed_completion(param.kind);
-    if param.required {
+    if param.required && !entry.accepts_piped(param) {
         return argument.required();
     }
     argument.default_value = param.default_value().map(|value| to_nu(value, Span::unknown()));
     argument.optional()
 }
 
-fn build_flag(param: &Param) -> Flag {
+fn build_flag(entry: &CatalogueEntry, param: &Param) -> Flag {
     let mut flag = Flag::new(to_flag_name(param.name)).desc(translate_text(param.trimmed_doc()));
     if param.kind == Kind::Profile {
         flag.desc.push_str(" Nushell also reads profiles from $env.config.plugins.etcd.profiles.");
     }
-    flag.required = param.required;
+    flag.required = param.required && !entry.accepts_piped(param);
+    flag.short = SHORT_FLAGS.iter().find(|(name, _)| *name == param.name).map(|(_, short)| *short);
     if param.kind == Kind::Bool {
         return flag;
     }
@@ -76,7 +116,7 @@ fn build_flag(param: &Param) -> Flag {
 
 fn fixed_completion(kind: Kind) -> Option<Completion> {
     match kind {
-        Kind::Choice(words) | Kind::List(&Kind::Choice(words)) => Some(Completion::new_list(words)),
+        Kind::Choice(words) => Some(Completion::new_list(words)),
         _ => None,
     }
 }
@@ -152,6 +192,16 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
     if !entry.spec.details.is_empty() {
         parts.push(translate_text(entry.spec.details.trim()));
     }
+    let file =
+        (entry.spec.target == OperationTarget::ClusterOrFile).then_some("the bytes of a snapshot, in place of `--db`");
+    parts.extend(
+        entry
+            .spec
+            .input
+            .map(PipedInput::describe)
+            .or(file)
+            .map(|input| translate_text(&format!("The input can be {input}."))),
+    );
     if let ReportShape::Stream(_) = entry.shape {
         parts.push(STREAM_HELP.to_owned());
     }
@@ -177,27 +227,6 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
         parts.push(std::iter::once(title.to_owned()).chain(columns.iter().map(line)).collect());
     }
     parts.join("\n\n")
-}
-
-/// Returns the pipeline that converts a result to CSV, if `to csv` alone would fail. For a record that contains tables,
-/// the last table is written.
-pub fn build_csv_pipeline(shape: ReportShape) -> Option<String> {
-    let find_table = |column: &'static Column| match column.kind {
-        Kind::List(&Kind::Record(inner)) if column.role != ColumnRole::Detail => Some((column.name, inner)),
-        _ => None,
-    };
-    let table = shape.columns().iter().rev().find_map(find_table).filter(|_| matches!(shape, ReportShape::Record(_)));
-    let mut commands: Vec<_> = table.iter().map(|(name, _)| format!("get {name}")).collect();
-    for column in table.map_or(shape.columns(), |(_, inner)| inner) {
-        match column.kind {
-            Kind::Record(_) | Kind::Map | Kind::List(Kind::Record(_)) => {
-                commands.push(format!("reject {}", column.name))
-            }
-            Kind::List(_) => commands.push(format!("update {} {{ str join ', ' }}", column.name)),
-            _ => {}
-        }
-    }
-    (!commands.is_empty()).then(|| format!("{} | to csv", commands.join(" | ")))
 }
 
 /// Returns the type name of a column for the help.

@@ -32,7 +32,9 @@ pub use caller::{TestCaller, json_to_record};
 pub use cluster::{TestCluster, find_free_port, run_command, shared_runner, value_to_json};
 pub use crash::CrashOutcome;
 pub use home::{NuError, ProgramOutput, TestHome, UnresponsiveServer};
-pub use programs::{ETCD_VERSIONS, EtcdPrograms, etcdctl_command, find_etcd, find_nu, find_program, find_tool};
+pub use programs::{
+    ETCD_VERSIONS, EtcdPrograms, etcdctl_command, find_etcd, find_nu, find_program, find_tool, list_nu_releases,
+};
 pub use restored_cluster::{MemberConfig, RestoredCluster, single_member_restore};
 pub use rpc_calls::record_rpc_calls;
 pub use tables::{get_column, get_row};

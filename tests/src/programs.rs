@@ -66,11 +66,22 @@ pub(crate) fn find_debian() -> Option<PathBuf> {
     Some(directory)
 }
 
-/// Returns the path of the real Nushell.
+/// Returns the path of the real Nushell, in the version of the nu crates.
 pub fn find_nu() -> PathBuf {
-    let directory = cache_dir().join("nu");
-    let nu = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path().join("nu"));
-    nu.filter(|path| path.exists()).max().unwrap_or_else(|| panic!("nu is missing: run `cargo xtask setup`"))
+    find_nu_release("0.115.1")
+}
+
+/// Returns each tested release of Nushell with its path. Those that have to be built are part of the full test only.
+pub fn list_nu_releases() -> Vec<(&'static str, PathBuf)> {
+    let releases = include_str!("../../nu-plugin/nushell-versions.txt").lines().filter_map(|line| line.split_once(' '));
+    let releases = releases.filter(|(_, source)| *source == "npm" || crate::versions::is_full_run());
+    releases.map(|(version, _)| (version, find_nu_release(version))).collect()
+}
+
+fn find_nu_release(version: &str) -> PathBuf {
+    let path = cache_dir().join("nu").join(version).join("nu");
+    assert!(path.exists(), "nu {version} is missing: run `cargo xtask setup`");
+    path
 }
 
 /// Returns the path of `versitygw`, `age`, `age-keygen` or `promtool`.

@@ -31,7 +31,8 @@ cargo xtask package [--test] [--quick] [--programs DIR]
                                      build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
                                      with --test, install, use and remove each in Debian 11, which needs root;
                                      with --quick, use fast compression; with --programs, package the binaries in DIR without building
-cargo xtask setup [--for try|test]   install nu, etcd and tools into the cache (default: all that `test` needs)
+cargo xtask setup [--for try|test|full]
+                                     install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
 cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, and run all tests with ARGS;
                                      with --full, long tests run on every etcd version and crash at every point
@@ -66,6 +67,7 @@ fn run_task(args: &[OsString]) -> Result<()> {
             Ok(())
         }
         ["setup"] | ["setup", "--for", "test"] => setup::run(&TaskSettings::from_env()?, SetupScope::Test),
+        ["setup", "--for", "full"] => setup::run(&TaskSettings::from_env()?, SetupScope::Full),
         ["setup", "--for", "try"] => setup::run(&TaskSettings::from_env()?, SetupScope::Try),
         ["install"] => install::run(&TaskSettings::from_env()?, None),
         ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),

@@ -22,6 +22,8 @@ pub(crate) enum SetupScope {
     /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the root
     /// file system of the test hosts.
     Test,
+    /// The same, and the releases of Nushell that have to be built.
+    Full,
 }
 
 /// Installs missing programs. Continues after a failure, so that one run reports all problems.
@@ -30,7 +32,7 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     let cache = LockedCache::open(&settings.cache)?;
     let steps = match scope {
         SetupScope::Try => vec![nu::install(settings, &cache), etcd::install_any(settings, &cache)],
-        SetupScope::Test => install_for_tests(settings, &cache),
+        SetupScope::Test | SetupScope::Full => install_for_tests(settings, &cache, scope == SetupScope::Full),
     };
     cache.delete_staging_dirs()?;
     combine_errors(steps)?;
@@ -40,12 +42,13 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
 }
 
 /// Downloads in a second thread, while Go keeps the CPUs busy.
-fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Vec<Result<()>> {
+fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, is_full: bool) -> Vec<Result<()>> {
     std::thread::scope(|scope| {
         let downloads = scope.spawn(|| {
             combine_errors([
                 tools::download(settings, cache),
                 nu::install(settings, cache),
+                nu::install_others(settings, cache, is_full),
                 packagers::install_for_tests(settings, cache),
                 machines::install(settings, cache),
             ])

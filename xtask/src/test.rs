@@ -41,7 +41,7 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
         _ => (false, args),
     };
     eprintln!("==> setup");
-    setup::run(settings, SetupScope::Test)?;
+    setup::run(settings, if is_full { SetupScope::Full } else { SetupScope::Test })?;
     for stage in STAGES {
         let is_under_load = stage.ends_with(&[UNDER_LOAD]);
         // If the user passed arguments, they select the tests.

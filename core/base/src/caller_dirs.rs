@@ -1,7 +1,9 @@
 //! The caller's directories. Core never reads the environment: a front end reads it and passes these directories.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+use crate::error::{ErrorInfo, Result, SendState};
 
 /// Directories of a caller.
 #[derive(Debug, Clone)]
@@ -24,16 +26,44 @@ pub struct CallerDirs {
     pub variables: CallerVariables,
 }
 
-type VariableFn = dyn Fn(&str) -> Option<String> + Send + Sync;
+type VariableFn = dyn Fn(&str) -> Result<Option<String>, String> + Send + Sync;
 
 /// Reads variables of the caller when they are needed. In Nushell each one costs a round trip.
 #[derive(Clone, Default)]
-pub struct CallerVariables(Option<Arc<VariableFn>>);
+pub struct CallerVariables {
+    read: Option<Arc<VariableFn>>,
+    /// The first variable that could not be read, with the cause.
+    failure: Arc<OnceLock<(String, String)>>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot read the environment variable {0}: {1}")]
+#[info(code = "invalid_config", sent = SendState::Never)]
+#[help("set the variable to a string, or remove it")]
+struct VariableUnreadable(String, String);
 
 impl CallerVariables {
+    /// Creates variables whose reading can fail, with a cause.
+    pub fn new(read: impl Fn(&str) -> Result<Option<String>, String> + Send + Sync + 'static) -> Self {
+        CallerVariables { read: Some(Arc::new(read)), failure: Arc::default() }
+    }
+
+    /// Returns a variable unchanged. One that cannot be read counts as unset until [`Self::check_reads`].
+    pub fn read_exactly(&self, name: &str) -> Option<String> {
+        self.read.as_ref()?(name).map_err(|cause| self.failure.set((name.to_owned(), cause))).ok()?
+    }
+
+    /// Must be called before a setting is used that variables have decided.
+    ///
+    /// # Errors
+    /// A variable could not be read.
+    pub fn check_reads(&self) -> Result<()> {
+        self.failure.get().cloned().map_or(Ok(()), |(name, cause)| Err(VariableUnreadable(name, cause).into()))
+    }
+
     /// Returns a variable without surrounding whitespace, unless it is empty.
     pub fn read(&self, name: &str) -> Option<String> {
-        Some(self.0.as_ref()?(name)?.trim().to_owned()).filter(|value| !value.is_empty())
+        Some(self.read_exactly(name)?.trim().to_owned()).filter(|value| !value.is_empty())
     }
 }
 
@@ -81,7 +111,7 @@ impl CallerDirs {
     /// Adds the reader of further variables.
     #[must_use]
     pub fn with_variables(self, read: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
-        CallerDirs { variables: CallerVariables(Some(Arc::new(read))), ..self }
+        CallerDirs { variables: CallerVariables::new(move |name| Ok(read(name))), ..self }
     }
 
     /// Returns the absolute path: `~` is the caller's home directory, and a relative path is resolved against the

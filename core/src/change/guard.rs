@@ -69,6 +69,14 @@ pub(crate) fn approve_plan(
         refusal.remedy = add_conditions(view, &refusal.remedy);
     }
     let refusals = remove_duplicates(refusals, |a, b| a.code == b.code && a.message == b.message);
+    #[cfg(test)]
+    for StepRefusal { code, .. } in &refusals {
+        assert!(
+            super::overrides::list_overrides(plan.operation).contains(code),
+            "overrides.rs lacks {code} for {}",
+            plan.operation
+        );
+    }
     if refusals.is_empty() {
         Ok(ApprovedPlan { plan, allow: allow.to_vec() })
     } else {

@@ -10,6 +10,7 @@ pub(crate) mod exhaustive;
 pub mod guard;
 pub mod hosts;
 pub(crate) mod observe_keys;
+pub mod overrides;
 pub mod recovery;
 pub(crate) mod refusals;
 pub(crate) mod replay;

@@ -163,7 +163,13 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
         }
         CheckedChange::Replace => replace::MemberReplace::plan(view, to_replace_args(member)),
         CheckedChange::Defrag => {
-            let args = defrag::Args { members: Some(vec![member.clone()]), rule: None, quota: None, restart: false };
+            let args = defrag::Args {
+                members: Some(vec![member.clone()]),
+                rule: None,
+                quota: None,
+                restart: false,
+                allow_empty: false,
+            };
             defrag::DefragOperation::plan(view, args).map_err(|error| error.for_argument("member"))
         }
         CheckedChange::MoveLeader => LeaderMove::plan(view, MoveArgs { member: Some(member.clone()) }),

@@ -23,6 +23,8 @@ args! {
         /// Defragment each member during a restart, so that its clients fail over instead of blocking. Requires `hosts`
         /// in the profile.
         restart: bool,
+        /// Do nothing if `--members` is an empty list, instead of failing.
+        allow_empty: bool,
     }
 }
 
@@ -48,6 +50,7 @@ impl ClusterChange for DefragOperation {
                   in the manifest.",
         multi_cluster: on_multiple_clusters(ClusterPace::Sequential, &[]),
         search: &["etcdctl", "defragment", "compact", "space", "fragmentation", "dbsize", "etcd-defrag"],
+        input: Some(PipedInput::Members),
         examples: &[
             example!("Show the order of the members and the results of the safety checks", dry_run = true),
             example!(
@@ -74,9 +77,12 @@ impl ClusterChange for DefragOperation {
         Ok(args)
     }
 
-    fn plan(view: &ClusterView, Args { members, rule, quota, restart }: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, Args { members, rule, quota, restart, allow_empty }: Args) -> Result<ChangePlan> {
         check_quota(quota)?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
+        if allow_empty && members.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(plan);
+        }
         let chosen = order_members(view, members.as_deref())?;
         // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment learners.
         let chosen = chosen.into_iter().filter(|m| members.is_some() || !m.member.is_learner);

@@ -26,7 +26,7 @@ args! {
         keys: Option<Vec<KeyBytes>>,
         /// Text file with the keys to delete, one per line.
         file: Option<PathBuf>,
-        /// Read the keys from standard input, one per line. Only available on the command line.
+        /// Read the keys from standard input, one per line. Not available in Rhai.
         stdin: bool,
         /// Delete the key only if it still has this mod_revision.
         mod_revision: Option<i64>,
@@ -54,6 +54,7 @@ impl ClusterChange for DeleteOperation {
                   `change undo` or `undelete` can restore the keys until etcd compacts its history.\n\n\
                   Kubernetes objects are refused; delete them through the API server.",
         search: &["etcdctl", "remove", "rm", "prefix"],
+        input: Some(PipedInput::Keys),
         examples: &[
             example!("Delete a key", key = "/config/limit"),
             example!("Show what would be deleted", prefix = "/sessions/", dry_run = true),

@@ -53,6 +53,7 @@ impl ClusterChange for ImportOperation {
                   sorted, as those of `keys` are.\n\n\
                   Kubernetes objects are refused; create them through the API server.",
         search: &["load", "bulk", "copy", "sync", "migrate", "mirror", "make-mirror"],
+        input: Some(PipedInput::Rows),
         examples: &[
             example!("Show what a file would change", file = "keys.jsonl", dry_run = true),
             example!(

@@ -21,6 +21,7 @@ impl ClusterChange for LeaderMove {
                   The transfer is refused if the chosen member is a learner, lags behind, or does not serve \
                   linearizable reads.",
         search: &["etcdctl", "transfer", "election", "handover"],
+        input: Some(PipedInput::Members),
         examples: &[
             example!("Transfer leadership to the best follower"),
             example!("Transfer leadership to a specific member", member = "infra2"),

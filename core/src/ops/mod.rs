@@ -21,7 +21,7 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintain;
 pub(crate) mod member;
-mod prelude;
+pub(crate) mod prelude;
 pub(crate) mod profile;
 pub(crate) mod put;
 pub(crate) mod record;

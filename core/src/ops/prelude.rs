@@ -25,7 +25,7 @@ pub(crate) use crate::observe::view::MemberView;
 pub(crate) use crate::observe::{ClusterView, ObserveDepth, observe_cluster, observe_members};
 pub(crate) use crate::operation::Operation;
 pub(crate) use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys};
-pub(crate) use crate::spec::{Capability, ClusterPace, OperationSpec, OperationTarget};
+pub(crate) use crate::spec::{Capability, ClusterPace, OperationSpec, OperationTarget, PipedInput};
 use crate::spec::{ExampleValue, MultiCluster, OperationEffect};
 pub(crate) use crate::stream::RowStream;
 pub(crate) use crate::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, escape_word};
@@ -49,6 +49,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     multi_cluster: None,
     examples: &[],
     listed_by: &[],
+    input: None,
 };
 
 /// The remaining spec fields of an operation that changes a running cluster.

@@ -28,7 +28,7 @@ args! {
     ) {
         /// File that contains the value. Its content is stored unchanged.
         file: Option<PathBuf>,
-        /// Read the value from standard input. Only available on the command line; in scripts, pass the value itself.
+        /// Read the value from standard input. In Rhai, pass the value itself.
         stdin: bool,
         /// ID of a lease to attach, in hex. The key is deleted when the lease expires.
         lease: Option<LeaseId>,
@@ -51,6 +51,7 @@ impl ClusterChange for PutOperation {
                   stored in a journal or log, so run an interrupted `put` again instead of resuming it.\n\n\
                   Kubernetes objects are refused; change them through the API server.",
         search: &["etcdctl", "write", "set", "store", "create"],
+        input: Some(PipedInput::Value),
         examples: &[
             example!("Write a string", key = "/config/limit", value = "10"),
             example!("Write the content of a file", key = "/config/ca", file = "ca.pem"),
@@ -137,7 +138,7 @@ pub(super) fn read_input(ctx: &CallContext<'_>, file: Option<&Path>, what: &'sta
             ("stdin", "standard input".to_owned(), tokio::task::block_in_place(|| read(MAX_INPUT + 1)))
         }
         (None, None) => {
-            let problem = "is only available on the command line";
+            let problem = "is only available on the command line and in Nushell";
             return Err(BadArgument::invalid(
                 "stdin",
                 problem,

@@ -20,6 +20,8 @@ args! {
         /// Version that each member must run after its restart, such as 3.6 or 3.6.16. The checks of
         /// `cluster upgrade-check` must pass for it, and the run stops at the first mismatch.
         expect_version: Option<VersionSpec>,
+        /// Do nothing if `--members` is an empty list, instead of failing.
+        allow_empty: bool,
     }
 }
 
@@ -41,6 +43,7 @@ impl ClusterChange for RollingRestart {
                   begun or finished. The run stops if the closure fails. It also stops if the member does not go \
                   down within `--wait`, because the member might otherwise go down together with the next one.",
         search: &["reboot", "rollout", "bounce", "maintenance", "upgrade", "drain"],
+        input: Some(PipedInput::Members),
         examples: &[
             example!("Show the order of the members and the results of the safety checks", dry_run = true),
             example!("Restart every member with a closure of your own", restart = CLOSURE, wait = "10min"),
@@ -80,8 +83,11 @@ impl ClusterChange for RollingRestart {
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
-        let members = order_members(view, args.members.as_deref())?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
+        if args.allow_empty && args.members.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(plan);
+        }
+        let members = order_members(view, args.members.as_deref())?;
         if let Some(version) = args.expect_version {
             plan = plan.with_resume_argument(EXPECTED_VERSION, version.to_string());
         }

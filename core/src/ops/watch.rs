@@ -274,10 +274,8 @@ impl WatchReader {
     /// Checks that the revision before the next one is readable. A server accepts a watch from the compacted revision itself, but some
     /// versions have removed the deletions at that revision.
     async fn check_not_compacted(&self, next: Revision) -> Result<()> {
-        let query = RangeQuery { revision: next.0 - 1, ..build_probe(&self.query, ReadConsistency::Serializable) };
-        if query.revision < 1 {
-            return Ok(());
-        }
+        let query =
+            RangeQuery { revision: (next.0 - 1).max(1), ..build_probe(&self.query, ReadConsistency::Serializable) };
         match self.node.read_range(&query, self.cluster.call_deadline()).await {
             Err(error) if error.code() == codes::COMPACTED => {
                 let compacted =

@@ -174,6 +174,7 @@ fn stopped_member_is_started_without_quorum() {
         view.confirmed = false;
         let members = members.iter().map(|name| crate::member::MemberRef((*name).to_owned())).collect();
         let args = rolling_restart::Args {
+            allow_empty: false,
             restart: None,
             members: Some(members),
             settle: ElapsedTime(0),
@@ -210,7 +211,13 @@ fn interrupted_restart_is_finished_first() {
         )
     };
     let restart = |view: &ClusterView| {
-        let args = rolling_restart::Args { restart: None, members: None, settle: ElapsedTime(0), expect_version: None };
+        let args = rolling_restart::Args {
+            allow_empty: false,
+            restart: None,
+            members: None,
+            settle: ElapsedTime(0),
+            expect_version: None,
+        };
         let plan = RollingRestart::plan(view, args).unwrap();
         let first = plan.steps[0].action.target_member().unwrap().0;
         approve_plan(plan, view, &[]).map(|_| first)
@@ -236,6 +243,7 @@ fn invalid_numbers_are_refused() {
         CompactOperation::plan(&view, args).map(drop).unwrap_err()
     };
     let no_members = rolling_restart::Args {
+        allow_empty: false,
         restart: None,
         members: Some(Vec::new()),
         settle: ElapsedTime(0),

@@ -214,7 +214,13 @@ fn change_without_host_access_is_refused() {
     ];
     let without_hosts = view(members, vec![]);
     let plan = |args: Args| MemberReplace::plan(&without_hosts, args).map(drop).unwrap_err();
-    let restart = rolling_restart::Args { restart: None, members: None, settle: ElapsedTime(0), expect_version: None };
+    let restart = rolling_restart::Args {
+        allow_empty: false,
+        restart: None,
+        members: None,
+        settle: ElapsedTime(0),
+        expect_version: None,
+    };
     let wrong = rolling_restart::Args { members: Some(vec![MemberRef("infra9".to_owned())]), ..restart.clone() };
     let mut unstarted = without_hosts.clone();
     unstarted.members.push(build_member(7, TestMemberState::Unstarted, true, Some(1), 0));
@@ -249,8 +255,13 @@ fn change_without_host_access_is_refused() {
 fn followers_are_restarted_before_the_leader() {
     let members = (1..=3).map(|id| build_member(id, TestMemberState::Healthy, false, Some(2), 0)).collect();
     let all = view(members, (1..=3).map(|id| host(id, HostProcessState::Running, data_of(id))).collect());
-    let restart =
-        || rolling_restart::Args { restart: None, members: None, settle: ElapsedTime(0), expect_version: None };
+    let restart = || rolling_restart::Args {
+        allow_empty: false,
+        restart: None,
+        members: None,
+        settle: ElapsedTime(0),
+        expect_version: None,
+    };
     let plan = RollingRestart::plan(&all, restart()).unwrap();
     let steps: Vec<String> = plan
         .steps

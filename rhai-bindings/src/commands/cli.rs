@@ -135,7 +135,7 @@ pub enum CliCommand {
         #[arg(long, value_enum, default_value = "markdown")]
         format: ReferenceFormat,
     },
-    /// Print the completion script for bash, zsh or fish.
+    /// Print the completion script for bash, zsh, fish or Nushell.
     ///
     /// To enable completion in bash, run `source <(etcdsh completion bash)`.
     Completion {
@@ -194,6 +194,7 @@ pub enum CompletionShell {
     Bash,
     Zsh,
     Fish,
+    Nushell,
 }
 
 impl CompletionShell {
@@ -203,6 +204,7 @@ impl CompletionShell {
             CompletionShell::Bash => "bash",
             CompletionShell::Zsh => "zsh",
             CompletionShell::Fish => "fish",
+            CompletionShell::Nushell => "nushell",
         }
     }
 }

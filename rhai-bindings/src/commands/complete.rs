@@ -1,4 +1,4 @@
-//! Completion for bash, zsh and fish. The shell asks `etcdsh` at each Tab, so that members, profiles and changes are
+//! Completion for bash, zsh, fish and Nushell. The shell asks `etcdsh` at each Tab, so that members, profiles and changes are
 //! current.
 
 use std::ffi::OsString;
@@ -56,6 +56,9 @@ pub fn handle_request(
 /// # Errors
 /// The script cannot be written.
 pub fn write_script(shell: &str, out: &mut dyn io::Write) -> io::Result<()> {
+    if shell == "nushell" {
+        return out.write_all(include_bytes!("completion.nu"));
+    }
     let shells = Shells::builtins();
     let Some(completer) = shells.completer(shell) else { return Ok(()) };
     completer.write_registration(REQUEST_VARIABLE, super::PROGRAM, super::PROGRAM, super::PROGRAM, out)

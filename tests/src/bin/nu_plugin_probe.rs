@@ -24,8 +24,8 @@ static OPERATIONS: &[CatalogueEntry] = &[
     make_entry::<PanicOperation>(),
 ];
 
-fn main() {
-    nu_plugin_etcd::run_plugin(OPERATIONS);
+fn main() -> std::process::ExitCode {
+    nu_plugin_etcd::run_plugin(OPERATIONS)
 }
 
 const fn spec(name: &'static str) -> OperationSpec {
@@ -44,6 +44,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         multi_cluster: None,
         examples: &[],
         listed_by: &[],
+        input: None,
     }
 }
 

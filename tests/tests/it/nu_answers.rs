@@ -109,7 +109,11 @@ fn refused_change_names_the_codes_to_allow() {
     cluster.kill(&[&gone]);
     let NuError { code, details, .. } =
         cluster.catch_nu_error(&format!("etcd member remove {there} --profile sandbox"));
-    assert_eq!((code.as_str(), &details["inner"]), ("etcd::quorum_at_risk", &json!([])), "{details:#}");
+    let refusals = [0, 1].map(|index| details["inner"][index]["code"].as_str().unwrap());
+    assert_eq!(
+        (code.as_str(), refusals),
+        ("etcd::quorum_at_risk", ["etcd::quorum_at_risk", "etcd::server_would_refuse"])
+    );
     let help = details["help"].as_str().unwrap();
     for part in ["--allow", "quorum_at_risk", "server_would_refuse"] {
         assert!(help.contains(part), "{part}: {help}");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etcdsh_tests::{TestCluster, TestHome, UnresponsiveServer};
+use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, UnresponsiveServer, find_program};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -37,6 +37,37 @@ fn members_complete_by_name_and_id() {
     );
     let positional = complete_line(home, "$env.ETCDSH_PROFILE = 'sandbox'", "etcd can restart inf");
     assert_eq!(list_values(&positional), ["infra1", "infra2", "infra3"]);
+}
+
+#[test]
+fn keys_users_and_items_of_lists_complete() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    for key in ["/app/a", "/app/b/c", "/other"] {
+        cluster.run_etcdctl(&["put", key, "x"]);
+    }
+    cluster.run_etcdctl(&["user", "add", "ann", "--no-password"]);
+    let external = format!("$env.PATH ++= ['{}']\n{}", find_program("etcdsh").parent().unwrap().display(), {
+        ProgramOutput::run(cluster.command(find_program("etcdsh")).args(["completion", "nushell"])).stdout
+    });
+    let cases: [(&str, &[&str]); 10] = [
+        ("etcd get /a", &["/app/"]),
+        ("etcd keys -p /app/", &["/app/a", "/app/b/"]),
+        ("etcd put /k /a", &[]),
+        ("etcd delete --keys [/other /a", &["[/other /app/"]),
+        ("etcd user delete ", &["ann"]),
+        ("etcd defrag --members [infra1, infra", &["[infra1, infra2", "[infra1, infra3"]),
+        ("etcd put a b --allow ", &["kubernetes_key", "no_quorum", "no_snapshot", "server_would_refuse"]),
+        ("etcd member remove a --allow [last_voter qu", &["[last_voter quorum_at_risk"]),
+        ("etcdsh member rem", &["remove"]),
+        ("etcdsh member remove infra2", &["infra2"]),
+    ];
+    for (line, expected) in cases {
+        // On a busy machine, the cluster may not respond within the time limit of a completion.
+        etcdsh_tests::wait_until(line, || {
+            let offered = complete_line(&cluster, &format!("$env.ETCDSH_PROFILE = 'sandbox'\n{external}"), line);
+            (list_values(&offered) == expected).then_some(()).ok_or_else(|| format!("{offered:?}"))
+        });
+    }
 }
 
 #[test]

@@ -1,6 +1,5 @@
-//! Tables in the real Nushell at 80 and 120 columns, and the way from a result to CSV.
+//! Tables in the real Nushell at 80, 100 and 120 columns.
 
-use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_tests::TestCluster;
 
 use crate::terminal::TestTerminal;
@@ -66,23 +65,16 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
         let can = draw("can restart infra1");
         assert!(can.contains("allowed") && can.contains("infra3") && !has_narrow_column(&can), "{can}");
     }
-}
-
-#[test]
-fn help_shows_the_way_to_csv() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
-    let script = "scope commands | where category == etcd | get examples | flatten | get example \
-                  | where $it ends-with 'to csv' | to json --raw";
-    let examples: Vec<String> = serde_json::from_value(cluster.run_nu(script).parse_json()).unwrap();
-    assert!(examples.len() > CATALOGUE.len() / 2, "{examples:?}");
-    // Now `can` has refusals, and `quorum` a list with an item.
-    cluster.kill(&["infra3"]);
-    cluster.wait_for_leader();
-    for command in ["health", "status", "quorum", "member list", "hash", "can restart", "rolling-restart"] {
-        let example = examples.iter().find(|example| example.starts_with(&format!("etcd {command} "))).unwrap();
-        let line = example.replace("rolling-restart --dry-run", "rolling-restart --dry-run {|member| }");
-        let output = cluster.run_nu(&format!("$env.ETCDSH_PROFILE = 'sandbox'; {line}"));
-        assert!(output.status.success(), "{line}: {output:?}");
-        assert!(output.stdout.lines().count() > 1 && output.stdout.contains(','), "{line}: {output:?}");
-    }
+    let draw = |command: &str| {
+        let script = format!("etcd {command} --profile sandbox | table --expand | print; print 'the end'");
+        TestTerminal::start(&cluster.nu_command("nu_plugin_etcd", &script), 100, 100).wait_for_text("the end")
+    };
+    let doctor = draw("doctor");
+    assert!(
+        ["infra3: the member is down", "member_unhealthy", "recover"].iter().all(|words| doctor.contains(words)),
+        "{doctor}"
+    );
+    let put = draw("put a b");
+    let last_field = put.lines().rfind(|line| line.starts_with('│') && !line.starts_with("│  ")).unwrap();
+    assert!(last_field.starts_with("│ summary") && !put.contains("step 1") && !has_narrow_column(&put), "{put}");
 }

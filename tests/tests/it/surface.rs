@@ -93,10 +93,14 @@ impl SurfaceList {
             for param in command["params"].as_array().unwrap() {
                 let text = |field: &str| param[field].as_str().unwrap_or_default().to_owned();
                 let (name, kind) = (command["name"].as_str().unwrap(), text("type"));
-                self.add(format!("nushell {name} {} {kind}", text("name")));
+                // The short form of a flag follows in parentheses.
+                let full = text("name");
+                let long = full.split('(').next().unwrap();
                 // A parameter may take more types later.
                 let types = kind.strip_prefix("oneof<").and_then(|types| types.strip_suffix('>')).unwrap_or_default();
-                types.split(", ").for_each(|kind| self.add(format!("nushell {name} {} {kind}", text("name"))));
+                for kind in types.split(", ").chain([kind.as_str()]) {
+                    [&full, long].iter().for_each(|param| self.add(format!("nushell {name} {param} {kind}")));
+                }
             }
         }
     }

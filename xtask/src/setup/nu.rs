@@ -13,7 +13,10 @@ use crate::settings::TaskSettings;
 use crate::setup::{format_elapsed, print_progress};
 use crate::version::ProgramVersion;
 
-/// The version of the nu crates in the workspace. A plugin works with every nu of the same minor version.
+/// The tested releases, each with its source.
+const TESTED: &str = include_str!("../../../nu-plugin/nushell-versions.txt");
+
+/// The version of the nu crates in the workspace, on which all tests run.
 pub(crate) const VERSION: ProgramVersion = ProgramVersion::new(0, 115, 1);
 
 /// Returns the path of the installed nu.
@@ -29,19 +32,49 @@ pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()
         print_progress("nu", &format!("{version} from {from}"));
         return cache.link_entry(&program, &destination.join("nu"));
     }
+    install_version(cache, VERSION, |stage| {
+        install_from_npm(settings, VERSION, stage)
+            .or_else(|reason| build_from_source(settings, (VERSION, &[]), stage, &reason.message))
+    })
+}
+
+/// Installs the other tested releases. Those that have to be built are installed only for the full test.
+pub(super) fn install_others(settings: &TaskSettings, cache: &LockedCache, is_full: bool) -> Result<()> {
+    // Without optimization and most features, the build is much shorter.
+    let quick = ["--debug", "--no-default-features", "--features", "plugin", "--ignore-rust-version"];
+    for line in TESTED.lines() {
+        let version = ProgramVersion::find_in(line).ok_or_else(|| Error::new(format!("{line:?} names no nu")))?;
+        match line.ends_with("npm") {
+            _ if version == VERSION => {}
+            true => install_version(cache, version, |stage| install_from_npm(settings, version, stage))?,
+            false if is_full => install_version(cache, version, |stage| {
+                build_from_source(settings, (version, &quick), stage, "npm lacks this release")
+            })?,
+            false => {}
+        }
+    }
+    Ok(())
+}
+
+/// Puts a release into the cache, unless it is there. `make` returns the directory with the program.
+fn install_version(
+    cache: &LockedCache,
+    version: ProgramVersion,
+    make: impl Fn(&Path) -> Result<PathBuf>,
+) -> Result<()> {
+    let destination = cache::nu_dir(&cache.root, version);
     if cache::has_own_files(&destination, &["nu"]) {
-        print_progress("nu", &format!("{VERSION} ready"));
+        print_progress("nu", &format!("{version} ready"));
         return Ok(());
     }
     let started = Instant::now();
-    let stage = cache.create_staging_dir("nu")?;
-    let made = install_from_npm(settings, &stage).or_else(|reason| build_from_source(settings, &stage, &reason))?;
-    let version = process::read_version(&made.join("nu"))?;
-    if version != VERSION {
-        return Err(Error::new(format!("expected nu {VERSION}, but got {version}")));
+    let made = make(&cache.create_staging_dir(&format!("nu-{version}"))?)?;
+    let found = process::read_version(&made.join("nu"))?;
+    if found != version {
+        return Err(Error::new(format!("expected nu {version}, but got {found}")));
     }
     cache.publish_entry(&made, &destination)?;
-    print_progress("nu", &format!("{VERSION} installed in {}", format_elapsed(started)));
+    print_progress("nu", &format!("{version} installed in {}", format_elapsed(started)));
     Ok(())
 }
 
@@ -61,16 +94,16 @@ fn is_wrapper_script(program: &Path) -> bool {
 }
 
 /// Installs nu from npm. The package `nushell` depends on one package per platform, which has only the program.
-fn install_from_npm(settings: &TaskSettings, stage: &Path) -> Result<PathBuf> {
+fn install_from_npm(settings: &TaskSettings, version: ProgramVersion, stage: &Path) -> Result<PathBuf> {
     let npm = settings.find_on_path("npm").ok_or_else(|| Error::new("npm is not on PATH"))?;
-    print_progress("nu", &format!("downloading {VERSION} from npm, about 25 MB"));
+    print_progress("nu", &format!("downloading {version} from npm, about 25 MB"));
     let options = ["--no-save", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"];
     process::run(
         Command::new(npm)
             .args(["install", "--prefix"])
             .arg(stage)
             .args(options)
-            .arg(format!("nushell@{VERSION}"))
+            .arg(format!("nushell@{version}"))
             .stdout(Stdio::null()),
     )?;
     let packages = stage.join("node_modules/@nushell");
@@ -90,20 +123,27 @@ fn move_to_own_dir(program: &Path, stage: &Path) -> Result<PathBuf> {
     Ok(directory)
 }
 
-fn build_from_source(settings: &TaskSettings, stage: &Path, reason: &Error) -> Result<PathBuf> {
-    print_progress("nu", &format!("building {VERSION} with cargo, which takes 10 to 30 minutes ({reason})"));
+fn build_from_source(
+    settings: &TaskSettings,
+    (version, options): (ProgramVersion, &[&str]),
+    stage: &Path,
+    reason: &str,
+) -> Result<PathBuf> {
+    print_progress("nu", &format!("building {version} with cargo, which takes 10 to 30 minutes ({reason})"));
     let mut install = Command::new(&settings.cargo);
     install
         .args(["install", "nu", "--locked", "--version"])
-        .arg(VERSION.to_string())
+        .arg(version.to_string())
+        .args(options)
+        .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .arg("--root")
         .arg(stage)
         // In the shared target directory, the build would leave gigabytes that nothing else uses.
         .env("CARGO_TARGET_DIR", stage.join("target"));
     process::run(&mut install).map_err(|error| {
         Error::new(format!(
-            "cannot install nu {VERSION} ({reason}; {error}): put it on PATH, or install npm and run `cargo xtask setup` again, \
-             or find out why `cargo install nu --locked --version {VERSION}` fails"
+            "cannot install nu {version} ({reason}; {error}): put it on PATH, or install npm and run `cargo xtask setup` again, \
+             or find out why `cargo install nu --locked --version {version}` fails"
         ))
     })?;
     Ok(stage.join("bin"))

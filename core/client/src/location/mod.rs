@@ -90,7 +90,9 @@ impl Location {
             );
         }
         let settings = find_object_storage_settings(address, profile, dirs)?;
-        let opened = Bucket::open(bucket, aws_settings::resolve_access(&settings, bucket, dirs)?)?;
+        let access = aws_settings::resolve_access(&settings, bucket, dirs);
+        dirs.variables.check_reads()?;
+        let opened = Bucket::open(bucket, access?)?;
         let address = format!("s3://{bucket}/{prefix}").trim_end_matches('/').into();
         Ok(Location { address, bucket: Some(Arc::new(opened)), hook: None })
     }

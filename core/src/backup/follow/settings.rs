@@ -136,5 +136,6 @@ impl FollowSettings {
 pub(super) fn reread_profile(ctx: &CallContext<'_>, profile: &Profile) -> Result<Profile> {
     let dirs = ctx.caller_dirs();
     let flags = profile.name.iter().map(|name| ("profile", Value::from(name.as_str()))).collect();
-    resolve_profile(SettingLayers { flags, env: &|name| dirs.variables.read(name), shell: None }, dirs)
+    let profile = resolve_profile(SettingLayers { flags, env: &|name| dirs.variables.read(name), shell: None }, dirs);
+    dirs.variables.check_reads().and(profile)
 }

@@ -34,6 +34,7 @@ pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) 
         ..own
     };
     check_default_aws_profile(&settings, dirs)?;
+    dirs.variables.check_reads()?;
     Ok(settings)
 }
 

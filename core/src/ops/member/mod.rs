@@ -185,6 +185,7 @@ impl ClusterChange for MemberPromote {
                   The promotion is refused if the learner does not respond. It is also refused if the member is \
                   already a voter, because that is usually a mistake.",
         search: &["etcdctl", "voter", "learner", "vote"],
+        input: Some(PipedInput::Members),
         examples: &[example!("Promote a learner", member = "infra4")],
         ..changes(Capability::Membership)
     };
@@ -220,6 +221,7 @@ impl ClusterChange for MemberRemove {
                   A member ID is never reused. To bring the host back, add it as a new member with an empty data \
                   directory.",
         search: &["etcdctl", "evict", "shrink", "delete"],
+        input: Some(PipedInput::Members),
         examples: &[
             example!("Show what the removal would do", member = "infra2", dry_run = true),
             example!("Remove a member", member = "infra2"),

@@ -59,6 +59,7 @@ impl ClusterChange for MemberReplace {
                   After an interruption, run `member replace` again or use `change resume`. Completed steps are \
                   detected and skipped.",
         search: &["recover", "repair", "broken", "rejoin", "wipe", "heal", "swap"],
+        input: Some(PipedInput::Members),
         examples: &[
             example!("Show what replacing a member would do", member = "infra2", dry_run = true),
             example!("Replace a broken member", member = "infra2"),

@@ -92,6 +92,7 @@ impl Operation for SnapshotDrill {
         read_at: &["file"],
         checks_backup: true,
         reads_backup: true,
+        input: Some(PipedInput::Backup),
         examples: &[
             example!("Test the restore of a snapshot", file = "backup.db"),
             example!(

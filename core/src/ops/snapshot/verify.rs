@@ -140,6 +140,7 @@ impl Operation for SnapshotVerify {
         read_at: &["file", "against"],
         checks_backup: true,
         reads_backup: true,
+        input: Some(PipedInput::Backup),
         examples: &[
             example!("Verify a snapshot", file = "backup.db"),
             example!("Check a snapshot, and compare its history with the cluster", file = "backup.db", live = true),

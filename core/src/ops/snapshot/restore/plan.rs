@@ -229,6 +229,7 @@ impl Operation for RestoreCluster {
         search: &["disaster", "quorum loss"],
         target: OperationTarget::Cluster,
         reads_backup: true,
+        input: Some(PipedInput::Backup),
         examples: &[
             example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
             example!("Restore a cluster that has lost quorum", file = "backup.db"),

@@ -341,6 +341,13 @@ fn check_page_size(meta: MetaPage, size: u32) -> std::result::Result<MetaPage, M
     if meta.page_size == size { Ok(meta) } else { Err(MetaPageError::PageSize(meta.page_size)) }
 }
 
+/// Returns whether bytes begin like a database, or like an archive or encrypted file that may contain one.
+pub fn has_database_header(bytes: &[u8]) -> bool {
+    bytes.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&MAGIC.to_le_bytes()))
+        || crate::format::encryption::is_encrypted(bytes)
+        || detect_archive(bytes.get(..TAR_MAGIC_OFFSET + 5).unwrap_or(bytes)).is_some()
+}
+
 fn detect_archive(head: &[u8]) -> Option<&'static str> {
     if head.ends_with(b"ustar") {
         return Some("tar");

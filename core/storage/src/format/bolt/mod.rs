@@ -20,7 +20,7 @@ mod tree_walk;
 mod writing_tests;
 
 pub use bolt_file::BoltError;
-pub use bolt_file::{BoltFile, FileStamp};
+pub use bolt_file::{BoltFile, FileStamp, has_database_header};
 pub use bolt_file::{MetaPage, MetaPageError, MetaPages};
 pub use bolt_writer::BoltWriter;
 pub(in crate::format) use bolt_writer::DatabaseRewriter;

@@ -1,0 +1,36 @@
+//! MessagePack encoding of plugin messages.
+
+use std::io::Write;
+
+use rmp_serde::config::BytesMode;
+use rmp_serde::encode::Error;
+use serde::Serialize;
+
+/// Writes Nushell's MessagePack format, with binary values encoded as bytes. Nushell's own serializer encodes them as arrays
+/// of numbers, which takes four times as long to send. Its reader accepts both.
+pub(super) fn encode_message(message: &impl Serialize, writer: &mut impl Write) -> Result<(), Error> {
+    message.serialize(&mut rmp_serde::Serializer::new(writer).with_struct_map().with_bytes(BytesMode::ForceIterables))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nu_plugin::MsgPackSerializer;
+    use nu_plugin_core::Encoder;
+    use nu_plugin_protocol::{PluginOutput, StreamData};
+    use nu_protocol::{Span, Value};
+
+    #[test]
+    fn nushell_decodes_binary_values() {
+        let bytes: Vec<u8> = (0..=255).cycle().take(100_000).collect();
+        let row =
+            Value::list(vec![Value::binary(bytes, Span::test_data()), Value::test_string("a")], Span::test_data());
+        let data = |row: &Value| PluginOutput::Data(0, StreamData::List(row.clone()));
+        let mut written = Vec::new();
+        encode_message(&data(&row), &mut written).unwrap();
+        assert!(written.len() < 101_000, "{}", written.len());
+        let read: Option<PluginOutput> = MsgPackSerializer.decode(&mut written.as_slice()).unwrap();
+        let Some(PluginOutput::Data(0, StreamData::List(read))) = read else { panic!("{read:?}") };
+        assert_eq!(read, row);
+    }
+}

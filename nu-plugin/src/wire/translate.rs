@@ -1,0 +1,203 @@
+//! Translates messages between any Nushell and the version of our crates. The parts that differ between releases are those that the
+//! plugin never reads: metadata, ranges, cell paths, the content of closures, and most of a syntax tree.
+
+use nu_plugin_protocol::{DynamicCompletionCall, GetCompletionInfo, PluginCall, PluginInput};
+use nu_protocol::ast::{Argument, Call, CellPath, Expr, Expression, ListItem};
+use nu_protocol::engine::Closure;
+use nu_protocol::{BlockId, IntoSpanned, Range, Span, Type, Value, VarId};
+use rmpv::Value as Tree;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::msgpack::encode_message;
+
+/// The cause of a failed translation.
+type Result<T> = std::result::Result<T, String>;
+
+/// Where a message has values, and where it has pipeline data. `*` stands for every item or field.
+const VALUES: [&str; 3] = ["Call.1.Run.call.positional.*", "Call.1.Run.call.named.*.1", "Data.1.List"];
+const PIPELINES: [&str; 2] = ["Call.1.Run.input", "EngineCallResponse.1.PipelineData"];
+
+/// Decodes a message of Nushell.
+///
+/// # Errors
+/// It has an unknown form, or a field that the decoded message would lack.
+pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
+    // Each row of a result is acknowledged.
+    if let Some(id) = find(message, "Ack").and_then(|id| usize::try_from(id.as_u64()?).ok()) {
+        return Ok(PluginInput::Ack(id));
+    }
+    if let Some(request) = find(message, "Call.1.GetCompletion") {
+        let id = from_tree(find(message, "Call.0").ok_or("the call has no ID")?)?;
+        return Ok(PluginInput::Call(id, PluginCall::GetCompletion(read_completion(request)?)));
+    }
+    VALUES.iter().try_for_each(|path| visit(message, path, &mut simplify_value))?;
+    PIPELINES.iter().try_for_each(|path| visit(message, path, &mut simplify_pipeline))?;
+    visit(message, "Data.1.Raw.Ok", &mut compact_bytes)?;
+    let decoded = from_tree(message)?;
+    match find_lost_field(message, &to_tree(&decoded)?) {
+        Some(name) => Err(format!("unknown field {name}")),
+        None => Ok(decoded),
+    }
+}
+
+/// Encodes a message with closures, each in the form in which Nushell has sent it.
+///
+/// # Errors
+/// The message cannot be encoded.
+pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
+    fn unseal(tree: &mut Tree) -> Result<()> {
+        match find(tree, "captures.0.1.Binary.val").and_then(Tree::as_slice) {
+            Some(sealed) => parse_tree(sealed).map(|closure| *tree = closure),
+            None => visit(tree, "*", &mut unseal),
+        }
+    }
+    let mut tree = to_tree(message)?;
+    unseal(&mut tree)?;
+    write_tree(&tree)
+}
+
+fn simplify_pipeline(header: &mut Tree) -> Result<()> {
+    for path in ["Value.1", "ListStream.metadata", "ByteStream.metadata"] {
+        visit(header, path, &mut |metadata| {
+            *metadata = Tree::Nil;
+            Ok(())
+        })?;
+    }
+    visit(header, "Value.0", &mut simplify_value)
+}
+
+/// Replaces a range or cell path by any other, because no command takes one, and a closure by one that captures its bytes.
+fn simplify_value(value: &mut Tree) -> Result<()> {
+    let Tree::Map(variant) = value else { return Ok(()) };
+    let [(kind, content)] = variant.as_mut_slice() else { return Ok(()) };
+    match kind.as_str() {
+        Some("List") => visit(content, "vals.*", &mut simplify_value),
+        Some("Record") => visit(content, "val.*", &mut simplify_value),
+        Some("Binary") => visit(content, "val", &mut compact_bytes),
+        Some("CellPath") => replace_content(content, |_| to_tree(&CellPath { members: Vec::new() })),
+        Some("Range") => replace_content(content, |_| to_tree(&"0..0".parse::<Range>().map_err(to_cause)?)),
+        Some("Closure") => replace_content(content, |closure| {
+            let captures = vec![(VarId::new(0), Value::binary(write_tree(closure)?, Span::unknown()))];
+            to_tree(&Closure { block_id: BlockId::new(0), captures })
+        }),
+        _ => Ok(()),
+    }
+}
+
+fn replace_content(content: &mut Tree, replace: impl Fn(&Tree) -> Result<Tree>) -> Result<()> {
+    visit(content, "val", &mut |old| replace(old).map(|new| *old = new))
+}
+
+/// Nushell sends bytes as an array of numbers, which each further pass would have to visit.
+fn compact_bytes(bytes: &mut Tree) -> Result<()> {
+    let to_byte = |number: &Tree| u8::try_from(number.as_u64()?).ok();
+    if let Some(compact) = bytes.as_array().and_then(|numbers| numbers.iter().map(to_byte).collect()) {
+        *bytes = Tree::Binary(compact);
+    }
+    Ok(())
+}
+
+/// Reads a request for completions, with only the names of flags and the literal strings and lists.
+fn read_completion(request: &Tree) -> Result<GetCompletionInfo> {
+    let field = |path| find(request, path).ok_or_else(|| format!("missing field {path}"));
+    let mut call = Call::new(Span::unknown());
+    for argument in field("call.call.arguments")?.as_array().into_iter().flatten() {
+        call.arguments.push(match find(argument, "Named.0.item").and_then(Tree::as_str) {
+            Some(flag) => {
+                let value = find(argument, "Named.2").filter(|value| !value.is_nil()).map(read_literal);
+                Argument::Named((flag.to_owned().into_spanned(Span::unknown()), None, value))
+            }
+            None => Argument::Positional(read_literal(find(argument, "Positional").unwrap_or(argument))),
+        });
+    }
+    let call =
+        DynamicCompletionCall { call, strip: from_tree(field("call.strip")?)?, pos: from_tree(field("call.pos")?)? };
+    Ok(GetCompletionInfo { name: from_tree(field("name")?)?, arg_type: from_tree(field("arg_type")?)?, call })
+}
+
+fn read_literal(expression: &Tree) -> Expression {
+    let list_at = |path| find(expression, path).and_then(Tree::as_array);
+    if let (Some(head), Some([])) =
+        (find(expression, "expr.FullCellPath.head"), list_at("expr.FullCellPath.tail").map(Vec::as_slice))
+    {
+        return read_literal(head);
+    }
+    let text =
+        ["expr.String", "expr.RawString", "expr.Filepath.0"].iter().find_map(|path| find(expression, path)?.as_str());
+    let read_item = |item| ListItem::Item(read_literal(find(item, "Item").unwrap_or(item)));
+    let literal = match (text, list_at("expr.List")) {
+        (Some(text), _) => Expr::String(text.to_owned()),
+        (None, Some(items)) => Expr::List(items.iter().map(read_item).collect()),
+        (None, None) => Expr::Garbage,
+    };
+    let span = find(expression, "span").and_then(|span| from_tree(span).ok());
+    Expression::new_unknown(literal, span.unwrap_or(Span::unknown()), Type::Any)
+}
+
+/// Returns the first field of `sent` that `kept` lacks.
+fn find_lost_field(sent: &Tree, kept: &Tree) -> Option<String> {
+    match (sent, kept) {
+        (Tree::Map(sent), Tree::Map(kept)) => sent.iter().enumerate().find_map(|(index, (name, field))| {
+            // The order is nearly always the same, and a record can have very many fields.
+            match kept.get(index).into_iter().chain(kept).find(|(known, _)| known == name) {
+                Some((_, kept)) => find_lost_field(field, kept),
+                None => Some(name.to_string()),
+            }
+        }),
+        (Tree::Array(sent), Tree::Array(kept)) if sent.len() > kept.len() => Some(format!("number {}", kept.len() + 1)),
+        (Tree::Array(sent), Tree::Array(kept)) => {
+            sent.iter().zip(kept).find_map(|(item, kept)| find_lost_field(item, kept))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the part at a path of field names and indexes.
+pub(super) fn find<'t>(tree: &'t Tree, path: &str) -> Option<&'t Tree> {
+    path.split('.').try_fold(tree, |tree, step| match tree {
+        Tree::Map(fields) => fields.iter().find(|(name, _)| name.as_str() == Some(step)).map(|(_, field)| field),
+        Tree::Array(items) => items.get(step.parse::<usize>().ok()?),
+        _ => None,
+    })
+}
+
+/// Calls a function for each part at a path.
+fn visit(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> Result<()>) -> Result<()> {
+    if path.is_empty() {
+        return change(tree);
+    }
+    let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+    match tree {
+        Tree::Map(fields) => (fields.iter_mut())
+            .filter(|(name, _)| step == "*" || name.as_str() == Some(step))
+            .try_for_each(|(_, field)| visit(field, rest, change)),
+        Tree::Array(items) => (items.iter_mut().enumerate())
+            .filter(|(index, _)| step == "*" || step.parse() == Ok(*index))
+            .try_for_each(|(_, item)| visit(item, rest, change)),
+        _ => Ok(()),
+    }
+}
+
+fn to_cause(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+fn parse_tree(mut bytes: &[u8]) -> Result<Tree> {
+    rmpv::decode::read_value(&mut bytes).map_err(to_cause)
+}
+
+fn write_tree(tree: &Tree) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    rmpv::encode::write_value(&mut bytes, tree).map(|()| bytes).map_err(to_cause)
+}
+
+fn to_tree(item: &impl Serialize) -> Result<Tree> {
+    let mut bytes = Vec::new();
+    encode_message(item, &mut bytes).map_err(to_cause)?;
+    parse_tree(&bytes)
+}
+
+fn from_tree<T: DeserializeOwned>(tree: &Tree) -> Result<T> {
+    rmp_serde::from_slice(&write_tree(tree)?).map_err(to_cause)
+}
