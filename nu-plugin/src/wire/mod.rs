@@ -85,7 +85,7 @@ impl PluginRead<PluginInput> for MessageReader {
         }
         while let Ok(mut tree) = rmpv::decode::read_value(&mut self.input) {
             let version = &self.writer.version;
-            let decoded = match version.refuse_old().filter(|_| find(&tree, "Call").is_some()) {
+            let decoded = match find(&tree, "Call").and_then(|_| version.refuse_old()) {
                 Some(error) => Err(error),
                 None => decode_input(&mut tree).map_err(|cause| version.refuse_message(&cause)),
             };
