@@ -4,8 +4,9 @@ use crate::observe::refusal::RefusalCode::{self, *};
 
 const QUORUM: &[RefusalCode] = &[NoQuorum, ServerWouldRefuse];
 /// For a step that affects a member.
-const MEMBERS: &[RefusalCode] = &[MemberNotReached, QuorumAtRisk, CorruptAlarm, StalePlan, BadTransferee, PeerLinkDown];
-const DOWNTIME: &[RefusalCode] = &[OthersUnhealthy, OthersLagging, VersionSkew, DiskFull];
+const MEMBERS: &[RefusalCode] =
+    &[MemberNotReached, QuorumAtRisk, CorruptAlarm, StalePlan, BadTransferee, PeerLinkDown, VersionSkew];
+const DOWNTIME: &[RefusalCode] = &[OthersUnhealthy, OthersLagging, DiskFull];
 const LINKS: &[RefusalCode] = &[PeerSchemeDiffers, PeerCertExpired, CertNameMismatch, PeerUrlUnreachable];
 const JOIN: &[RefusalCode] = &[PeerUrlInUse, PeerUrlLocal, NameInUse];
 const RESTART: &[RefusalCode] = &[NotRestarted, UnitChanged, ForceNewCluster, DataMissing, UpgradeBlocked];

@@ -31,9 +31,9 @@ pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
         let id = from_tree(find(message, "Call.0").ok_or("the call has no ID")?)?;
         return Ok(PluginInput::Call(id, PluginCall::GetCompletion(read_completion(request)?)));
     }
-    VALUES.iter().try_for_each(|path| visit(message, path, &mut simplify_value))?;
-    PIPELINES.iter().try_for_each(|path| visit(message, path, &mut simplify_pipeline))?;
-    visit(message, "Data.1.Raw.Ok", &mut compact_bytes)?;
+    VALUES.iter().try_for_each(|path| change_at(message, path, &mut simplify_value))?;
+    PIPELINES.iter().try_for_each(|path| change_at(message, path, &mut simplify_pipeline))?;
+    change_at(message, "Data.1.Raw.Ok", &mut compact_bytes)?;
     let decoded = from_tree(message)?;
     match find_lost_field(message, &to_tree(&decoded)?) {
         Some(name) => Err(format!("unknown field {name}")),
@@ -49,7 +49,7 @@ pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
     fn unseal(tree: &mut Tree) -> Result<()> {
         match find(tree, "captures.0.1.Binary.val").and_then(Tree::as_slice) {
             Some(sealed) => parse_tree(sealed).map(|closure| *tree = closure),
-            None => visit(tree, "*", &mut unseal),
+            None => change_at(tree, "*", &mut unseal),
         }
     }
     let mut tree = to_tree(message)?;
@@ -59,12 +59,12 @@ pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
 
 fn simplify_pipeline(header: &mut Tree) -> Result<()> {
     for path in ["Value.1", "ListStream.metadata", "ByteStream.metadata"] {
-        visit(header, path, &mut |metadata| {
+        change_at(header, path, &mut |metadata| {
             *metadata = Tree::Nil;
             Ok(())
         })?;
     }
-    visit(header, "Value.0", &mut simplify_value)
+    change_at(header, "Value.0", &mut simplify_value)
 }
 
 /// Replaces a range or cell path by any other, because no command takes one, and a closure by one that captures its bytes.
@@ -72,9 +72,9 @@ fn simplify_value(value: &mut Tree) -> Result<()> {
     let Tree::Map(variant) = value else { return Ok(()) };
     let [(kind, content)] = variant.as_mut_slice() else { return Ok(()) };
     match kind.as_str() {
-        Some("List") => visit(content, "vals.*", &mut simplify_value),
-        Some("Record") => visit(content, "val.*", &mut simplify_value),
-        Some("Binary") => visit(content, "val", &mut compact_bytes),
+        Some("List") => change_at(content, "vals.*", &mut simplify_value),
+        Some("Record") => change_at(content, "val.*", &mut simplify_value),
+        Some("Binary") => change_at(content, "val", &mut compact_bytes),
         Some("CellPath") => replace_content(content, |_| to_tree(&CellPath { members: Vec::new() })),
         Some("Range") => replace_content(content, |_| to_tree(&"0..0".parse::<Range>().map_err(to_cause)?)),
         Some("Closure") => replace_content(content, |closure| {
@@ -86,10 +86,10 @@ fn simplify_value(value: &mut Tree) -> Result<()> {
 }
 
 fn replace_content(content: &mut Tree, replace: impl Fn(&Tree) -> Result<Tree>) -> Result<()> {
-    visit(content, "val", &mut |old| replace(old).map(|new| *old = new))
+    change_at(content, "val", &mut |old| replace(old).map(|new| *old = new))
 }
 
-/// Nushell sends bytes as an array of numbers, which each further pass would have to visit.
+/// Nushell sends bytes as an array of numbers, which each further pass would have to read.
 fn compact_bytes(bytes: &mut Tree) -> Result<()> {
     let to_byte = |number: &Tree| u8::try_from(number.as_u64()?).ok();
     if let Some(compact) = bytes.as_array().and_then(|numbers| numbers.iter().map(to_byte).collect()) {
@@ -163,7 +163,7 @@ pub(super) fn find<'t>(tree: &'t Tree, path: &str) -> Option<&'t Tree> {
 }
 
 /// Calls a function for each part at a path.
-fn visit(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> Result<()>) -> Result<()> {
+fn change_at(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> Result<()>) -> Result<()> {
     if path.is_empty() {
         return change(tree);
     }
@@ -171,10 +171,10 @@ fn visit(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> Resul
     match tree {
         Tree::Map(fields) => (fields.iter_mut())
             .filter(|(name, _)| step == "*" || name.as_str() == Some(step))
-            .try_for_each(|(_, field)| visit(field, rest, change)),
+            .try_for_each(|(_, field)| change_at(field, rest, change)),
         Tree::Array(items) => (items.iter_mut().enumerate())
             .filter(|(index, _)| step == "*" || step.parse() == Ok(*index))
-            .try_for_each(|(_, item)| visit(item, rest, change)),
+            .try_for_each(|(_, item)| change_at(item, rest, change)),
         _ => Ok(()),
     }
 }

@@ -26,7 +26,7 @@ open value.txt | etcd put /text | ignore
     members: (etcd member list | where name == infra2 | etcd defrag -n | get plan.target | str join | $in =~ '^infra2 [^i]*$')
     closure: ((etcd lock /lock {|held| ls | ignore; ($range | math sum) + ({a: {b: 1}} | get $path) }).result == 7)
     range: (code { 1..3 | etcd defrag -n } | str contains etcd::invalid_argument)
-    error: (code { etcd member remove nobody } | str contains etcd::member_not_found)
+    error: (code { etcd member remove infra9 } | str contains etcd::member_not_found)
     variable: (code { with-env {ETCDSH_PROFILE: {a: 1}} { etcd health } } | str contains etcd::invalid_config)
     config: (do { $env.config.plugins.etcd = {profiles: {own: {endpoints: ['127.0.0.1:1']}}}; code { etcd get a -P own } | str contains etcd::unreachable })
     parallel: ([/binary /text] | par-each {|key| (etcd get $key).key } | length | $in == 2)
