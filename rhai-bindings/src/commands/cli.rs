@@ -135,7 +135,7 @@ pub enum CliCommand {
         #[arg(long, value_enum, default_value = "markdown")]
         format: ReferenceFormat,
     },
-    /// Print the completion script for bash, zsh, fish or Nushell.
+    /// Print the completion script for bash, zsh, fish or nushell.
     ///
     /// To enable completion in bash, run `source <(etcdsh completion bash)`.
     Completion {

@@ -99,7 +99,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         &[
             ("profile", "List and show connection profiles"),
             ("sandbox", "Start, break and stop local test clusters"),
-            ("completion", "Print the completion script for bash, zsh, fish or Nushell"),
+            ("completion", "Print the completion script for bash, zsh, fish or nushell"),
             ("man", "Write the manual pages into a directory"),
             (OPTIONS_COMMAND, "Describe the shared options and the exit codes"),
         ],
