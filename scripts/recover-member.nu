@@ -4,7 +4,7 @@
 # When to use: one member is down or broken, and the others have quorum. `etcd health` shows the member and, if its log
 #   is readable, the cause.
 # Requires: the plugin, and a profile selected by --profile or config.toml. The profile needs `hosts`, to manage the
-#   members' processes (docs/hosts.md). A sandbox's profile includes it.
+#   members' processes (docs/guides/hosts.md). A sandbox's profile includes it.
 # Try it: etcd sandbox start; etcd sandbox break infra2 --how stale-data; nu scripts/recover-member.nu infra2 --profile sandbox
 # No data is deleted; the new path of the old data directory is printed. After an interruption, `etcd change list` shows
 # the change, and `etcd change resume` resumes it. If `hosts` has `peer_urls`, as it does for a sandbox, you can run

@@ -4,7 +4,7 @@
 //! When to use: one member is down or broken, and the others have quorum. `etcd.health()` shows the member and, if its
 //!   log is readable, the cause.
 //! Command: etcdsh run --allow membership --profile NAME scripts/recover-member.rhai infra2 [--wait 5min] [--dry-run]
-//! Requires: `hosts` in the profile, to manage the members' processes (docs/hosts.md). A sandbox's profile includes it.
+//! Requires: `hosts` in the profile, to manage the members' processes (docs/guides/hosts.md). A sandbox's profile includes it.
 //! No data is deleted; the new path of the old data directory is printed. After an interruption, `etcd.change_list()`
 //! shows the change, and `etcd.change_resume(…)` resumes it. If `hosts` has `peer_urls`, as it does for a sandbox, you
 //! can run this script again instead. Without `peer_urls`, the script cannot tell which member it removed.

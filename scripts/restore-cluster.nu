@@ -5,7 +5,7 @@
 # When to use: quorum or the data is permanently lost. If only one member is down, use recover-member.nu. A restore
 #   loses all writes since the backup, so a cluster that still serves requests is refused unless you pass --allow
 #   cluster_serves.
-# Requires: the plugin, and `hosts` in the profile, to access the members' hosts (docs/hosts.md).
+# Requires: the plugin, and `hosts` in the profile, to access the members' hosts (docs/guides/hosts.md).
 # To resume an interrupted restore, repeat the command with the --token that the error shows. Test the backup first with
 # drill.nu.
 

@@ -14,7 +14,7 @@
 //! can be a file without a SHA-256, or the data directory of a stopped member, such as one that a restore has archived.
 //! If hosts are lost or new, list the members with --initial-cluster. If clients have seen higher revisions than the
 //! plan assumes, raise the revision with --bump-revision.
-//! Requires: `hosts` in the profile, to access the members' hosts (docs/hosts.md).
+//! Requires: `hosts` in the profile, to access the members' hosts (docs/guides/hosts.md).
 //! To resume an interrupted restore, repeat the command with the --token that the error shows. Test the backup first
 //! with drill.rhai.
 

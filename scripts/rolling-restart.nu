@@ -3,7 +3,7 @@
 #
 # When to use: after you change etcd's settings, certificates or binary, or to reboot the hosts.
 # Requires: the plugin, and a cluster selected by --profile, ETCDCTL_ENDPOINTS or config.toml.
-# Members are restarted through `hosts` in the profile (docs/hosts.md), or with --reboot, for example:
+# Members are restarted through `hosts` in the profile (docs/guides/hosts.md), or with --reboot, for example:
 #   --reboot 'ssh {name} sudo systemd-run --on-active=2 systemctl reboot'
 # The command is split at whitespace and runs without a shell. {name} and {member_id} are replaced with the member's
 # name and ID. If the command fails, the script stops. A reboot must begin within --wait. After an interruption,

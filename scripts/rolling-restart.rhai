@@ -4,7 +4,7 @@
 //! When to use: after you change etcd's settings, certificates or binary, or to reboot the hosts.
 //! Command: etcdsh run --allow maintain,exec --profile NAME scripts/rolling-restart.rhai [--members infra1,infra2]
 //!   [--settle 30s] [--wait 15min] [--dry-run] [COMMAND ARGUMENT…]
-//! Members are restarted through `hosts` in the profile (docs/hosts.md), or with the given command, for example:
+//! Members are restarted through `hosts` in the profile (docs/guides/hosts.md), or with the given command, for example:
 //!   ssh {name} sudo systemd-run --on-active=2 systemctl reboot
 //! The command runs without a shell. {name} and {member_id} are replaced with the member's name and ID. If the command
 //! fails, the script stops. A reboot must begin within --wait. After an interruption, `etcd.change_list()` shows the

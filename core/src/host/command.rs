@@ -52,7 +52,7 @@ const LAUNCHERS: [&str; 6] = ["sudo", "ssh", "systemctl", "supervisorctl", "sv",
 const PASS_SETTINGS: &str = "make the start command pass the ETCD_… environment variables on to etcd, and remove the \
                              corresponding flags, because etcd rejects a flag whose variable is also set; or set \
                              `env_file` or `config_file` in the profile to the file that contains etcd's settings. \
-                             docs/hosts.md has a complete example script";
+                             docs/guides/hosts.md has a complete example script";
 
 type Variables<'v> = [(&'v str, String)];
 

@@ -19,7 +19,7 @@ pub enum HostError {
     #[error("on {place}, `{command}` failed with exit code {code}: {output}")]
     #[help(
         if command.starts_with("sudo ") && is_sudo_refusal(output),
-        "allow this command without a password in the sudoers file on that host; docs/hosts.md lists the rules"
+        "allow this command without a password in the sudoers file on that host; docs/guides/hosts.md lists the rules"
     )]
     #[help(
         if !command.starts_with("sudo ") && is_permission_error(output),

@@ -144,7 +144,7 @@ impl InteractiveShell<'_> {
             profile_names(None, &self.interpreter.session.setup.dirs).or_else(|error| self.fail_with(&error))?;
         let lines: Vec<_> = names.iter().map(|name| mark_line(name, *name == self.prompted)).collect();
         self.print_text(&if names.is_empty() {
-            "no profiles are configured; see docs/configuration.md".into()
+            "no profiles are configured; see docs/reference/configuration.md".into()
         } else {
             lines.join("\n")
         });

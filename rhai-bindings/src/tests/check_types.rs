@@ -71,12 +71,13 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let files = std::fs::read_dir(root.join("docs"))
         .unwrap()
+        .flat_map(|group| std::fs::read_dir(group.unwrap().path()).unwrap())
         .map(|entry| entry.unwrap().path())
         .chain([root.join("README.md")]);
-    // The examples of scripts.md build on each other, and have a test of their own.
+    // The examples of scripts.md build on each other, and have a test of their own. The reference has signatures.
     pages.extend(
         files
-            .filter(|file| file.is_file() && !file.ends_with("scripts.md"))
+            .filter(|file| !file.ends_with("scripts.md") && !file.ends_with("reference/rhai.md"))
             .map(|file| std::fs::read_to_string(file).unwrap()),
     );
     let blocks =
@@ -88,11 +89,12 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
     }
 }
 
-/// The test of docs/errors.md shows that the page has every declared code. This one shows that `check` reads all of its
+/// The test of docs/reference/errors.md shows that the page has every declared code. This one shows that `check` reads all of its
 /// rows.
 #[test]
 fn check_knows_every_code_of_the_page() {
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/errors.md")).unwrap();
+    let page =
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/errors.md")).unwrap();
     let cells = page.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
     let codes: BTreeSet<_> =
         cells.map(|cell| cell.trim_matches([' ', '`'])).filter(|cell| !matches!(*cell, "code" | "---")).collect();

@@ -132,7 +132,7 @@ fn pipelines_of_the_help_have_their_results() {
 #[test]
 fn recipes_of_the_manual_run() {
     let cluster = TestCluster::start_three("3.6").unwrap();
-    let blocks = include_str!("../../../docs/nushell.md").split("```nushell").skip(1);
+    let blocks = include_str!("../../../docs/guides/nushell.md").split("```nushell").skip(1);
     let recipes: String = blocks.map(|block| block.split("```").next().unwrap()).collect();
     let recipes = recipes.replace("^etcdsh", &format!("^{}", etcdsh_tests::find_program("etcdsh").display()));
     let output = cluster.run_nu(&format!("{SANDBOX}\n{recipes}"));

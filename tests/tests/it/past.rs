@@ -181,7 +181,7 @@ fn decode_with_protoc(content: &[u8]) -> String {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
     let mut protoc = Command::new(protoc_bin_vendored::protoc_bin_path().unwrap());
-    protoc.args(["--decode=etcdsh.Segment", "-I", "docs", "segment.proto"]).current_dir(work_tree_root());
+    protoc.args(["--decode=etcdsh.Segment", "-I", "docs/internals", "segment.proto"]).current_dir(work_tree_root());
     let output = ProgramOutput::run(protoc.stdin(file.reopen().unwrap()));
     // A field that the description lacks is shown by its number.
     let has_unknown =

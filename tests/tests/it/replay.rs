@@ -157,7 +157,7 @@ fn run_at_home(home: &TestHome, words: &[&str]) -> (i32, String) {
 #[test]
 fn tests_on_a_recording_pass() {
     let (home, root) = (TestHome::new(), work_tree_root());
-    let page = std::fs::read_to_string(root.join("docs/testing.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("docs/guides/testing.md")).unwrap();
     home.write_file("care_test.rhai", page.split("```rhai").nth(1).unwrap().split("```").next().unwrap());
     let directory = root.join("tests/replay");
     let (code, shown) =

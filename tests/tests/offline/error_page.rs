@@ -1,4 +1,4 @@
-//! `docs/errors.md`: every code with its messages, its remedies, and whether `--allow` overrides it. The texts come from the sources.
+//! `docs/reference/errors.md`: every code with its messages, its remedies, and whether `--allow` overrides it. The texts come from the sources.
 
 mod scan;
 mod tokens;
@@ -17,7 +17,7 @@ const HEAD: &str = "\
 
 Search this page for the code: Nushell shows it as `etcd::CODE`, Rhai has it in `error.code`, and findings have it in the column
 `code`. `etcdsh` exits with 1 after an error, and with 130 after Ctrl-C. Where the second column says yes,
-[`--allow CODE`](changes.md#refusals-and---allow) overrides the refusal. Words in capitals and `…` stand for names and numbers.
+[`--allow CODE`](../guides/changes.md#refusals-and---allow) overrides the refusal. Words in capitals and `…` stand for names and numbers.
 
 | code | `--allow` | message | what to do |
 | --- | --- | --- | --- |
@@ -84,7 +84,7 @@ fn errors_page_is_current() {
         let [messages, remedies] = [messages, remedies].map(|texts| texts.join("<br>").replace('|', "\\|"));
         page += &format!("| `{code}` | {allow} | {messages} | {remedies} |\n");
     }
-    compare_page("docs/errors.md", &page);
+    compare_page("docs/reference/errors.md", &page);
     let mut released = overridable.iter().map(|code| (*code).to_owned()).collect::<BTreeSet<_>>();
     for list in std::fs::read_dir(work_tree_root().join("tests/surface")).unwrap().flatten() {
         let text = std::fs::read_to_string(list.path()).unwrap();

@@ -77,7 +77,7 @@ pub(super) fn try_packages(job: &PackageJob<'_>, programs: BuiltPrograms, old_sy
     Ok(())
 }
 
-/// The commands of docs/install.md.
+/// The commands of docs/getting-started/install.md.
 struct InstallSteps {
     install: String,
     remove: String,

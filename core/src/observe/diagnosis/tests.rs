@@ -448,7 +448,7 @@ fn cause_of_a_lost_link_is_named() {
 /// The reference page explains every code.
 #[test]
 fn every_code_is_documented() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/doctor.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/doctor.md")).unwrap();
     let missing: Vec<_> =
         FindingCode::list_all().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
     assert!(missing.is_empty(), "{missing:?}");

@@ -47,7 +47,7 @@ args! {
 }
 
 args! {
-    /// The `maintain` table of a profile. `docs/scheduled-maintenance.md` explains it.
+    /// The `maintain` table of a profile. `docs/guides/scheduled-maintenance.md` explains it.
     pub struct MaintainRules() {
         every: ElapsedTime = "1h",
         keep_last: Option<i64>,

@@ -13,7 +13,7 @@ use crate::script::quantities::{NumberUnit, read_time};
 /// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it
 /// complete.
 pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let rows = include_str!("../../../../docs/errors.md").lines();
+    let rows = include_str!("../../../../docs/reference/errors.md").lines();
     let mut codes: Vec<_> = rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0)).collect();
     codes.dedup();
     codes
@@ -271,7 +271,7 @@ impl<'a> FlowChecker<'a> {
         }
         let help = suggest_name(word, &known).unwrap_or_else(|| match known.len() {
             ..=MAX_LISTED_WORDS => format!("possible values: {}", known.join(", ")),
-            _ => "see docs/errors.md for all codes".to_owned(),
+            _ => "see docs/reference/errors.md for all codes".to_owned(),
         });
         let (code, problem) = match is_code {
             true => ("unknown_code", format!("there is no error code {word:?}")),

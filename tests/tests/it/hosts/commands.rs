@@ -11,7 +11,7 @@ use super::hosted_cluster::{HostKind, HostedCluster};
 use super::operations::{check_replaced_member, check_rolling_restart};
 use super::systemd_unit::write_program;
 
-const MANUAL: &str = include_str!("../../../../docs/hosts.md");
+const MANUAL: &str = include_str!("../../../../docs/guides/hosts.md");
 /// Like the real one, it passes no variables on.
 const SUDO: &str = "#!/bin/sh\nshift 2\nexec env -i \"PATH=$PATH\" LC_ALL=C \"$@\"\n";
 

@@ -1,4 +1,4 @@
-//! What procedures need of the program: help, grants, the terminal and webhooks; and the example of docs/scripts.md.
+//! What procedures need of the program: help, grants, the terminal and webhooks; and the example of docs/guides/scripts.md.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -116,9 +116,9 @@ fn questions_need_a_terminal(directory: ScriptDir) {
     );
 }
 
-/// Returns the blocks of a language in the steps of docs/scripts.md.
+/// Returns the blocks of a language in the steps of docs/guides/scripts.md.
 fn read_page_blocks(language: &str) -> Vec<String> {
-    let page = std::fs::read_to_string(work_tree_root().join("docs/scripts.md")).unwrap();
+    let page = std::fs::read_to_string(work_tree_root().join("docs/guides/scripts.md")).unwrap();
     let steps = page.split("\n## Rhai\n").next().unwrap();
     steps
         .split(&format!("\n```{language}\n"))

@@ -1,6 +1,6 @@
 //! The content of a change log segment: the events that a watch delivered, each with the time of its receipt.
 //!
-//! A segment is one protobuf message `Segment` of `docs/segment.proto`. It has only the repeated field 1, so records can be appended,
+//! A segment is one protobuf message `Segment` of `docs/internals/segment.proto`. It has only the repeated field 1, so records can be appended,
 //! and two segments in a row are one segment.
 //!
 //! | field of a record | type | |
