@@ -90,14 +90,13 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
 }
 
 /// The test of docs/reference/errors.md shows that the page has every declared code. This one shows that `check` reads all of its
-/// rows.
+/// headings.
 #[test]
 fn check_knows_every_code_of_the_page() {
     let page =
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/errors.md")).unwrap();
-    let cells = page.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
     let codes: BTreeSet<_> =
-        cells.map(|cell| cell.trim_matches([' ', '`'])).filter(|cell| !matches!(*cell, "code" | "---")).collect();
+        page.lines().filter_map(|line| Some(line.strip_prefix("##")?.trim_matches([' ', '`']))).collect();
     assert!(
         codes.len() > 200 && codes.is_superset(&["no_quorum", "not_allowed", "backup_old", "invalid_argument"].into())
     );

@@ -91,6 +91,6 @@ fn each_constant_is_a_declared_code() {
             constant.starts_with(&format!("{}: ", code.to_uppercase())),
             "{constant} has another name than its code"
         );
-        assert!(page.contains(&format!("\n| `{code}` |")), "no error has the code {code}");
+        assert!(page.contains(&format!("\n## `{code}`\n")), "no error has the code {code}");
     }
 }

@@ -15,12 +15,12 @@ use etcdsh_tests::pages::{compare_page, read_product_sources, work_tree_root};
 const HEAD: &str = "\
 # Errors
 
-Search this page for the code: Nushell shows it as `etcd::CODE`, Rhai has it in `error.code`, and findings have it in the column
-`code`. `etcdsh` exits with 1 after an error, and with 130 after Ctrl-C. Where the second column says yes,
-[`--allow CODE`](../guides/changes.md#refusals-and---allow) overrides the refusal. Words in capitals and `…` stand for names and numbers.
+Each code has its own anchor, such as [`errors.md#no_quorum`](#no_quorum). Nushell shows a code as `etcd::CODE`, Rhai has it in
+`error.code`, and findings have it in the column `code`. Words in capitals and `…` stand for names and numbers.
 
-| code | `--allow` | message | what to do |
-| --- | --- | --- | --- |
+`etcdsh` [exits](commands.md#exit-codes) with 1 after an error, with 2 if an argument is invalid, and with 130 after Ctrl-C. Some
+refusals can be [overridden](../guides/changes.md#refusals-and---allow). For the messages of etcd itself, see
+[Troubleshooting](../getting-started/troubleshooting.md).
 ";
 
 /// Words in `tests/surface/` that are not codes: steps, variables of rules, types, fields and the attributes of styles.
@@ -79,10 +79,17 @@ fn list_overridable() -> BTreeSet<&'static str> {
 fn errors_page_is_current() {
     let (rows, overridable) = (list_rows(&CodeScan::of_files(&read_product_sources())), list_overridable());
     let mut page = HEAD.to_owned();
-    for PageRow { code, messages, remedies } in &rows {
-        let allow = if overridable.contains(code.as_str()) && !code.starts_with("host_") { "yes" } else { "" };
-        let [messages, remedies] = [messages, remedies].map(|texts| texts.join("<br>").replace('|', "\\|"));
-        page += &format!("| `{code}` | {allow} | {messages} | {remedies} |\n");
+    for section in rows.chunk_by(|a, b| a.code == b.code) {
+        let code = &section[0].code;
+        page += &format!("\n## `{code}`\n\n");
+        if overridable.contains(code.as_str()) && !code.starts_with("host_") {
+            page += &format!("Override: `--allow {code}`\n\n");
+        }
+        page += "| message | what to do |\n| --- | --- |\n";
+        for PageRow { messages, remedies, .. } in section {
+            let [messages, remedies] = [messages, remedies].map(|texts| texts.join("<br>").replace('|', "\\|"));
+            page += &format!("| {messages} | {remedies} |\n");
+        }
     }
     compare_page("docs/reference/errors.md", &page);
     let mut released = overridable.iter().map(|code| (*code).to_owned()).collect::<BTreeSet<_>>();

@@ -13,10 +13,8 @@ use crate::script::quantities::{NumberUnit, read_time};
 /// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it
 /// complete.
 pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let rows = include_str!("../../../../docs/reference/errors.md").lines();
-    let mut codes: Vec<_> = rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0)).collect();
-    codes.dedup();
-    codes
+    let lines = include_str!("../../../../docs/reference/errors.md").lines();
+    lines.filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`')).collect()
 });
 
 /// Limit for the words that a help lists.
