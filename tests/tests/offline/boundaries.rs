@@ -1,4 +1,4 @@
-//! Checks the boundaries in ARCHITECTURE.md that no lint checks.
+//! Checks the boundaries in docs/internals/design.md that no lint checks.
 
 use std::path::PathBuf;
 
