@@ -4,6 +4,7 @@ mod contents;
 mod files;
 mod formats;
 mod image;
+mod links;
 mod programs;
 mod trial;
 

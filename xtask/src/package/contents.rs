@@ -7,6 +7,7 @@ use std::process::Command;
 
 use super::files::{CONFIG_FILE, UNIT_DIR, list_files};
 use super::formats::{DEB_CHANGELOG, PackageFormat};
+use super::links::check_links;
 use super::{PackageJob, VERSION, image, read_text, write_file};
 use crate::error::{Error, Result};
 use crate::process;
@@ -34,7 +35,7 @@ pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
             return Err(Error::new(format!("the packages have no file {start}*{end}")));
         }
     }
-    check_links(job)?;
+    check_links(&job.files)?;
     let home = job.create_scratch_dir("home")?;
     let show_profile = |config: &str| {
         write_file(&home.join("config.toml"), config)?;
@@ -47,30 +48,6 @@ pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
         return Err(Error::new("packaging/config.toml must not set anything: all of its lines must be comments"));
     }
     check_has("the profile of packaging/config.toml", &show_profile(&uncomment_settings(&config))?, &["10.0.0.1:2379"])
-}
-
-/// Checks that each relative link in the packaged manual leads to a packaged file or directory.
-fn check_links(job: &PackageJob<'_>) -> Result<()> {
-    for page in job.files.iter().filter(|file| file.path.ends_with(".md")) {
-        for after in read_text(&page.source)?.split("](").skip(1) {
-            let link = after.split([')', '#']).next().unwrap_or_default();
-            if link.is_empty() || link.contains([':', ' ']) {
-                continue;
-            }
-            let mut target = PathBuf::from(&page.path);
-            for part in [".."].into_iter().chain(link.split('/')) {
-                if part == ".." {
-                    target.pop();
-                } else {
-                    target.push(part);
-                }
-            }
-            if !job.files.iter().any(|file| Path::new(&file.path).starts_with(&target)) {
-                return Err(Error::new(format!("{} links to {link}, which is not in the packages", page.path)));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Removes the `#` before settings. Prose has a space after it.

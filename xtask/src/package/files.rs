@@ -79,9 +79,17 @@ pub(super) fn collect_files(
     copy_file(&checkout.join("packaging/nu_plugin_etcd.1"), &pages.join("nu_plugin_etcd.1"))?;
     process::read_output(Command::new("gzip").args(["-9", "--no-name", "--recursive"]).arg(&pages))?;
 
+    expand_sources(list_checkout_sources(checkout).chain([(generated.join("usr"), "usr")]))
+}
+
+pub(super) fn list_checkout_sources(checkout: &Path) -> impl Iterator<Item = (PathBuf, &'static str)> {
+    FROM_CHECKOUT.into_iter().map(|(source, path)| (checkout.join(source), path))
+}
+
+/// Lists the files of each source, which is a file or a directory, sorted by their paths in a system.
+pub(super) fn expand_sources(sources: impl Iterator<Item = (PathBuf, &'static str)>) -> Result<Vec<PackedFile>> {
     let mut files = Vec::new();
-    let sources = FROM_CHECKOUT.map(|(source, path)| (checkout.join(source), path));
-    for (source, path) in sources.into_iter().chain([(generated.join("usr"), "usr")]) {
+    for (source, path) in sources {
         if source.is_file() {
             files.push(PackedFile { path: path.to_owned(), source });
             continue;
