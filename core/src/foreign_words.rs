@@ -93,6 +93,11 @@ const COMMANDS: &[(&str, &str)] = &[
         "make-mirror",
         "to copy keys once, save the output of `keys --prefix PREFIX` with -o jsonl, and run `import FILE` on the other cluster",
     ),
+    ("check v2store", "`cluster upgrade-check 3.6` looks for v2 data, if the profile has `hosts`"),
+    (
+        "migrate",
+        "etcdsh does not migrate data in place; `snapshot restore FILE --target-version VERSION` creates a data directory for an older version",
+    ),
     ("version", "`status` shows the versions of the members, and `etcdsh --version` shows the version of etcdsh"),
 ];
 
