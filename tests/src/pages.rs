@@ -7,6 +7,16 @@ pub fn work_tree_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the work tree can be read and written").to_owned()
 }
 
+/// Reads a file of the work tree.
+pub fn read_page(name: &str) -> String {
+    std::fs::read_to_string(work_tree_root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// Returns the language and the text of each code block of a page.
+pub fn list_blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'))
+}
+
 /// Returns every Rust file below a directory, with its text.
 pub fn read_sources(directory: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();

@@ -52,6 +52,7 @@ mod log;
 mod long_lived_clients;
 mod lost_answers;
 mod maintain;
+mod manual;
 mod members;
 mod multi_cluster;
 mod nu_answers;

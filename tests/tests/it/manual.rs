@@ -1,0 +1,91 @@
+//! Runs the README and the tutorial as they are written.
+
+mod etcdctl;
+mod picture;
+
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use etcdsh_tests::machines::RealMachines;
+use etcdsh_tests::pages::{list_blocks, read_page};
+use etcdsh_tests::{ProgramOutput, TestHome, find_etcd, find_nu, find_program, wait_until};
+
+/// These lines cannot run inside a test. `cargo xtask package --test` builds and installs the packages.
+const BUILD_LINES: [&str; 3] = ["cargo xtask package ", "sudo dpkg -i ", "cargo xtask test "];
+
+fn add_etcdsh_to_path(home: &TestHome) {
+    std::fs::create_dir_all(home.bin()).unwrap();
+    symlink(find_program("etcdsh"), home.bin().join("etcdsh")).unwrap();
+}
+
+fn read_stdout(command: &mut Command) -> String {
+    let output = ProgramOutput::run(command);
+    assert!(output.status.success(), "{command:?}\n{}\n{}", output.stdout, output.stderr);
+    output.stdout
+}
+
+/// Lines with sudo run on a node that has no configuration, and all others on a workstation with a profile.
+#[test]
+fn machine_runs_the_readme() {
+    let Some(machines) = RealMachines::boot("3.6") else { return };
+    add_etcdsh_to_path(&machines.home);
+    read_stdout(machines.command("bash").args(["-ec", &read_page("tests/manual/node.sh")]));
+    // Under load, a line can meet an election.
+    let run_line = |line: &str| {
+        wait_until(line, || {
+            let output = if line.starts_with("sudo ") {
+                machines.try_shell(1, line)
+            } else {
+                ProgramOutput::run(machines.command("bash").args(["-c", line]))
+            };
+            if output.status.success() { Ok(output.stdout) } else { Err(format!("{output:?}")) }
+        })
+    };
+    let mut languages = Vec::new();
+    for (language, text) in list_blocks(&read_page("README.md")) {
+        let output: String = match language {
+            "sh" => {
+                let lines = text.lines().filter(|line| !BUILD_LINES.iter().any(|start| line.starts_with(start)));
+                lines.map(run_line).collect()
+            }
+            "nushell" => {
+                let plugins = format!("[{}]", find_program("nu_plugin_etcd").display());
+                read_stdout(machines.command(find_nu()).args(["-n", "--plugins", &plugins, "-c", text]))
+            }
+            "rhai" => {
+                machines.home.write_file("sizes.rhai", text);
+                run_line("etcdsh run sizes.rhai")
+            }
+            _ => panic!("no test runs this block: {text}"),
+        };
+        assert!(output.contains("infra3"), "{text}\n{output}");
+        languages.push(language.to_owned());
+    }
+    assert_eq!(languages, ["sh", "sh", "nushell", "rhai"]);
+}
+
+/// Each command must succeed, unless its comment names an exit code, and the output must have each line of the text blocks.
+#[test]
+fn tutorial_runs_with_one_etcd_binary() {
+    let (home, page) = (TestHome::new(), read_page("docs/getting-started/tutorial.md"));
+    add_etcdsh_to_path(&home);
+    symlink(find_etcd("3.6").unwrap().program("etcd"), home.bin().join("etcd")).unwrap();
+    let (mut script, mut expected) = (read_page("tests/manual/tutorial.sh"), Vec::new());
+    for (language, text) in list_blocks(&page) {
+        match language {
+            "sh" => script.extend(text.lines().map(|line| match line.split_once("# exit code ") {
+                Some((command, code)) => format!("expect_code {code} {command}\n"),
+                None => format!("{line}\n"),
+            })),
+            "rhai" => script += &format!("cat > first.rhai <<'END'\n{text}END\n"),
+            "text" => expected.extend(text.lines()),
+            _ => panic!("no test runs this block: {text}"),
+        }
+    }
+    let output = read_stdout(home.command("bash".into()).args(["-c", &script]));
+    assert!(!expected.is_empty());
+    let mut printed = output.lines();
+    for line in expected {
+        assert!(printed.any(|found| found.trim_end() == line), "{line:?} is missing:\n{output}");
+    }
+}
