@@ -1,6 +1,7 @@
 //! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
 //! plugin would also end all other calls of that plugin.
 
+mod local_etcd;
 mod multi_cluster;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -22,7 +23,7 @@ use crate::data_source::DataSource;
 use crate::error::{CallInterrupted, Error, Result, SendState};
 use crate::event::OperationEvent;
 use crate::observe::replay::Replay;
-use crate::observe::unreachable_cluster::{advise_start, find_other_members};
+use crate::observe::unreachable_cluster::{advise_start, find_other_members, is_no_response};
 use crate::operation::CatalogueEntry;
 use crate::profile::{Profile, discover_endpoints};
 use crate::report::OperationOutput;
@@ -35,8 +36,10 @@ use crate::value::Record;
 use crate::value::{Value, parse_elapsed};
 
 /// Help for a default endpoint that does not respond.
-const DEFAULT_ENDPOINT_HELP: &str =
-    "no cluster was given, so the default endpoint 127.0.0.1:2379 was used; pass `--profile` or `--endpoints`";
+const DEFAULT_ENDPOINT_HELP: &str = "no cluster was given, so the default endpoint 127.0.0.1:2379 was used; pass `--profile` or `--endpoints`, or write a profile with `profile init`";
+
+/// Help for a discovered cluster that does not respond.
+const DISCOVERED_HELP: &str = "after `profile init`, `health` also examines the members' hosts";
 
 /// Help for a rejected server certificate if the user asked to skip the check.
 const VERIFY_HELP: &str =
@@ -59,6 +62,7 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
             VERIFY_HELP
         }
         _ if profile.assumed && error.send_state() == Some(SendState::Never) => DEFAULT_ENDPOINT_HELP,
+        _ if profile.allows_discovery && !profile.assumed && is_no_response(&error) => DISCOVERED_HELP,
         _ => return error,
     };
     error.with_help(advice)
@@ -109,6 +113,8 @@ pub struct OperationRunner {
     warnings: Mutex<HashSet<String>>,
     /// The recording on which all calls run.
     replay: Option<Replay>,
+    /// The last result of discovery.
+    local_etcd: Mutex<Option<local_etcd::LocalEtcd>>,
 }
 
 /// An operation with its arguments, and what the caller provides for it.
@@ -174,7 +180,13 @@ impl OperationRunner {
         // Two workers are enough: calls mostly wait, and decode while they read.
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build().map_err(Error::internal)?;
-        Ok(OperationRunner { runtime, clusters: Mutex::default(), warnings: Mutex::default(), replay: None })
+        Ok(OperationRunner {
+            runtime,
+            clusters: Mutex::default(),
+            warnings: Mutex::default(),
+            replay: None,
+            local_etcd: Mutex::default(),
+        })
     }
 
     /// Makes all calls run on a recording, which retains their changes. No cluster is contacted, regardless of the
@@ -210,7 +222,10 @@ impl OperationRunner {
     ///
     /// # Errors
     /// The operation failed.
-    pub fn run_call(&self, call: OperationCall<'_>) -> Result<OperationOutput> {
+    pub fn run_call(&self, mut call: OperationCall<'_>) -> Result<OperationOutput> {
+        if let Some(profile) = self.find_local_etcd(&call)? {
+            call.source = Some(DataSource::Cluster(profile));
+        }
         match (&call.source, call.entry.spec.multi_cluster) {
             (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
                 Err(NotRecorded("a recording contains only one cluster".to_owned()).into())
@@ -316,9 +331,7 @@ impl OperationRunner {
                 Some(cluster) => add_settings_help(error, cluster.profile()),
                 None => error,
             };
-            // Operations that save backups change files only, so none of their requests can have changed the cluster.
-            let changes = entry.spec.effect != OperationEffect::Reads && entry.spec.capability != Capability::Snapshot;
-            if changes { error.mark_as_change() } else { error }
+            if entry.spec.changes_cluster() { error.mark_as_change() } else { error }
         })
     }
 

@@ -91,6 +91,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::change::ChangeShow>(),
     make_entry::<ops::change::ChangeResume<FullCatalogue>>(),
     make_entry::<ChangeOperation<ops::change::undo::ChangeUndo>>(),
+    make_entry::<ops::profile_init::ProfileInit>(),
     make_entry::<ops::profile::ProfileList>(),
     make_entry::<ops::profile::ProfileShow>(),
     make_entry::<ops::profile::ProfileEnv>(),

@@ -184,6 +184,15 @@ impl DataSource {
         Ok(DataSource::File(DbFile { path, skip_hash_check }))
     }
 
+    /// Returns a source that never turns to the etcd of this host.
+    #[must_use]
+    pub fn without_discovery(self) -> Self {
+        match self {
+            DataSource::Cluster(profile) => DataSource::Cluster(Profile { allows_discovery: false, ..profile }),
+            other => other,
+        }
+    }
+
     /// Checks that the operation supports this data source.
     ///
     /// # Errors

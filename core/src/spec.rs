@@ -58,6 +58,11 @@ impl OperationSpec {
         self
     }
 
+    /// Returns whether it can change a cluster. Operations that save backups or profiles change only files.
+    pub(crate) fn changes_cluster(&self) -> bool {
+        self.effect != OperationEffect::Reads && !matches!(self.capability, Capability::Snapshot | Capability::Files)
+    }
+
     /// Returns the name as one identifier, for languages without spaces in names.
     pub fn to_identifier(&self) -> String {
         // Rhai reserves the word.

@@ -155,7 +155,7 @@ fn list_values(
         // The environment of the process may select another cluster than that of the caller.
         let flags =
             typed_settings(call).filter(|it| has_caller || it.get("profile").or(it.get("endpoints")).is_some())?;
-        match open_shell()?.resolve_source(flags).ok()? {
+        match open_shell()?.resolve_source(flags).ok()?.without_discovery() {
             DataSource::Cluster(profile) => Some(profile),
             _ => None,
         }

@@ -76,6 +76,8 @@ impl TestHome {
         command.env("PATH", std::env::join_paths(directories).expect("directories of PATH"));
         command.env("HOME", home).env("XDG_STATE_HOME", home.join("state")).env("XDG_CONFIG_HOME", home.join("config"));
         command.env("ETCDSH_SYSTEM_CONFIG", home.join("system.toml"));
+        // Other tests run etcd on this host as the same user.
+        command.env("ETCDSH_DISCOVERY", "off");
         command.current_dir(home).stdin(Stdio::null());
         command
     }

@@ -48,6 +48,11 @@ impl CallerVariables {
         CallerVariables { read: Some(Arc::new(read)), failure: Arc::default() }
     }
 
+    /// Returns false for a caller that has no environment.
+    pub fn is_available(&self) -> bool {
+        self.read.is_some()
+    }
+
     /// Returns a variable unchanged. One that cannot be read counts as unset until [`Self::check_reads`].
     pub fn read_exactly(&self, name: &str) -> Option<String> {
         self.read.as_ref()?(name).map_err(|cause| self.failure.set((name.to_owned(), cause))).ok()?

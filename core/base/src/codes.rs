@@ -64,6 +64,7 @@ pub const PERMISSION_DENIED: &str = "permission_denied";
 pub const PLAINTEXT_CREDENTIALS: &str = "plaintext_credentials";
 pub const PLAIN_ENDPOINT: &str = "plain_endpoint";
 pub const PLAIN_TO_TLS_PORT: &str = "plain_to_tls_port";
+pub const PROGRAM_NOT_FOUND: &str = "program_not_found";
 pub const PROTOBUF_DAMAGED: &str = "protobuf_damaged";
 pub const PROTOCOL: &str = "protocol";
 pub const RECORD_DAMAGED: &str = "record_damaged";

@@ -98,6 +98,11 @@ pub enum OperationEvent {
         /// Expected number of keys, if known.
         total: Option<i64>,
     },
+    /// A choice that was made for the user, such as the etcd that was discovered.
+    Notice {
+        /// The sentence.
+        message: String,
+    },
     /// A problem that does not stop the operation.
     Warning {
         /// Text of the warning.
@@ -122,6 +127,7 @@ impl OperationEvent {
             | OperationEvent::Waiting { status: message, .. }
             | OperationEvent::Summary { message }
             | OperationEvent::ClusterCount { message }
+            | OperationEvent::Notice { message }
             | OperationEvent::Warning { message } => *message = change(message),
             OperationEvent::Step { .. } | OperationEvent::Intent { .. } | OperationEvent::Acted { .. } => {}
             OperationEvent::Progress { .. } | OperationEvent::Keys { .. } | OperationEvent::Reading(_) => {}
@@ -133,7 +139,7 @@ impl OperationEvent {
     pub fn is_permanent(&self) -> bool {
         match self {
             OperationEvent::Step { .. } | OperationEvent::Summary { .. } | OperationEvent::Warning { .. } => true,
-            OperationEvent::ClusterCount { .. } => true,
+            OperationEvent::ClusterCount { .. } | OperationEvent::Notice { .. } => true,
             OperationEvent::Intent { .. } | OperationEvent::Acted { .. } | OperationEvent::Outcome { .. } => false,
             OperationEvent::Waiting { .. } | OperationEvent::Progress { .. } | OperationEvent::Keys { .. } => false,
             OperationEvent::Reading(_) => false,
@@ -174,6 +180,7 @@ impl fmt::Display for OperationEvent {
             OperationEvent::Summary { message } | OperationEvent::ClusterCount { message } => f.write_str(message),
             OperationEvent::Keys { done, total: Some(total) } => write!(f, "{done} of {total} keys"),
             OperationEvent::Keys { done, total: None } => write!(f, "{done} keys"),
+            OperationEvent::Notice { message } => f.write_str(message),
             OperationEvent::Warning { message } => write!(f, "warning: {message}"),
             OperationEvent::Reading(reading) => write!(f, "{} findings", reading.findings.len()),
         }

@@ -263,7 +263,7 @@ pub(super) fn check_data_present(
 #[error("no host driver is configured for {member}")]
 #[info(code = "no_host", sent = SendState::Never)]
 #[help(
-    "add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that \
+    "write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that \
      stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other \
      endpoints, name the profile with `--profile`"
 )]

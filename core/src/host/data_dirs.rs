@@ -177,10 +177,28 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Checks that there is a data directory to take the owner from, and enough space for a database of this size.
-    pub(super) async fn check_can_receive_data(&self, ctx: &CallContext<'_>, size: u64) -> Result<()> {
-        read_owner_ids(ctx, &self.machine, &self.data).await?;
+    /// Checks that the data directory exists or can be created, and has space for a database of this size.
+    pub(super) async fn check_can_receive_data(
+        &self,
+        ctx: &CallContext<'_>,
+        size: u64,
+        is_created: bool,
+    ) -> Result<()> {
+        if is_created {
+            self.machine.run_in_scratch(ctx, &self.data, async |_| Ok(())).await?;
+        } else {
+            read_owner_ids(ctx, &self.machine, &self.data).await?;
+        }
         self.check_free_space(ctx, size, WAL_SIZE).await
+    }
+
+    /// Creates the data directory. It gets its name last, so that it never exists with another owner.
+    pub(super) async fn create_data_dir(&self, owner: &str) -> Result<()> {
+        let part = choose_staged_path(&self.data);
+        self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
+        self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
+        self.machine.run_action(&["mv", "-f", "-T", "--", &part, &self.data]).await?;
+        Ok(self.machine.sync_paths(&[split_path(&self.data).0]).await?)
     }
 
     /// Checks that there is space for this many more bytes of a database and of a WAL.

@@ -6,6 +6,7 @@
 
 mod command;
 mod data_dirs;
+pub(crate) mod discovery;
 mod disk_copy;
 mod error;
 mod inspect;
@@ -88,7 +89,11 @@ pub trait HostDriver: Debug + Send + Sync {
     /// Copies a data directory from this host next to the member's own, which may be in use meanwhile. No partial copy
     /// is left.
     async fn stage_data(&self, ctx: &CallContext<'_>, source: &Path) -> Result<StagedData> {
-        self.resolve_dirs(ctx).await?.stage_data(ctx, source).await
+        let dirs = self.resolve_dirs(ctx).await?;
+        if let Some(owner) = find_owner_of_missing_dir(self, ctx).await? {
+            dirs.create_data_dir(&owner).await?;
+        }
+        dirs.stage_data(ctx, source).await
     }
 
     // Queries.
@@ -140,6 +145,11 @@ pub trait HostDriver: Debug + Send + Sync {
     /// Returns the settings that etcd would start with, as far as they are known. Directories are paths on the host.
     async fn read_settings(&self, ctx: &CallContext<'_>) -> Result<EtcdSettings> {
         Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
+    }
+
+    /// Returns the user that etcd runs as, in the syntax of `chown`, if that is certain.
+    async fn find_process_owner(&self, _: &CallContext<'_>) -> Result<Option<String>> {
+        Ok(None)
     }
 
     /// Returns the member's etcd version, if the host can tell without starting the member.
@@ -406,7 +416,8 @@ impl MemberDriver {
         }
         self.is_running(ctx).await?;
         self.check_can_archive(ctx).await?;
-        self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size).await
+        let is_created = find_owner_of_missing_dir(&**self, ctx).await?.is_some();
+        self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size, is_created).await
     }
 
     async fn check_can_archive(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -494,6 +505,21 @@ impl MemberSite {
         );
         self.ignored_error(why, &help)
     }
+}
+
+/// Returns the owner for a data directory that was deleted as a whole, if etcd's own settings name that directory. A
+/// missing parent may be a disk that is not mounted.
+async fn find_owner_of_missing_dir(
+    driver: &(impl HostDriver + ?Sized),
+    ctx: &CallContext<'_>,
+) -> Result<Option<String>> {
+    let MemberDirs { machine, data, .. } = driver.resolve_dirs(ctx).await?;
+    if machine.find_existing(ctx, data).await? != machine::split_path(data).0
+        || driver.read_settings(ctx).await?.find_dir("data-dir") != Some(data)
+    {
+        return Ok(None);
+    }
+    driver.find_process_owner(ctx).await
 }
 
 /// The progress of a start.

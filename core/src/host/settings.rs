@@ -66,6 +66,33 @@ impl EtcdSettings {
         EtcdSettings { hides_variables: environment.is_none(), ..settings }
     }
 
+    /// Makes the last value of a repeated flag apply, as etcd does.
+    pub(super) fn with_last_flags(mut self) -> Self {
+        let flags = self.all.partition_point(|setting| setting.origin == SettingOrigin::Flag);
+        self.all.split_at_mut(flags).0.reverse();
+        self
+    }
+
+    /// Parses a config file that need not be edited, in any style of YAML. TLS settings get the names of their flags.
+    pub(super) fn parse_config_file(text: &str) -> Option<Self> {
+        let mut options = serde_saphyr::Options::default();
+        options.duplicate_keys = serde_saphyr::DuplicateKeyPolicy::LastWins;
+        let file: serde_json::Value = serde_saphyr::from_str_with_options(text, options).ok()?;
+        let find_table = |name: &str| file.get(name)?.as_object();
+        let mut all = Vec::new();
+        for (prefix, table) in [
+            ("", find_table("client-transport-security")),
+            ("peer-", find_table("peer-transport-security")),
+            ("", Some(file.as_object()?)),
+        ] {
+            all.extend(table.into_iter().flatten().filter(|(_, value)| !value.is_null()).map(|(name, value)| {
+                let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                StartSetting { name: format!("{prefix}{name}"), value, origin: SettingOrigin::File }
+            }));
+        }
+        Some(EtcdSettings { all, ..EtcdSettings::default() })
+    }
+
     /// Adds the settings of a config file. Nested ones, such as certificates, are skipped.
     pub(super) fn add_config_file(&mut self, path: &str, text: &str) {
         let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with([' ', '#']));

@@ -38,7 +38,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The command that restarts the kubelet. Its pods keep running.
 const RESTART_KUBELET: [&str; 6] = ["systemctl", "--no-ask-password", "--no-block", "restart", "--", "kubelet.service"];
 /// The directory next to the manifests directory for manifests of stopped members.
-const PARKED: &str = "etcdsh-parked";
+pub(super) const PARKED: &str = "etcdsh-parked";
 /// The directory where kubelets keep pod logs.
 const POD_LOGS: &str = "/var/log/pods";
 /// The flag below which new flags are written. Every etcd that keeps its data has it.
@@ -211,6 +211,12 @@ impl HostDriver for StaticPodDriver {
         let test = ["-xdev", "-maxdepth", "12", "-type", "f", "-path", "*/usr/local/bin/etcd"];
         let done = self.site.machine.run_query(ctx, &[&["find"][..], &stores, &test].concat()).await?;
         Ok(done.stdout_text().lines().map(str::to_owned).collect())
+    }
+
+    async fn find_process_owner(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        // The kubelet would create the directory for root, too.
+        let manifest = self.read_manifest(ctx).await?;
+        Ok((manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser")).then(|| "0".to_owned()))
     }
 
     async fn etcd_version(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
@@ -714,7 +720,31 @@ struct PodSpec {
 struct PodContainer {
     command: Option<Vec<String>>,
     args: Option<Vec<String>>,
+    env: Option<Vec<PodVariable>>,
     volume_mounts: Option<Vec<VolumeMount>>,
+}
+
+#[derive(Deserialize)]
+struct PodVariable {
+    name: String,
+    value: Option<String>,
+}
+
+/// The command line and the environment of etcd's container.
+pub(super) struct EtcdContainer {
+    pub(super) words: Vec<String>,
+    pub(super) variables: Vec<(String, String)>,
+}
+
+/// Parses a manifest in any style of YAML, and expands `$(NAME)` as the kubelet does.
+pub(super) fn parse_etcd_container(manifest: &str) -> Option<EtcdContainer> {
+    let PodManifest { spec } = serde_saphyr::from_str(manifest).ok()?;
+    let PodContainer { command, args, env, .. } = spec.containers.into_iter().find(PodContainer::runs_etcd)?;
+    let variables: Vec<_> = env.into_iter().flatten().filter_map(|it| Some((it.name, it.value?))).collect();
+    let expand =
+        |word: String| variables.iter().fold(word, |word, (name, value)| word.replace(&format!("$({name})"), value));
+    let words = command.into_iter().chain(args).flatten().map(expand).collect();
+    Some(EtcdContainer { words, variables })
 }
 
 impl PodContainer {
@@ -759,14 +789,14 @@ struct ContainerMount {
 
 /// The volume mounts of the container that runs etcd.
 #[derive(Debug, Default)]
-struct EtcdMounts(Vec<ContainerMount>);
+pub(super) struct EtcdMounts(Vec<ContainerMount>);
 
 impl EtcdMounts {
     /// Parses the volume mounts in a manifest.
     ///
     /// # Errors
     /// The manifest is not a valid pod.
-    fn parse_manifest(manifest: &str) -> Result<Self, String> {
+    pub(super) fn parse_manifest(manifest: &str) -> Result<Self, String> {
         let PodManifest { spec } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
         let volumes = spec.volumes.unwrap_or_default();
         let etcd = spec.containers.iter().find(|container| container.runs_etcd()).or(spec.containers.first());
@@ -783,6 +813,11 @@ impl EtcdMounts {
             ContainerMount { at: PathBuf::from(&mount.mount_path), from, must_exist }
         };
         Ok(EtcdMounts(mounts.map(mount).collect()))
+    }
+
+    /// Returns each mount point with its path on the host.
+    pub(super) fn into_paths(self) -> Vec<(PathBuf, Option<PathBuf>)> {
+        self.0.into_iter().map(|mount| (mount.at, mount.from)).collect()
     }
 
     /// Returns whether the pod cannot start while this host directory is missing.

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use super::data_dirs::MemberDirs;
 use super::inspect::list_segments_after;
 use super::machine::HostMachine;
 use super::{HostError, MemberDriver};
@@ -46,17 +47,22 @@ pub struct StoredState {
     pub removed: Vec<MemberId>,
 }
 
+impl MemberDirs {
+    pub(super) async fn read_stored_state(&self, ctx: &CallContext<'_>) -> Result<StoredState> {
+        let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+        let from = format!("{}/member/snap/db", self.data);
+        let mut copy = PartialCopy::new(ctx, &self.machine, from, staged.path().join("db")).await?;
+        copy.read_database(ctx, read_state).await
+    }
+}
+
 impl MemberDriver {
     /// Reads the state of the member from its disk. The member should be stopped.
     ///
     /// # Errors
     /// The host cannot be queried, or the database is missing or corrupt.
     pub(crate) async fn read_stored_state(&self, ctx: &CallContext<'_>) -> Result<StoredState> {
-        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
-        let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
-        let from = format!("{}/member/snap/db", dirs.data);
-        let mut copy = PartialCopy::new(ctx, machine, from, staged.path().join("db")).await?;
-        copy.read_database(ctx, read_state).await
+        self.resolve_dirs(ctx).await?.read_stored_state(ctx).await
     }
 
     /// Lists the writes in the member's WAL that its database lacks, as [`wal::list_unapplied_writes`] does. After a kill, the last writes

@@ -28,7 +28,7 @@ use crate::wait::{WaitStatus, poll_until};
 
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,Result,ExecMainStatus";
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,Result,ExecMainStatus,User,DynamicUser";
 /// The command that makes systemd read changed units.
 const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 /// The property with the variables that are set in the unit itself.
@@ -190,6 +190,19 @@ impl HostDriver for SystemdDriver {
             .map(|program| (*program).to_owned())
             .into_iter()
             .collect())
+    }
+
+    async fn find_process_owner(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
+        let state = self.read_unit_state(ctx).await?;
+        let line = state.command_line();
+        if state.get("DynamicUser") == "yes" || !self.read_start_script(ctx, &line).await?.is_empty() {
+            return Ok(None);
+        }
+        Ok(match state.get("User") {
+            // Another program may switch to another user.
+            "" => line.first().is_some_and(|program| program.ends_with("/etcd")).then(|| "0".to_owned()),
+            user => Some(user.to_owned()),
+        })
     }
 
     async fn etcd_version(&self, ctx: &CallContext<'_>) -> Result<Option<String>> {
@@ -472,14 +485,14 @@ impl SystemdDriver {
 }
 
 /// The properties of a unit, as `systemctl show` prints them.
-struct UnitState {
+pub(super) struct UnitState {
     fields: Vec<(String, String)>,
     /// The path and content of each environment file, once they were read.
-    env_texts: Vec<(String, String)>,
+    pub(super) env_texts: Vec<(String, String)>,
 }
 
 impl UnitState {
-    fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         UnitState { fields: split_assignments(text.lines().map(str::trim_start)), env_texts: Vec::new() }
     }
 
@@ -487,16 +500,16 @@ impl UnitState {
         self.fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 
-    fn get(&self, name: &'static str) -> &str {
+    pub(super) fn get(&self, name: &'static str) -> &str {
         self.property_values(name).next().unwrap_or_default()
     }
 
-    fn main_pid(&self) -> &str {
+    pub(super) fn main_pid(&self) -> &str {
         Some(self.get("MainPID")).filter(|pid| *pid != "0").unwrap_or_default()
     }
 
     /// Returns the state of the process. A unit with a queued job counts as running: it may start at any time.
-    fn process_state(&self) -> HostProcessState {
+    pub(super) fn process_state(&self) -> HostProcessState {
         let is_queued = !["", "0"].contains(&self.get("Job"));
         match self.get("ActiveState") {
             "inactive" | "failed" if self.main_pid().is_empty() && !is_queued => HostProcessState::Stopped,
@@ -510,18 +523,18 @@ impl UnitState {
     }
 
     /// Returns the words of the command line in `ExecStart`.
-    fn command_line(&self) -> Vec<&str> {
+    pub(super) fn command_line(&self) -> Vec<&str> {
         let argv = self.get("ExecStart").split_once("argv[]=").map(|(_, rest)| rest).unwrap_or_default();
         argv.split_once(" ; ").map_or(argv, |(argv, _)| argv).split_whitespace().collect()
     }
 
     /// Returns the environment files in reading order.
-    fn env_files(&self) -> Vec<&str> {
+    pub(super) fn env_files(&self) -> Vec<&str> {
         self.property_values("EnvironmentFiles").filter_map(|file| file.split(" (").next()).collect()
     }
 
     /// Returns the bind mounts of the unit: the host path and the path that the process sees.
-    fn bind_paths(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn bind_paths(&self) -> impl Iterator<Item = (&str, &str)> {
         let bind = self
             .property_values("BindPaths")
             .chain(self.property_values("BindReadOnlyPaths"))
@@ -531,15 +544,19 @@ impl UnitState {
     }
 
     /// Returns the unit's own variables, which systemd shows with shell quotes, and those of its files. The last one of a name applies.
-    fn variables(&self) -> Vec<(String, String)> {
+    pub(super) fn variables(&self) -> Vec<(String, String)> {
         let own = shell_words::split(self.get(ENVIRONMENT)).unwrap_or_default();
         let in_files = self.env_texts.iter().flat_map(|(_, text)| parse_env_file(text));
         split_assignments(own.iter().map(String::as_str)).into_iter().chain(in_files).collect()
     }
 
-    /// Expands `$NAME` and `${NAME}` in the command line, as systemd and shells do. Unset variables are kept as they are.
     fn expand_command_line(&self) -> String {
-        let (line, variables) = (self.command_line().join(" "), self.variables());
+        self.expand_variables(&self.command_line().join(" "))
+    }
+
+    /// Expands `$NAME` and `${NAME}` in a command line, as systemd and shells do. Unset variables are kept as they are.
+    pub(super) fn expand_variables(&self, line: &str) -> String {
+        let variables = self.variables();
         let mut parts = line.split('$');
         let first = parts.next().unwrap_or_default().to_owned();
         parts.fold(first, |line, part| {
@@ -574,7 +591,7 @@ impl UnitState {
 }
 
 /// Returns the volumes of a container: the host path and the container path.
-fn parse_volumes<'w>(line: &[&'w str]) -> Vec<(&'w str, &'w str)> {
+pub(super) fn parse_volumes<'w>(line: &[&'w str]) -> Vec<(&'w str, &'w str)> {
     if !line.first().is_some_and(|program| is_container_engine(program)) {
         return Vec::new();
     }

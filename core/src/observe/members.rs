@@ -200,7 +200,7 @@ async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointRes
 #[error("separate etcd processes have the same member ID, {id}, so they are not one cluster: {endpoints}")]
 #[info(code = "cluster_mismatch")]
 #[help(
-    "each one was probably first started on its own, with the same settings, and has its own data. With `hosts` in the profile, \
+    "each one was probably first started on its own, with the same settings, and has its own data. With `hosts` from `profile init`, \
      `cluster recover --dry-run` shows what each one holds, and how to join them"
 )]
 struct SharedMemberId {

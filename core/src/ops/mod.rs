@@ -23,6 +23,7 @@ pub(crate) mod maintain;
 pub(crate) mod member;
 pub(crate) mod prelude;
 pub(crate) mod profile;
+pub(crate) mod profile_init;
 pub(crate) mod put;
 pub(crate) mod record;
 pub(crate) mod recover;

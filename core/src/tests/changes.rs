@@ -327,7 +327,7 @@ fn errors_of_steps_have_codes() {
       because: 5s
       help: `--allow not_restarted` `--wait`
     no_host: infra2
-      help: `--profile` `hosts`
+      help: `--profile` `hosts` `profile init`
     member_ended: 0 74 infra2
       help:
     member_ended: infra2

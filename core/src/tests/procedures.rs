@@ -237,13 +237,13 @@ fn change_without_host_access_is_refused() {
     ];
     insta::assert_snapshot!(format_errors(errors), @r#"
     no_host: no host driver is configured for infra2
-      help: add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
+      help: write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
     member_not_found (member): no member is named "infra5"; the members are infra1 (1), infra2 (2)
       help: specify a member by name, hex ID or URL; if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`
     invalid_argument (name): the argument name is required, because 7 has never started and has no name
       help: pass the name of the new member with `--name`
     no_host: no host driver is configured for infra2
-      help: add the member under `hosts` in the profile, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
+      help: write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
     member_not_found (members): no member is named "infra9"; the members are infra1 (1), infra2 (2)
       help: specify a member by name, hex ID or URL
     invalid_argument (members): the argument members includes no member that has started

@@ -181,7 +181,8 @@ const VALUE_NAMES: &[(&str, &[&str])] = &[
     ("SHA256", &["tls_pin"]),
     ("TOKEN", &["initial_cluster_token"]),
     ("URL,…", &["endpoints", "peer_urls", "initial_advertise_peer_urls"]),
-    ("USER", &["run_as"]),
+    ("USER", &["run_as", "ssh_user"]),
+    ("USER@HOST,…", &["ssh"]),
     ("VERSION", &["target_version", "expect_version"]),
     ("VERSION|PATH", &["etcd"]),
 ];

@@ -137,7 +137,7 @@ fn list_rows(
 ) -> Option<FoundNames> {
     let session = cluster.session();
     let result = session.driver().ok()?.run_call(OperationCall {
-        source: Some(source),
+        source: Some(source.without_discovery()),
         ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.dirs)
     });
     let Ok(OperationOutput::Value(Value::List(rows))) = result else { return None };

@@ -204,6 +204,7 @@ impl ScriptSession {
         let has_profile = settings.get("profile").is_some() || selects_multiple_clusters(&settings);
         let env = |name: &str| if has_profile && name == profile::PASSWORD { (self.setup.env)(name) } else { None };
         DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.dirs)
+            .map(DataSource::without_discovery)
     }
 }
 

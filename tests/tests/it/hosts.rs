@@ -4,6 +4,7 @@ mod blocking_host;
 mod commands;
 mod container_units;
 mod cut_off_kubelet;
+mod discovery;
 mod hosted_cluster;
 mod interrupted;
 mod kubelet;

@@ -28,7 +28,12 @@ fn directory() -> ScriptDir {
 impl ScriptDir {
     fn etcdsh(&self, args: &[&str]) -> Command {
         let mut command = Command::new(find_program("etcdsh"));
-        command.args(args).env_clear().env("HOME", self.0.path()).current_dir(self.0.path());
+        command
+            .args(args)
+            .env_clear()
+            .env("ETCDSH_DISCOVERY", "off")
+            .env("HOME", self.0.path())
+            .current_dir(self.0.path());
         command
     }
 

@@ -9,4 +9,6 @@ mod error_codes;
 mod error_page;
 mod invalid_answers;
 mod layers;
+mod manual;
 mod messages;
+mod profile_edit;

@@ -355,7 +355,7 @@ fn missing_setting(name: &str, help: &str) -> BadArgument {
 }
 
 /// Checks an SSH destination. It becomes one argument of ssh, where a leading dash would make it a flag.
-fn check_ssh_destination(host: String) -> Result<String, BadArgument> {
+pub fn check_ssh_destination(host: String) -> Result<String, BadArgument> {
     let odd = |letter: char| letter.is_whitespace() || letter.is_control() || matches!(letter, '\'' | '"' | '\\' | '`');
     if host.is_empty() || host.starts_with('-') || host.contains(odd) {
         let help = "set host to user@host, a host name, or a name from the SSH configuration";

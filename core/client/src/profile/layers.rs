@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use unicode_normalization::UnicodeNormalization;
 
 use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
-use super::summary::{SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
+use super::summary::{FLAG_SOURCE, SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
 use super::{
     ConnectionSettings, DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, DnsDiscovery, Profile, SecretText, TlsSettings,
     UserCredentials, hosts,
@@ -90,7 +90,11 @@ impl<'a> KnownProfiles<'a> {
     }
 }
 
-fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], dirs: &CallerDirs) -> Result<Profile> {
+pub(super) fn resolve_with_files(
+    layers: SettingLayers<'_>,
+    files: &[(PathBuf, Record)],
+    dirs: &CallerDirs,
+) -> Result<Profile> {
     let (mut merged, mut name, mut switches) = (Record::new(), None, TransportSwitches::default());
     let mut sources = SettingSources::default();
     let shell = layers.shell.unwrap_or_default();
@@ -140,6 +144,14 @@ fn resolve_with_files(layers: SettingLayers<'_>, files: &[(PathBuf, Record)], di
     sources.add_new(&merged, |_| (format!("the variable {PASSWORD}"), SettingOrigin::Caller));
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
+    // A cluster with authentication needs `--user`. Credentials from elsewhere are meant for the default endpoint.
+    let has_user_flag = settings.iter().any(|setting| setting.name == "user" && setting.is_flag());
+    let is_general = |name: &str| match name {
+        "timeout" | "connect_timeout" | "allow_plaintext_credentials" => true,
+        "user" | "password" | "password_file" => has_user_flag,
+        _ => INHERITED_SETTINGS.contains(&name),
+    };
+    profile.allows_discovery = !profile.tls.is_set() && settings.iter().all(|setting| is_general(&setting.name));
     profile.settings = complete_settings(settings, &profile);
     profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles").0, dirs);
     Ok(profile)
@@ -203,7 +215,7 @@ impl SettingLayer<'_> {
             SettingLayer::Flags | SettingLayer::Environment | SettingLayer::Shell => SettingOrigin::Caller,
             SettingLayer::File(_) | SettingLayer::Profile(_) => SettingOrigin::Stored,
         };
-        (self.describe_source(Some(setting)).unwrap_or_else(|| "a flag".to_owned()), origin)
+        (self.describe_source(Some(setting)).unwrap_or_else(|| FLAG_SOURCE.to_owned()), origin)
     }
 
     /// Describes the source of a setting; `None` for a flag.
@@ -278,6 +290,10 @@ pub(super) fn read_file(path: &Path) -> Result<Record> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Record::new()),
         Err(source) => return Err(ProfileError::Unreadable { path: path.to_owned(), source }.into()),
     };
+    parse_file(path, &text)
+}
+
+pub(super) fn parse_file(path: &Path, text: &str) -> Result<Record> {
     // The parser's full message quotes the line, which may contain a password. Only the line number is reported.
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().lines().count().max(1));
@@ -690,7 +706,7 @@ pub enum ProfileError {
     #[help(if let Some(near) = suggestion, "did you mean {near}?")]
     #[help(
         if known.is_empty(),
-        "there are no profiles yet; `sandbox start` creates one; add others to {} as [profiles.NAME]", file.display()
+        "there are no profiles yet; `profile init` or `sandbox start` creates one; add others to {} as [profiles.NAME]", file.display()
     )]
     #[help("the profiles are {known}; add others to {} as [profiles.NAME]", file.display())]
     ProfileNotFound { name: String, suggestion: Option<String>, known: String, file: PathBuf },

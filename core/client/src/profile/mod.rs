@@ -3,6 +3,7 @@
 
 mod backups;
 mod discovery;
+mod edit;
 mod hosts;
 mod layers;
 mod summary;
@@ -15,7 +16,11 @@ pub use backups::{
     AddressingStyle, CredentialSource, ObjectStorageSettings, find_identity_files, find_object_storage_settings,
 };
 pub use discovery::discover_endpoints;
-pub use hosts::{CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager};
+pub use edit::{EditedConfig, HostDraft, ProfileDraft, SettingList, create_private_file};
+pub use hosts::{
+    CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager,
+    check_ssh_destination,
+};
 pub use layers::{
     KnownProfiles, PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, normalize_name,
     profile_names, read_config_files, resolve_profile,
@@ -164,6 +169,8 @@ pub struct Profile {
     pub connect_timeout: Duration,
     /// No layer named an endpoint, so 127.0.0.1:2379 is used.
     pub assumed: bool,
+    /// No setting describes a cluster, so the etcd of this host may take the place of the default endpoint.
+    pub allows_discovery: bool,
     /// Access to the members' hosts, if configured.
     pub hosts: Option<HostsConfig>,
     /// Backup location of the cluster.
@@ -209,6 +216,7 @@ impl Default for Profile {
             timeout: DEFAULT_TIMEOUT,
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             assumed: false,
+            allows_discovery: false,
             hosts: None,
             backups: None,
             backups_also: Vec::new(),
@@ -229,6 +237,11 @@ impl Profile {
     pub fn display_name(&self) -> String {
         let domain = self.discovery.as_ref().map(|discovery| discovery.domain.clone());
         self.name.clone().or(domain).or_else(|| Some(self.endpoints.first()?.to_address())).unwrap_or_default()
+    }
+
+    /// Returns the value of a setting that the call has as a flag.
+    pub fn find_flag(&self, name: &str) -> Option<&str> {
+        self.settings.iter().find(|setting| setting.name == name && setting.is_flag()).map(|setting| &*setting.value)
     }
 
     /// Checks that the user has a password.

@@ -88,6 +88,15 @@ pub struct EffectiveSetting {
     pub origin: SettingOrigin,
 }
 
+/// The source of a setting that is a flag.
+pub(super) const FLAG_SOURCE: &str = "a flag";
+
+impl EffectiveSetting {
+    pub fn is_flag(&self) -> bool {
+        self.source == FLAG_SOURCE
+    }
+}
+
 /// The kind of source of a setting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SettingOrigin {

@@ -74,6 +74,17 @@ impl CertificateFacts {
         })
     }
 
+    /// Reads the valid certificates of a PEM file.
+    pub fn parse_pem(text: &str) -> Vec<Self> {
+        CertificateDer::pem_slice_iter(text.as_bytes()).map_while(|der| Self::from_der(&der.ok()?)).collect()
+    }
+
+    /// Returns whether its extended key usage, if it has one, allows a client to present it.
+    pub fn is_for_clients(&self) -> bool {
+        let Ok((_, parsed)) = X509Certificate::from_der(&self.der) else { return false };
+        parsed.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.client_auth || it.value.any))
+    }
+
     /// Returns the common name, which etcd takes for the name of a user.
     pub(super) fn common_name(&self) -> Option<String> {
         let (_, parsed) = X509Certificate::from_der(&self.der).ok()?;

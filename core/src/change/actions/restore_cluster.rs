@@ -479,7 +479,7 @@ pub(crate) enum RestoreObstacle {
     #[error("no host driver is configured for {member}")]
     #[info(code = "no_host", member)]
     #[help(
-        "add the member under `hosts` in the profile. The `hosts` of a default profile apply only to its own \
+        "write `hosts` with `profile init`. The `hosts` of a default profile apply only to its own \
          endpoints, so select the profile by name. Alternatively, omit the member from `--initial-cluster`, or create \
          the data directories with `--data-dirs` and copy them yourself"
     )]

@@ -4,7 +4,7 @@ use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberSta
 use crate::rpc::AlarmKind;
 use crate::units::quote_argument;
 
-pub(crate) const CONFIGURE_HOSTS: &str = "configure `hosts` in the profile, and run `cluster recover`";
+pub(crate) const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init`, and run `cluster recover`";
 
 /// Lists the steps that bring back a quorum, with the data of `source` if the operator has chosen one.
 pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Vec<String> {

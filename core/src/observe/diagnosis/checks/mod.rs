@@ -66,7 +66,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let and_settings = if responding.iter().any(|(_, known)| lacks_settings(known)) { ", settings" } else { "" };
         let message =
             format!("free disk space{and_settings} and memory were not checked: the profile configures no hosts");
-        add(message, "configure `hosts` in the profile");
+        add(message, "write `hosts` with `profile init`");
     }
     let remedy = "run the command on a host that can reach these ports, such as the host of a member";
     if let Some(missing) = describe_problems(&responding, |known| known.client_port.as_ref()?.as_ref().err()) {

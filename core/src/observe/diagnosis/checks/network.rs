@@ -55,11 +55,11 @@ pub(crate) fn diagnose_no_response(error: &crate::Error, has_queried_all: bool) 
         let remedy = match error.code() {
             codes::TIMEOUT => {
                 "the members may be running: etcd accepts connections and stays silent until it has a quorum. Read their logs, and check \
-                 that they reach each other at their peer URLs; with `hosts` in the profile, `cluster recover --dry-run` does that"
+                 that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
             }
             _ => {
                 "check the endpoints with `profile show`, and each disk with `snapshot verify DATA_DIR`, and start the members whose \
-                 data is usable; with `hosts` in the profile, `cluster recover` does that"
+                 data is usable; with `hosts` from `profile init`, `cluster recover` does that"
             }
         };
         return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);

@@ -456,8 +456,8 @@ fn check_leftovers(
              these members could not be checked: {unread}"
         );
         let remedy = "on each member's host, run `snapshot verify DATA_DIR`, or \
-                      `etcdutl check v2store --data-dir DATA_DIR` from etcd 3.5.32 or later; or add `hosts` to the \
-                      profile";
+                      `etcdutl check v2store --data-dir DATA_DIR` from etcd 3.5.32 or later; or write `hosts` with \
+                      `profile init`";
         VersionFinding::new(ReleaseSeverity::Warning, "check_v2store", message, remedy).with_source(V2_STORE)
     } else {
         let message = format!(

@@ -711,7 +711,7 @@ mod tests {
           help: /data/member
         no_host:
           because: infra1
-          help: `--data-dirs` `--initial-cluster-token again` `--initial-cluster` `hosts`
+          help: `--data-dirs` `--initial-cluster-token again` `--initial-cluster` `hosts` `profile init`
         interrupted:
           because:
           help: `--initial-cluster-token again`

@@ -1,0 +1,189 @@
+//! Writes a profile into `config.toml`. The file is edited as text, so that everything else in it stays as it is.
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value as Toml};
+
+use super::layers::{parse_file, resolve_with_files};
+use super::{Profile, ProfileError, SettingLayers, normalize_name};
+use crate::caller_dirs::CallerDirs;
+use crate::error::{ErrorInfo, Result};
+use crate::file::{FileWriteError, NewFile};
+use crate::text_file::decode_text;
+use crate::value::Value;
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot add a profile to {}, because its profiles are not written as tables", .0.display())]
+#[info(code = "invalid_config")]
+#[help("write each profile in that file under its own heading, [profiles.NAME]")]
+struct ProfilesNotTables(PathBuf);
+
+/// Settings in the order in which they are written.
+pub type SettingList = Vec<(&'static str, Toml)>;
+
+/// The entry of one member under `hosts`.
+pub struct HostDraft {
+    pub member: String,
+    pub comment: Option<&'static str>,
+    pub settings: SettingList,
+}
+
+/// The settings to write. The other settings of an existing profile stay.
+pub struct ProfileDraft {
+    pub name: String,
+    pub is_default: bool,
+    pub settings: SettingList,
+    pub hosts: Vec<HostDraft>,
+}
+
+impl ProfileDraft {
+    /// Returns the profile as a file of its own.
+    pub fn to_text(&self) -> String {
+        self.insert_into("")
+    }
+
+    /// Returns the file with this profile, without writing it.
+    ///
+    /// # Errors
+    /// The file cannot be read or extended.
+    pub fn edit_file(&self, path: &Path) -> Result<EditedConfig> {
+        let unreadable = |source| ProfileError::Unreadable { path: path.to_owned(), source };
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(unreadable)?,
+        };
+        let old = decode_text(&bytes).map_err(unreadable)?;
+        parse_file(path, &old)?;
+        let text = self.insert_into(&old);
+        text.parse::<Table>().map_err(|_| ProfilesNotTables(path.to_owned()))?;
+        let text = if bytes.contains(&b'\r') { text.replace('\n', "\r\n") } else { text };
+        Ok(EditedConfig { path: path.to_owned(), name: self.name.clone(), text })
+    }
+
+    fn replaces(&self, setting: &str) -> bool {
+        self.settings.iter().any(|(name, _)| *name == setting)
+            || setting.starts_with("discovery_srv")
+            || (setting == "hosts" && !self.hosts.is_empty())
+    }
+
+    /// Returns the profile's name as a text spells it, and its settings there.
+    fn find_own(&self, text: &str) -> Option<(String, Table)> {
+        let Toml::Table(profiles) = text.parse::<Table>().ok()?.remove("profiles")? else { return None };
+        let (name, settings) = profiles.into_iter().find(|(name, _)| normalize_name(name) == self.name)?;
+        Some((name, settings.as_table().cloned().unwrap_or_default()))
+    }
+
+    fn insert_into(&self, old: &str) -> String {
+        let (name, mut kept) = self.find_own(old).unwrap_or_else(|| (self.name.clone(), Table::new()));
+        let (table, statements) = (format!("profiles.{}", format_key(&name)), split_statements(old));
+        let is_heading = |statement: &str| statement.trim_start().starts_with('[');
+        let is_own_heading = |it: &str| is_heading(it) && self.find_own(it).is_some_and(|(_, own)| own.is_empty());
+        let has_heading = statements.iter().any(|statement| is_own_heading(statement));
+        let mut text = if self.is_default { format!("profile = {}\n", Toml::from(name)) } else { String::new() };
+        let mut heading = "";
+        for statement in &statements {
+            let own = if is_heading(statement) {
+                heading = statement;
+                self.find_own(statement)
+            } else if statement.trim().is_empty() || statement.trim_start().starts_with('#') {
+                None
+            } else {
+                self.find_own(&format!("{heading}{statement}"))
+            };
+            // An inline table of all profiles must not be lost. It cannot be extended, which the caller reports.
+            let has_all = heading.is_empty() && statement.split('=').next().is_some_and(|key| !key.contains('.'));
+            if has_all || own.is_none_or(|(_, own)| has_heading && !own.keys().any(|key| self.replaces(key))) {
+                text += statement;
+            }
+            if is_own_heading(statement) {
+                text += &format_settings(&self.settings);
+            }
+        }
+        if !has_heading {
+            kept.retain(|key, _| !self.replaces(key));
+            let settings = format_settings(&self.settings) + &format_settings(&Vec::from_iter(kept));
+            append_table(&mut text, &format!("[{table}]\n{settings}"));
+        }
+        for HostDraft { member, comment, settings } in &self.hosts {
+            let comment = comment.map(|comment| format!(" # {comment}")).unwrap_or_default();
+            let heading = format!("[{table}.hosts.members.{}]{comment}\n", format_key(member));
+            append_table(&mut text, &(heading + &format_settings(settings)));
+        }
+        text
+    }
+}
+
+/// Splits valid TOML into headings, settings, comments and blank lines. A setting may have several lines.
+fn split_statements(text: &str) -> Vec<String> {
+    let (mut statements, mut open) = (Vec::new(), String::new());
+    for line in text.lines() {
+        open.extend([line, "\n"]);
+        if open.parse::<Table>().is_ok() {
+            statements.push(std::mem::take(&mut open));
+        }
+    }
+    statements
+}
+
+fn append_table(text: &mut String, table: &str) {
+    text.truncate(text.trim_end_matches('\n').len());
+    text.extend([if text.is_empty() { "" } else { "\n\n" }, table]);
+}
+
+fn format_key(key: &str) -> String {
+    Table::from_iter([(key.to_owned(), Toml::from(0))]).to_string().trim_end_matches(" = 0\n").to_owned()
+}
+
+fn format_settings(settings: &[(impl AsRef<str>, Toml)]) -> String {
+    settings.iter().map(|(name, value)| format!("{} = {value}\n", format_key(name.as_ref()))).collect()
+}
+
+/// The new text of a configuration file.
+pub struct EditedConfig {
+    path: PathBuf,
+    name: String,
+    text: String,
+}
+
+impl EditedConfig {
+    /// Reads the profile as a later call will.
+    ///
+    /// # Errors
+    /// A setting is invalid.
+    pub fn resolve_profile(&self, dirs: &CallerDirs) -> Result<Profile> {
+        let flags = [("profile", Value::from(self.name.as_str()))].into_iter().collect();
+        let layers = SettingLayers { flags, env: &|name| dirs.variables.read_exactly(name), shell: None };
+        resolve_with_files(layers, &[(self.path.clone(), parse_file(&self.path, &self.text)?)], dirs)
+    }
+
+    /// Replaces the file atomically. Its owner and mode stay, and so does a link to it.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save(&self) -> Result<()> {
+        let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
+        let mut file = create_private_file(&path, &self.text)?;
+        if let Ok(old) = path.metadata() {
+            chown(file.part_path(), Some(old.uid()), Some(old.gid()))
+                .and_then(|()| fs::set_permissions(file.part_path(), old.permissions()))
+                .map_err(|source| FileWriteError::from_io("write", &path, source))?;
+        }
+        file.finish()
+    }
+}
+
+/// Prepares a file with mode 0600, and creates its directory.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn create_private_file(path: &Path, text: &str) -> Result<NewFile> {
+    let directory = path.parent().unwrap_or(path);
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|source| FileWriteError::from_io("create", directory, source))?;
+    let mut file = NewFile::create(path, true)?;
+    file.write(text.as_bytes())?;
+    Ok(file)
+}

@@ -1,0 +1,151 @@
+//! Turns what was found of each member into its entry under `hosts` and its row in the report, and tests that entry.
+
+use super::survey::{ClusterSurvey, ExaminedEtcd, HostFinding};
+use crate::endpoint::{Endpoint, parse_peer_urls};
+use crate::host::discovery::{EtcdStarter, FoundEtcd, list_routable};
+use crate::host::{DataOwner, MemberDriver};
+use crate::ops::prelude::*;
+use crate::profile::{HostDraft, Profile, SettingList};
+
+choice! {
+    /// The result of examining a member's host.
+    pub enum HostCheck {
+        /// The entry under `hosts` was read from the host, and works.
+        Verified = "verified",
+        /// The host could not be examined. Its entry assumes the layout of the first node.
+        Unreachable = "unreachable",
+        /// The etcd on the host belongs to another cluster.
+        OtherCluster = "other_cluster",
+        /// No host driver can start and stop this etcd.
+        Unmanaged = "unmanaged",
+        /// The member was not found on the host, or its entry does not work.
+        Failed = "failed",
+    }
+}
+
+record! {
+    /// A member and its host.
+    pub struct InitMemberRow {
+        /// Name of the member.
+        name: String,
+        /// Client URL of the member; null if none can be used from this host.
+        endpoint: Option<Endpoint>,
+        /// SSH destination of its host; null for this host.
+        host: Option<String>,
+        /// Result of examining the host.
+        state: HostCheck,
+        /// What needs attention; null if nothing does.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        error: Option<String>,
+    }
+}
+
+/// Returns the row of a member, and its entry if it gets one.
+pub(super) fn describe_member(
+    survey: &ClusterSurvey,
+    first: &FoundEtcd,
+    (member, finding): &(Member, HostFinding),
+) -> (InitMemberRow, Option<HostDraft>) {
+    let endpoint = list_routable(&member.client_urls).next();
+    let mut row =
+        InitMemberRow { name: member.display_name(), endpoint, host: None, state: HostCheck::Unmanaged, error: None };
+    let mut entry = None;
+    match finding {
+        HostFinding::Skipped => {}
+        HostFinding::Missing { host, problem } => {
+            row = InitMemberRow { host: host.clone(), state: HostCheck::Failed, error: Some(problem.clone()), ..row };
+        }
+        HostFinding::Foreign { host, name } => {
+            let error = Some(format!("its host runs {name}, a member of another cluster, so the profile omits it"));
+            row = InitMemberRow {
+                endpoint: None,
+                host: Some(host.clone()),
+                state: HostCheck::OtherCluster,
+                error,
+                ..row
+            };
+        }
+        HostFinding::Unreachable { host, problem } => {
+            let error = Some(problem.clone());
+            row = InitMemberRow { host: Some(host.clone()), state: HostCheck::Unreachable, error, ..row };
+            let needs_sudo = host.rsplit_once('@').map_or(first.needs_sudo(), |(user, _)| user != "root");
+            let comment = Some("not verified: the host was unreachable");
+            let settings = list_settings(first, member, Some(host), needs_sudo).filter(|_| member.has_started());
+            entry = settings.map(|settings| HostDraft { member: member.name.clone(), comment, settings });
+        }
+        HostFinding::Found(found) => entry = describe_found(survey, member, found, &mut row),
+    }
+    let namesakes = survey.members.iter().filter(|(other, _)| member.has_started() && other.name == member.name);
+    if namesakes.count() > 1 && entry.take().is_some() {
+        row.state = HostCheck::Failed;
+        row.error = Some("several members have this name; give each its own --name".to_owned());
+    }
+    (row, entry)
+}
+
+fn describe_found(
+    survey: &ClusterSurvey,
+    member: &Member,
+    ExaminedEtcd { etcd, endpoint, known }: &ExaminedEtcd,
+    row: &mut InitMemberRow,
+) -> Option<HostDraft> {
+    let name = if member.has_started() { &member.name } else { etcd.name() };
+    row.name = escape_word(name);
+    row.host = etcd.ssh_destination().map(str::to_owned);
+    row.endpoint.clone_from(endpoint);
+    let settings = list_settings(etcd, member, etcd.ssh_destination(), etcd.needs_sudo());
+    if let Some(other) = known.as_ref().filter(|known| Some(known.cluster_id) != survey.cluster_id) {
+        row.state = HostCheck::OtherCluster;
+        let problem = format!("its etcd belongs to another cluster, {}", other.cluster_id);
+        // `cluster recover` needs the host of a member that has bootstrapped a cluster after losing its data.
+        let is_ours = |it: &Member| survey.members.iter().any(|(own, _)| own.peer_urls == it.peer_urls);
+        if etcd.name() != name || !other.members.iter().all(is_ours) {
+            row.endpoint = None;
+            row.error = Some(format!("{problem}, so the profile omits it"));
+            return None;
+        }
+        row.error = Some(format!("{problem}, as after a start without data; see `cluster recover --dry-run`"));
+    } else if settings.is_some() {
+        row.state = HostCheck::Verified;
+    } else if let EtcdStarter::Caller { .. } = etcd.starter {
+        row.error = Some("no unit or static pod starts it; add it under `hosts` with the command driver".to_owned());
+    } else if etcd.starter != EtcdStarter::K3s {
+        row.state = HostCheck::Failed;
+        row.error = Some("its data directory is not mounted from the host".to_owned());
+    }
+    Some(HostDraft { member: name.to_owned(), comment: None, settings: settings? })
+}
+
+fn list_settings(etcd: &FoundEtcd, member: &Member, host: Option<&str>, needs_sudo: bool) -> Option<SettingList> {
+    let driver = match &etcd.starter {
+        EtcdStarter::Unit { unit, env_file } => {
+            [("driver", Some("systemd")), ("unit", Some(unit)), ("env_file", env_file.as_deref())]
+        }
+        EtcdStarter::StaticPod { manifest, file_check } => {
+            [("driver", Some("static_pod")), ("manifest", Some(manifest)), ("file_check", file_check.as_deref())]
+        }
+        EtcdStarter::K3s | EtcdStarter::Caller { .. } => return None,
+    };
+    let dirs = [("data_dir", Some(etcd.data_dir.as_deref()?)), ("wal_dir", etcd.wal_dir.as_deref())];
+    let texts = [("host", host)].into_iter().chain(driver).chain(dirs);
+    let mut settings: SettingList = texts.filter_map(|(name, text)| Some((name, text?.into()))).collect();
+    settings.extend(parse_peer_urls(&member.peer_urls).map(|urls| ("peer_urls", urls.into())));
+    settings.extend(needs_sudo.then(|| ("sudo", true.into())));
+    Some(settings)
+}
+
+/// Tries the driver that the profile now has for a member.
+pub(super) async fn test_host(ctx: &CallContext<'_>, profile: &Profile, row: &mut InitMemberRow) -> Result<()> {
+    let driver = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &row.name)?;
+    let Some(driver) = driver.filter(|_| row.state == HostCheck::Verified) else { return Ok(()) };
+    match driver.check_profile_dirs(ctx).await.and(driver.inspect_member(ctx).await).map(|view| view.data) {
+        Ok(DataOwner::Member { .. }) => {}
+        Ok(DataOwner::None) => row.error = Some("the member has no data".to_owned()),
+        Ok(DataOwner::Unknown(why)) => row.error = Some(format!("its data cannot be read: {why}")),
+        Err(error) => {
+            row.state = HostCheck::Failed;
+            row.error = Some(crate::data_source::ClusterFailure::from_error(&error).message);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,253 @@
+//! The operation `profile init`.
+
+mod members;
+mod survey;
+mod target;
+mod tls_files;
+
+use futures_util::future::{join_all, try_join_all};
+
+use super::prelude::*;
+use crate::codes;
+use crate::data_source::ClusterFailure;
+use crate::host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, is_enabled};
+use crate::observe::unreachable_cluster::is_no_response;
+use crate::profile::{Profile, ProfileDraft, SettingList, check_ssh_destination};
+use members::{HostCheck, InitMemberRow, describe_member, test_host};
+use survey::{ClusterSurvey, MemberSearch, ask_endpoint};
+use target::{ProfileTarget, list_flag_settings};
+use tls_files::ProfileTls;
+
+args! {
+    pub struct Args(
+        /// Name of the profile; by default local, or the host in `--ssh`.
+        name: Option<String>,
+    ) {
+        /// Node to examine instead of this host, as USER@HOST. Name further nodes if ssh cannot reach them at the
+        /// hosts of their peer URLs.
+        ssh: Vec<String>,
+        /// User for ssh on the other members' hosts; by default the one in `--ssh`, or in the SSH configuration.
+        ssh_user: Option<String>,
+        /// The etcd to use if the node has several: its member name, unit, manifest or process ID.
+        member: Option<String>,
+        /// With `--ssh`, copy a client certificate and its private key to this host.
+        copy_key: bool,
+        /// Write the cluster ID into the profile, so that other clusters are refused. A restore changes the ID.
+        pin_cluster_id: bool,
+        /// Replace the endpoints, TLS files and hosts of an existing profile. Its other settings stay.
+        force: bool,
+        /// Show the profile without writing it.
+        dry_run: bool,
+    }
+}
+
+record! {
+    /// A new profile, and the result of testing it.
+    pub struct ProfileInitReport {
+        /// What was written, and what to do next.
+        #[serde(serialize_with = "crate::value::serialize_message")]
+        summary: String,
+        /// False if the profile is incomplete or was rejected. A cluster that is down does not make it false.
+        #[role(Verdict)]
+        ok: bool,
+        /// Name of the profile.
+        #[role(Detail)]
+        name: String,
+        /// Configuration file of the profile.
+        #[role(Detail)]
+        file: PathBuf,
+        /// The profile as TOML; null unless this is a dry run.
+        value: Option<String>,
+        /// The members and their hosts.
+        members: Vec<InitMemberRow>,
+    }
+}
+
+pub(crate) struct ProfileInit;
+
+impl Operation for ProfileInit {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "profile init",
+        summary: "Write a profile for the etcd on this host, or on a node reached with ssh.",
+        details: "The command finds etcd's unit, static pod or process, and writes the endpoints, the TLS files and \
+                  `hosts` to config.toml. It logs in to the host of each other member with ssh, and then tests the \
+                  profile. The cluster may be down, and nothing on its hosts is changed.\n\n\
+                  The first profile becomes the default. Connection flags such as `--cert` or `--user` are written \
+                  to the profile, but a password is not.",
+        search: &["config", "setup", "discover", "kubeadm", "k3s", "rke2", "kubespray", "hosts"],
+        target: OperationTarget::Settings(&[]),
+        examples: &[
+            example!("Write a profile on an etcd node"),
+            example!("Show the profile without writing it", dry_run = true),
+            example!("Write a profile on a workstation", name = "prod", ssh = &["root@node1"], copy_key = true),
+        ],
+        ..changes(Capability::Files)
+    };
+    type Args = Args;
+    type Report = ProfileInitReport;
+
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ProfileInitReport> {
+        // The files are written without a pause, so Ctrl-C cannot come between them.
+        ctx.run_cancellable(Box::pin(init_profile(ctx, &args))).await
+    }
+}
+
+async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitReport> {
+    let caller = ctx.require_settings()?;
+    let target = ProfileTarget::choose(ctx, args)?;
+    let nodes = examine_nodes(ctx, args).await?;
+    let first = nodes.first().ok_or(DiscoveryError::Disabled)?.choose(args.member.as_deref())?;
+    let mut connection = target.build_connection(ctx, args)?;
+    let directory = target.file.with_file_name(format!("{}.tls", target.name));
+    let tls = ProfileTls::prepare(ctx, args, first, connection.tls, &directory).await?;
+    connection.tls = tls.current.clone();
+    let login = args.ssh.first().and_then(|host| Some(host.trim_start_matches("ssh://").rsplit_once('@')?.0));
+    let ssh_user = args.ssh_user.as_deref().or(login);
+    let survey = MemberSearch { ctx, nodes: &nodes, first, ssh_user, connection: &connection }.survey_cluster().await?;
+
+    let (mut members, hosts): (Vec<_>, Vec<_>) =
+        survey.members.iter().map(|member| describe_member(&survey, first, member)).unzip();
+    let is_omitted = members.iter().zip(&hosts).any(|(row, it)| row.state == HostCheck::OtherCluster && it.is_none());
+    let mut settings = list_cluster_settings(caller, args, first, &survey, &members)?;
+    settings.extend(tls.settings.clone());
+    let hosts = hosts.into_iter().flatten().collect();
+    let mut draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, hosts };
+
+    let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
+    try_join_all(members.iter_mut().map(|row| test_host(ctx, &profile, row))).await?;
+    if !args.ssh.is_empty() {
+        profile.tls = connection.tls;
+    }
+    if connection.user.is_some() && profile.lacks_password {
+        profile = Profile { user: connection.user, lacks_password: false, ..profile };
+        ctx.warn(
+            "the password is not written to the profile; set ETCDCTL_PASSWORD, or use `--password-file`".to_owned(),
+        );
+    }
+    let connected = match tls.lacks_key {
+        true if args.copy_key => Ok("a dry run copies no key, so the connection was not tested".to_owned()),
+        true => Err("etcd requires a client certificate: repeat the command with `--force`, and with `--copy-key` or \
+                     your own `--cert` and `--key`"
+            .to_owned()),
+        false => test_connection(&profile, survey.cluster_id, &members).await,
+    };
+
+    // The file may have changed while the hosts were examined.
+    let target = ProfileTarget::choose(ctx, args)?;
+    draft.is_default = target.is_first;
+    if !args.dry_run {
+        let edited = draft.edit_file(&target.file)?;
+        tls.save_copies()?;
+        edited.save()?;
+        target.warn_of_hidden_settings(ctx, caller);
+    }
+    let is_incomplete = |row: &InitMemberRow| matches!(row.state, HostCheck::Unreachable | HostCheck::Failed);
+    let ok = connected.is_ok() && !is_omitted && !members.iter().any(is_incomplete);
+    let place = format!("the profile {} to {}", target.name, target.file.display());
+    let written = match args.dry_run {
+        true if target.exists && !args.force => format!("dry run: only `--force` would write {place}"),
+        true => format!("dry run: would write {place}"),
+        false => format!("wrote {place}; {}", target.describe_use(caller)),
+    };
+    let lines =
+        [written, connected.unwrap_or_else(|problem| problem)].into_iter().chain(list_advice(first, &survey, &members));
+    let summary = lines.collect::<Vec<_>>().join("\n");
+    let value = args.dry_run.then(|| draft.to_text());
+    Ok(ProfileInitReport { summary, ok, name: target.name, file: target.file, value, members })
+}
+
+/// Examines the nodes in `--ssh`, or else this host if that is allowed.
+async fn examine_nodes(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<NodeEtcds>> {
+    let hosts: Vec<_> = args.ssh.iter().flat_map(|hosts| hosts.split(',')).collect();
+    let named = hosts.iter().map(|host| ("ssh", *host)).chain(args.ssh_user.as_deref().map(|user| ("ssh_user", user)));
+    for (argument, word) in named {
+        let help = "use USER@HOST, a host name, or a name from the SSH configuration";
+        check_ssh_destination(word.to_owned())
+            .map_err(|_| BadArgument::invalid(argument, "is not valid for ssh", help))?;
+    }
+    if hosts.is_empty() && args.copy_key {
+        return Err(
+            BadArgument::invalid("copy_key", "needs `--ssh`", "omit it: on a node, the key is used in place").into()
+        );
+    }
+    let local = (hosts.is_empty() && is_enabled(ctx.caller_dirs())).then_some(None);
+    try_join_all(hosts.into_iter().map(Some).chain(local).map(|host| NodeEtcds::examine(ctx, host))).await
+}
+
+/// Returns the caller's flags, with the endpoints and the cluster ID where those do not give them.
+fn list_cluster_settings(
+    caller: &Profile,
+    args: &Args,
+    first: &FoundEtcd,
+    survey: &ClusterSurvey,
+    members: &[InitMemberRow],
+) -> Result<SettingList> {
+    let mut settings = list_flag_settings(caller);
+    if caller.find_flag("endpoints").is_none() {
+        let endpoints: Vec<_> = members.iter().filter_map(|row| Some(row.endpoint.as_ref()?.to_string())).collect();
+        if endpoints.is_empty() {
+            return Err(DiscoveryError::NoClientUrl { place: first.machine_name() }.into());
+        }
+        settings.insert(0, ("endpoints", endpoints.into()));
+    }
+    if args.pin_cluster_id && caller.find_flag("cluster_id").is_none() {
+        let unknown = BadArgument::invalid("pin_cluster_id", "needs a member that has data", "omit this argument");
+        settings.push(("cluster_id", survey.cluster_id.ok_or(unknown)?.to_string().into()));
+    }
+    Ok(settings)
+}
+
+/// Describes how the endpoints respond. A member that is down is not a fault of the profile.
+async fn test_connection(
+    profile: &Profile,
+    found: Option<ClusterId>,
+    members: &[InitMemberRow],
+) -> Result<String, String> {
+    let responses = join_all(profile.endpoints.iter().map(|endpoint| ask_endpoint(profile, endpoint))).await;
+    let mut responding = 0;
+    for (endpoint, response) in profile.endpoints.iter().zip(responses) {
+        let is_reported =
+            |row: &InitMemberRow| row.endpoint.as_ref() == Some(endpoint) && row.state == HostCheck::OtherCluster;
+        match response.map(|list| list.cluster_id) {
+            Ok(id) if profile.cluster_id.or(found).is_none_or(|expected| expected == id) => responding += 1,
+            Ok(_) if members.iter().any(is_reported) => {}
+            Ok(id) => {
+                return Err(format!(
+                    "{endpoint} belongs to another cluster, {id}; check `endpoints` and `cluster_id` in the profile"
+                ));
+            }
+            Err(error) if error.code() == codes::NOT_FOR_LEARNERS => responding += 1,
+            Err(error) if is_no_response(&error) || error.code() == codes::NO_LEADER => {}
+            Err(error) => return Err(ClusterFailure::from_error(&error).message),
+        }
+    }
+    let count = format!("{responding} of {} endpoints responded", profile.endpoints.len());
+    if responding == profile.endpoints.len() {
+        return Ok(count);
+    }
+    Ok(format!("{count}; `health` shows the state of each member, and what to do"))
+}
+
+fn list_advice(first: &FoundEtcd, survey: &ClusterSurvey, members: &[InitMemberRow]) -> impl Iterator<Item = String> {
+    let advice = [
+        (
+            first.starter == EtcdStarter::K3s,
+            "no `hosts` were written: k3s embeds etcd in its own process, so etcd cannot be stopped or started alone",
+        ),
+        (
+            members.iter().any(|row| row.state == HostCheck::Unreachable),
+            "unreachable hosts are assumed to be set up like the first node; make ssh work without a prompt, if \
+             needed with `--ssh-user`, and repeat the command with `--force`",
+        ),
+        (
+            survey.cluster_id.is_none(),
+            "no data of the cluster could be read, so the members come from --initial-cluster; if one is missing, use \
+             a node that still has the cluster's data",
+        ),
+        (
+            survey.cluster_id.is_some() && members.len() == 1,
+            "this etcd knows no other member; if it has lost its data, use a node that still has the cluster's data",
+        ),
+    ];
+    advice.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+}

@@ -1,0 +1,188 @@
+//! Finds all members of a cluster and their hosts, starting from one etcd. Any member may be down or have lost its data.
+
+use futures_util::future::join_all;
+
+use crate::endpoint::Endpoint;
+use crate::host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, list_routable};
+use crate::ops::prelude::*;
+use crate::profile::{Profile, check_ssh_destination};
+
+/// The members that one etcd knows, from its response or from its disk.
+#[derive(Clone)]
+pub(super) struct KnownMembers {
+    pub(super) cluster_id: ClusterId,
+    pub(super) members: Vec<Member>,
+    applied_index: u64,
+}
+
+#[derive(Clone)]
+pub(super) struct ExaminedEtcd {
+    pub(super) etcd: FoundEtcd,
+    pub(super) endpoint: Option<Endpoint>,
+    pub(super) known: Option<KnownMembers>,
+}
+
+#[derive(Clone)]
+pub(super) enum HostFinding {
+    Found(Box<ExaminedEtcd>),
+    /// ssh failed for this destination.
+    Unreachable {
+        host: String,
+        problem: String,
+    },
+    /// The host has no etcd that could be the member.
+    Missing {
+        host: Option<String>,
+        problem: String,
+    },
+    /// The only etcd on the host is another member, with this name.
+    Foreign {
+        host: String,
+        name: String,
+    },
+    /// k3s has no host driver, so its other hosts are not visited.
+    Skipped,
+}
+
+pub(super) struct ClusterSurvey {
+    pub(super) cluster_id: Option<ClusterId>,
+    pub(super) members: Vec<(Member, HostFinding)>,
+}
+
+pub(super) struct MemberSearch<'s> {
+    pub(super) ctx: &'s CallContext<'s>,
+    /// The nodes that the user has named, or this host.
+    pub(super) nodes: &'s [NodeEtcds],
+    pub(super) first: &'s FoundEtcd,
+    pub(super) ssh_user: Option<&'s str>,
+    /// The TLS files and the user for requests.
+    pub(super) connection: &'s Profile,
+}
+
+impl MemberSearch<'_> {
+    pub(super) async fn survey_cluster(&self) -> Result<ClusterSurvey> {
+        let first = self.examine_etcd(self.first).await?;
+        let mut examined = vec![first.clone()];
+        for etcd in self.nodes.iter().skip(1).flat_map(|node| &node.etcds).filter(|etcd| etcd.problem.is_none()) {
+            examined.push(self.examine_etcd(etcd).await?);
+        }
+        // A member that is alone may have lost its data, and bootstrapped a cluster of its own.
+        let mut members = match &first.known {
+            Some(known) if known.members.len() > 1 => known.members.clone(),
+            _ => self.first.list_initial_members(),
+        };
+        let mut visited: Vec<(Member, HostFinding)> = Vec::new();
+        loop {
+            let findings = join_all(members.iter().map(|member| self.find_host(member, &first))).await;
+            self.ctx.check_cancelled()?;
+            for (member, finding) in members.into_iter().zip(findings) {
+                let finding = finding?;
+                if let HostFinding::Found(found) = &finding {
+                    examined.push(ExaminedEtcd::clone(found));
+                }
+                visited.push((member, finding));
+            }
+            let (cluster_id, mut best) = choose_members(&first, &examined);
+            let find_visit = |member: &Member| visited.iter().find(|(known, _)| known.peer_urls == member.peer_urls);
+            members = best.iter().filter(|member| find_visit(member).is_none()).cloned().collect();
+            if members.is_empty() {
+                best.sort_by(Member::compare_by_name);
+                let members = best.iter().filter_map(|it| Some((it.clone(), find_visit(it)?.1.clone()))).collect();
+                return Ok(ClusterSurvey { cluster_id, members });
+            }
+        }
+    }
+
+    async fn find_host(&self, member: &Member, first: &ExaminedEtcd) -> Result<HostFinding> {
+        // Members without --name all have the same name.
+        let namesakes = first.known.iter().flat_map(|it| &it.members).filter(|it| it.name == member.name).count();
+        if has_peer_url(self.first, member) || (is_member(self.first, member) && namesakes < 2) {
+            return Ok(HostFinding::Found(Box::new(first.clone())));
+        }
+        if self.first.starter == EtcdStarter::K3s {
+            return Ok(HostFinding::Skipped);
+        }
+        if let Some(etcd) = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_peer_url(etcd, member)) {
+            return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
+        }
+        let user = self.ssh_user.map(|user| format!("{user}@")).unwrap_or_default();
+        let urls = list_routable(&member.peer_urls).chain(list_routable(&member.client_urls));
+        let mut hosts: Vec<_> =
+            urls.filter_map(|url| check_ssh_destination(format!("{user}{}", url.host())).ok()).collect();
+        hosts.dedup();
+        let mut failure = None;
+        for host in hosts {
+            let node = match NodeEtcds::examine(self.ctx, Some(&host)).await {
+                Ok(node) => node,
+                Err(error) => {
+                    failure.get_or_insert(HostFinding::Unreachable { host, problem: error.to_single_line() });
+                    continue;
+                }
+            };
+            let etcds = node.etcds.iter().filter(|etcd| is_member(etcd, member));
+            if let Some(etcd) = etcds.max_by_key(|etcd| (has_peer_url(etcd, member), etcd.name() == member.name)) {
+                return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
+            }
+            return Ok(match node.choose(None) {
+                Ok(other) => HostFinding::Foreign { host, name: escape_word(other.name()) },
+                Err(DiscoveryError::Ambiguous { list, .. }) => HostFinding::Missing {
+                    host: Some(host),
+                    problem: format!("the host has only other members: {list}"),
+                },
+                Err(error) => HostFinding::Missing { host: Some(host), problem: error.to_string() },
+            });
+        }
+        let problem = "no etcd with its peer URL was found".to_owned();
+        Ok(failure.unwrap_or(HostFinding::Missing { host: None, problem }))
+    }
+
+    async fn examine_etcd(&self, etcd: &FoundEtcd) -> Result<ExaminedEtcd> {
+        let endpoint = etcd.choose_endpoint(self.ctx).await?;
+        // Only the disk tells how recent a list is, whatever the user is allowed to ask.
+        let mut known = etcd.read_stored(self.ctx).await.map(|(cluster_id, state)| KnownMembers {
+            cluster_id,
+            members: state.members,
+            applied_index: state.applied_index,
+        });
+        if let Some(endpoint) = &endpoint
+            && let Ok(list) = ask_endpoint(self.connection, endpoint).await
+            && known.as_ref().is_none_or(|stored| stored.cluster_id == list.cluster_id)
+        {
+            let applied_index = known.map_or(0, |stored| stored.applied_index);
+            known = Some(KnownMembers { cluster_id: list.cluster_id, members: list.members, applied_index });
+        }
+        Ok(ExaminedEtcd { etcd: etcd.clone(), endpoint, known })
+    }
+}
+
+/// Asks one server for its members, whatever its cluster.
+pub(super) async fn ask_endpoint(profile: &Profile, endpoint: &Endpoint) -> Result<crate::member::ClusterMembership> {
+    let cluster = Cluster::new(Profile { endpoints: vec![endpoint.clone()], ..profile.clone() })?;
+    cluster.node(endpoint)?.list_unchecked_members(cluster.call_deadline()).await
+}
+
+fn has_peer_url(etcd: &FoundEtcd, member: &Member) -> bool {
+    let mut urls = member.peer_urls.iter().filter_map(|url| Endpoint::parse(url, false).ok());
+    etcd.problem.is_none() && urls.any(|url| etcd.list_peer_urls().contains(&url))
+}
+
+/// etcd reads the peer URLs in its settings only at its first start, so they may be outdated.
+fn is_member(etcd: &FoundEtcd, member: &Member) -> bool {
+    has_peer_url(etcd, member) || (etcd.problem.is_none() && etcd.name() == member.name)
+}
+
+/// Chooses the newest member list of the cluster to which the first etcd belongs. If no disk has one, the longest
+/// `--initial-cluster` counts: kubeadm lists only the members that had joined before.
+fn choose_members(first: &ExaminedEtcd, examined: &[ExaminedEtcd]) -> (Option<ClusterId>, Vec<Member>) {
+    let has_first = |members: &[Member]| members.iter().any(|member| has_peer_url(&first.etcd, member));
+    let lists = || examined.iter().filter_map(|it| it.known.as_ref());
+    let own = first.known.as_ref();
+    let largest = lists().filter(|it| has_first(&it.members)).max_by_key(|it| (it.members.len(), it.applied_index));
+    // The first etcd may have been removed from its cluster.
+    let of_peers = lists().find(|it| it.members.len() > 1);
+    let cluster_id = own.filter(|own| own.members.len() > 1).or(largest).or(own).or(of_peers).map(|it| it.cluster_id);
+    let newest = lists().filter(|it| Some(it.cluster_id) == cluster_id).max_by_key(|it| it.applied_index);
+    let initial = examined.iter().map(|it| it.etcd.list_initial_members()).filter(|members| has_first(members));
+    let members = newest.map(|it| it.members.clone()).or_else(|| initial.max_by_key(Vec::len));
+    (cluster_id, members.unwrap_or_else(|| first.etcd.list_initial_members()))
+}
