@@ -32,7 +32,9 @@ impl ProgressOutput {
             Some(mut progress) => {
                 write_stderr(&progress.render_event(&event, find_terminal_width().unwrap_or(DEFAULT_WIDTH)))
             }
-            None if matches!(event, OperationEvent::Warning { .. }) => write_stderr(&format!("{}\n", event.to_line())),
+            None if matches!(event, OperationEvent::Warning { .. } | OperationEvent::Notice { .. }) => {
+                write_stderr(&format!("{}\n", event.to_line()))
+            }
             None => {}
         }
     }

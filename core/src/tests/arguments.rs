@@ -160,7 +160,7 @@ fn invalid_settings() {
     assert!(!shown.contains("secret"), "{shown}");
     insta::assert_snapshot!(shown, @r#"
     invalid_config (profile): there is no profile named "dev"
-      help: there are no profiles yet; `sandbox start` creates one; add others to [home]/.config/etcdsh/config.toml as [profiles.NAME]
+      help: there are no profiles yet; `profile init` or `sandbox start` creates one; add others to [home]/.config/etcdsh/config.toml as [profiles.NAME]
     invalid_config (profile): there is no profile named "dve"
       help: the profiles are dev; add others to [home]/.config/etcdsh/config.toml as [profiles.NAME]
     invalid_config (profile): there is no profile named "xyz"
