@@ -28,6 +28,9 @@ pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration) -> Resul
             }
             Err(RecvTimeoutError::Disconnected) => {
                 let status = child.wait().map_err(|error| start_error(cargo, &error))?;
+                if !status.success() {
+                    eprintln!("\n{}", summarize_panics(&String::from_utf8_lossy(&output)));
+                }
                 return check_status(cargo, status);
             }
             Err(RecvTimeoutError::Timeout) => break,
@@ -44,6 +47,15 @@ pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration) -> Resul
     Err(Error::new(format!(
         "no test has ended for {longest_silence:?}\nstill running: {unfinished}\nfailed before: {failed}"
     )))
+}
+
+/// Repeats the beginning of each panic. The logs that a failed test prints would push it out of the end of a CI log.
+fn summarize_panics(output: &str) -> String {
+    let summarize = |panic: &str| {
+        let message = panic.split("\n\n").next().unwrap_or(panic).split_whitespace().collect::<Vec<_>>().join(" ");
+        format!("failed at {}\n", message.chars().take(700).collect::<String>())
+    };
+    output.split(" panicked at ").skip(1).map(summarize).collect()
 }
 
 fn list_unfinished(output: &str) -> Vec<&str> {
@@ -75,6 +87,12 @@ fn list_descendants(id: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn panics_are_repeated_without_the_logs() {
+        let output = "log\nthread 'a' panicked at a.rs:1:2:\n[\n    1,\n]\n\nlog\nthread 'b' panicked at b.rs:3:4:\nno";
+        assert_eq!(summarize_panics(output), "failed at a.rs:1:2: [ 1, ]\nfailed at b.rs:3:4: no\n");
+    }
 
     #[test]
     fn hanging_tests_are_named() {
