@@ -236,6 +236,9 @@ fn build_health_row(
     // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
     let advice = advice.filter(|found| found.state != MemberState::Stopped || !view.has_quorum());
     let (reason, remedy) = advice.map(|found| (found.reason.clone(), found.remedy.clone())).unzip();
+    // Slow hosts leave no time for a diagnosis.
+    let is_undiagnosed = view.diagnosis.is_none() && !member.is_serving() && !view.is_not_reached(member);
+    let remedy = remedy.or_else(|| is_undiagnosed.then(|| view.suggest_recovery(None)));
     HealthRow {
         state: view.member_state(member),
         member_id: member.member.id,

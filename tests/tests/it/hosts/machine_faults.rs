@@ -212,7 +212,8 @@ fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
     machines
         .run_shell(3, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl reset-failed; systemctl start etcd");
     assert_eq!(machines.read_result("doctor")[0]["severity"], "error");
-    let health = machines.read_result("health");
+    // The diagnosis is left out if the hosts take longer than the timeout, as they can beside other tests.
+    let health = machines.read_result("health --timeout 1min");
     carry_out(&machines, find_command(&health[0]["error"], "etcdsh cluster recover").trim_start_matches("etcdsh"));
     carry_out(&machines, "member promote infra3");
     machines.wait_for_one_cluster();
