@@ -11,7 +11,6 @@ use crate::caller_dirs::CallerDirs;
 use crate::data_source::name_point_in_time;
 use crate::format::changes::PastLimit;
 use crate::observe::revision_samples::find_first_revision;
-use crate::observe::state::gather::RAISED_REVISION;
 
 pub(crate) struct BackupCatalog {
     pub(crate) location: BackupLocation,
@@ -233,50 +232,10 @@ impl BackupCatalog {
         found
     }
 
-    /// Lists the restored clusters that were the last to run at the URLs of a cluster, and are ahead of its revision. Members that lose
-    /// their disks after a restore bootstrap with their original settings, and so with another cluster ID.
-    pub(super) fn list_lost_restores(
-        &self,
-        dirs: &CallerDirs,
-        origin: &ClusterOrigin,
-        revision: Revision,
-    ) -> Vec<HistoryId> {
-        let (mut histories, restores) = (self.list_histories(), self.list_restores(dirs));
-        histories.retain(|history| history.find_origin().is_known_same(origin));
-        let is_lost = |history: &&BackupHistory<'_>| {
-            let Some(end) = self.find_newest_of(history.id).map(|route| route.revision) else { return false };
-            // The backups of its source may have been deleted.
-            let is_restored = restores.iter().any(|it| it.new == history.id && it.is_in_place)
-                || end.0 > RAISED_REVISION && revision.0 < RAISED_REVISION;
-            let is_replaced = restores.iter().any(|it| it.old == history.id && it.is_in_place);
-            // The operator has gone back to the data from before the restore. Every empty cluster continues one that had none.
-            let had_data =
-                |it: &&BackupFile| it.metadata.timestamp() < history.find_first_time() && it.metadata.revision.0 > 1;
-            let is_abandoned = histories
-                .iter()
-                .any(|old| old.backups.iter().any(had_data) && old.find_last_time() > history.find_last_time());
-            end > revision && is_restored && !is_replaced && !is_abandoned
-        };
-        histories.iter().filter(is_lost).map(|history| history.id).collect()
-    }
-
-    /// Lists the histories that ran before one at the same URLs, or at unknown ones, and that no restore has replaced.
-    pub(super) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
-        let (histories, replaced) = (self.list_histories(), self.list_replaced_by(dirs, id));
-        let (own, mut others): (Vec<_>, Vec<_>) = histories.into_iter().partition(|history| history.id == id);
-        let Some(own) = own.first() else { return Vec::new() };
-        let lost = own
-            .backups
-            .first()
-            .map(|newest| self.list_lost_restores(dirs, &own.find_origin(), newest.metadata.revision));
-        let lost = lost.unwrap_or_default();
-        others.retain(|old| {
-            let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_same(&own.find_origin());
-            let is_own = is_own || lost.contains(&old.id);
-            let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
-            is_own && has_ended && !replaced.contains_key(&old.id)
-        });
-        others
+    /// Lists the histories that a restore has replaced at their own URLs. No remedy names them while their successor can be restored.
+    pub(super) fn list_superseded(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
+        let restores = self.list_restores(dirs).into_iter();
+        restores.filter(|it| it.is_in_place && self.find_newest_of(it.new).is_some()).map(|it| it.old).collect()
     }
 
     /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no data.

@@ -123,7 +123,13 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
     let is_file = |path: &Path| metadata_path(path).file_name() == metadata_path(&file).file_name();
     let own = catalog.snapshots.backups.iter().find(|backup| is_file(&backup.path))?;
     let (cluster_id, time, revision) = (own.metadata.cluster_id, own.metadata.timestamp(), own.metadata.revision);
-    let of_cluster = catalog.list_histories().into_iter().filter(|history| history.cluster_id == cluster_id);
+    // A cluster that was restored has another ID, and the same clients.
+    let origin = own.metadata.lineage.as_ref().map(|lineage| lineage.origin.clone()).unwrap_or_default();
+    let of_cluster = catalog.list_histories().into_iter().filter(|it| {
+        it.cluster_id == cluster_id
+            || it.find_origin().is_known_same(&origin)
+            || it.list_restore_sources().contains(&own.history_id())
+    });
     let highest =
         of_cluster.filter_map(|history| catalog.find_newest_of(history.id)).max_by_key(|route| route.revision);
     let newest =

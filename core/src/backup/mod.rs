@@ -16,6 +16,7 @@ pub(crate) mod hints;
 pub(crate) mod history_map;
 pub(crate) mod identity;
 pub(crate) mod log;
+mod losses;
 pub(crate) mod metadata;
 pub(crate) mod point_in_time;
 mod prelude;

@@ -76,22 +76,7 @@ pub(crate) async fn read_backup_facts(
         .collect();
     unencrypted
         .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
-    // The end of the cluster's own change log may be newer than the view, and proves no loss.
-    let find_end = |backup: &BackupFile| {
-        let end = catalog.find_newest_of(backup.history_id()).filter(|_| log.is_none());
-        end.map_or(backup.metadata.revision, |end| end.revision)
-    };
-    let mut histories = BTreeSet::new();
-    let lost = view
-        .newest_revision()
-        .map(|now| catalog.list_lost_restores(ctx.caller_dirs(), &ClusterOrigin::of_view(view), now));
-    let is_lost = |it: &&BackupFile| lost.iter().flatten().any(|id| *id == it.history_id());
-    let candidates =
-        own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_lost)).filter(|it| it.metadata.verified);
-    let ends =
-        candidates.map(|it| (if histories.insert(it.history_id()) { find_end(it) } else { it.metadata.revision }, it));
-    let (end, highest) = ends.max_by_key(|(end, _)| *end).unzip();
-    let is_log_ahead = log.is_none() && view.newest_revision().is_some_and(|now| end > Some(now));
+    let (highest, is_log_ahead) = find_fullest(ctx, &catalog, (&own, log), view);
     let (fullest, mut abandoned) =
         (highest.map(|it| it.history_id()), list_abandoned(ctx, &catalog, newest, view).await);
     let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
@@ -130,6 +115,31 @@ pub(crate) async fn read_backup_facts(
     status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
     status.abandoned.sort_by_key(|end| end.time);
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
+}
+
+/// Finds a backup of the history that has reached the highest revision. The flag is true if the end of that history is ahead of the cluster.
+fn find_fullest<'c>(
+    ctx: &CallContext<'_>,
+    catalog: &'c BackupCatalog,
+    (own, log): (&[&'c BackupFile], Option<&ChangeLog>),
+    view: &ClusterView,
+) -> (Option<&'c BackupFile>, bool) {
+    let (dirs, cluster) = (ctx.caller_dirs(), (view.cluster_id, &ClusterOrigin::of_view(view)));
+    let mut ahead =
+        view.newest_revision().map(|now| catalog.list_histories_ahead(dirs, cluster, now)).unwrap_or_default();
+    // The end of the cluster's own change log may be newer than the view, and proves no loss.
+    ahead.retain(|id| log.is_none_or(|log| log.manifest.history_id != *id));
+    let is_ahead = |backup: &&BackupFile| ahead.contains(&backup.history_id());
+    let has_ended = |backup: &BackupFile| log.is_none() || is_ahead(&backup);
+    let (superseded, mut seen) = (catalog.list_superseded(dirs), BTreeSet::new());
+    let candidates = own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_ahead));
+    let ends = candidates.filter(|it| it.metadata.verified && !superseded.contains(&it.history_id())).map(|backup| {
+        let end = (seen.insert(backup.history_id()) && has_ended(backup))
+            .then(|| catalog.find_newest_of(backup.history_id()));
+        (end.flatten().map_or(backup.metadata.revision, |end| end.revision), backup)
+    });
+    let (end, highest) = ends.max_by_key(|(end, _)| *end).unzip();
+    (highest, highest.is_some_and(has_ended) && view.newest_revision().is_some_and(|now| end > Some(now)))
 }
 
 fn describe_route(route: RecoveryRoute) -> ValidBackup {

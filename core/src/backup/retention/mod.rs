@@ -68,10 +68,7 @@ pub(crate) async fn apply_rules(
     let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
     let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot.path()), live).await;
     if !lost.is_empty() {
-        // The warning of a lower revision names one history.
-        if !outcome.has_lost || lost.len() > 1 {
-            ctx.warn(describe_lost_histories(&catalog, &lost));
-        }
+        ctx.warn(describe_lost_histories(&catalog, &lost));
         outcome.has_lost = true;
         outcome.removed.retain(|backup| !backup.metadata.verified || !lost.contains(&backup.history_id()));
     }
@@ -160,7 +157,7 @@ fn select_for_deletion(
     if first_past > 0 {
         ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
     }
-    let lost = describe_lost_revisions(kept.iter().skip(first_past));
+    let lost = catalog.describe_lost_revisions(ctx.caller_dirs(), kept.iter().skip(first_past));
     let has_lost = lost.map(|message| ctx.warn(message)).is_some();
     let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
         let counted: Vec<_> =
@@ -232,25 +229,6 @@ pub(super) async fn delete_backups(
         }
     }
     result.map(|()| locked)
-}
-
-/// Returns a warning if the newest valid backup has a lower revision than one that was complete before it began. The backups must be
-/// sorted, the newest first.
-pub(crate) fn describe_lost_revisions<'b>(backups: impl Iterator<Item = &'b BackupFile>) -> Option<String> {
-    let mut valid = backups.filter(|backup| backup.metadata.verified);
-    let newest = valid.next()?;
-    let earlier = valid.filter(|backup| backup.is_related_to(newest) && backup.metadata.precedes(&newest.metadata));
-    let highest = earlier
-        .max_by_key(|backup| backup.metadata.revision)
-        .filter(|it| it.metadata.revision > newest.metadata.revision)?;
-    Some(format!(
-        "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or the newest backup is from a member \
-         that lags behind. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks data, restore \
-         the older backup, or the end of its change log, which `doctor` names",
-        highest.path.display(),
-        highest.metadata.revision,
-        newest.metadata.revision
-    ))
 }
 
 /// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and the others.

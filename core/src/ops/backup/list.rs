@@ -11,7 +11,7 @@ use crate::backup::catalog::UnsentEvents;
 use crate::backup::check::find_problem;
 use crate::backup::log::ChangeLogs;
 use crate::backup::metadata::{BackupFile, InvalidBackup, file_name};
-use crate::backup::retention::{describe_future_times, describe_lost_revisions};
+use crate::backup::retention::describe_future_times;
 use crate::backup::{BackupLocation, BackupRepository};
 use crate::context::NotRecorded;
 use crate::format::changes::PastLimit;
@@ -191,9 +191,13 @@ fn select_past(
         at.is_none_or(|at| it.metadata.timestamp() <= at) && revision.is_none_or(|last| it.metadata.revision.0 <= last)
     };
     snapshots.backups.retain(is_within);
+    let snapshots = &catalog.snapshots;
     for cluster in snapshots.backups.iter().map(|backup| backup.metadata.cluster_id).collect::<BTreeSet<_>>() {
         let of_cluster = snapshots.backups.iter().filter(|backup| backup.metadata.cluster_id == cluster);
-        describe_lost_revisions(of_cluster).into_iter().for_each(|warning| ctx.warn(warning));
+        catalog
+            .describe_lost_revisions(ctx.caller_dirs(), of_cluster)
+            .into_iter()
+            .for_each(|warning| ctx.warn(warning));
     }
     snapshots.invalid.iter().for_each(|invalid| warn_unusable(ctx, &invalid.path, &invalid.problem));
     for file in snapshots.incomplete.iter().filter(|file| !file.is_abandoned) {

@@ -536,3 +536,41 @@ fn rolled_back_location_is_noticed_in_a_copy_without_the_private_key() {
     };
     assert_ne!(find_history(3), find_history(4), "{rows}");
 }
+
+/// The member then bootstraps with its original settings, or finds its old data directory.
+#[rstest]
+#[case::emptied("--bump-revision 1000000000 --mark-compacted", false)]
+#[case::emptied_after_a_rollback("", false)]
+#[case::old_directory("--bump-revision 1000000000 --mark-compacted", true)]
+fn lost_restore_is_named_before_and_after_the_next_backup(#[case] options: &str, #[case] has_old_directory: bool) {
+    let mut member = SingleMember::start();
+    let (host, aside) = (BackupHost::for_dir(&member), member.home.path().join("aside"));
+    member.put("/k", "good");
+    let good = host.save_backup("");
+    (0..5).for_each(|_| drop(member.put("/k", "bad")));
+    let bad = host.save_backup("");
+    let (name, url) = (member.config.name.clone(), member.config.peer_url.clone());
+    member.restart_after(|data| {
+        std::fs::rename(data, &aside).unwrap();
+        let members = format!("--name {name} --initial-cluster {name}={url} --initial-advertise-peer-urls {url}");
+        host.run_json(&format!(
+            "snapshot restore {good} --data-dir {} {members} --initial-cluster-token new {options}",
+            data.display()
+        ));
+    });
+    member.put("/restored", "1");
+    let restored = host.save_backup("");
+    member.restart_after(|data| {
+        std::fs::remove_dir_all(data).unwrap();
+        if has_old_directory {
+            std::fs::rename(&aside, data).unwrap();
+        }
+    });
+    let check = |advice: &str| assert!(advice.contains(&restored) && !advice.contains(&bad), "{advice}");
+    check(&host.find_finding("revision_lost").unwrap().to_string());
+    let run = host.run("backup run");
+    assert_eq!(run.status.code(), Some(3), "{run:?}");
+    check(&run.stderr);
+    check(&host.run("backup list").stderr);
+    check(&host.find_finding("revision_lost").unwrap().to_string());
+}

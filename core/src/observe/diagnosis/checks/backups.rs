@@ -182,8 +182,8 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
             ends.extend(status.fullest.clone().filter(|fullest| ends.iter().all(|end| end.path != fullest.path)));
             return describe_abandoned(&ends, Error);
         }
-        // The change log may have more of the lost history than any snapshot.
-        let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > highest.revision).unwrap_or(highest);
+        // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
+        let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
         let (path, had) = (quote_argument(&highest.path), highest.revision);
         let message = format!(
             "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
