@@ -36,6 +36,11 @@ for words in moves {
     if members.some(|member| words[2] in member.peer_urls && member.name != words[1] && member.status != "unstarted") {
         throw `another member has the peer URL ${words[2]}`;
     }
+    // An interrupted move leaves one voter too many.
+    let voters = members.filter(|member| !member.is_learner).map(|member| member.name);
+    if words[0] in voters && words[1] in voters && voters.len() % 2 == 1 {
+        throw `${words[1]} is a voter already; if it is meant to replace ${words[0]}, run: etcdsh member remove ${words[0]}`;
+    }
 }
 
 for words in moves {

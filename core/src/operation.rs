@@ -172,6 +172,11 @@ impl CatalogueEntry {
 
     /// Completes the arguments and runs the operation.
     pub(crate) async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
+        // A key that was not found has no revision, and an omitted one would make the write unconditional.
+        if ctx.resume_state().is_none() && given.get("mod_revision") == Some(&Value::Null) {
+            let help = "pass 0 if the key must not exist, or omit the option to write without a condition";
+            return Err(crate::args::BadArgument::invalid("mod_revision", "is null", help).into());
+        }
         let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
         ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());
         let mut record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;

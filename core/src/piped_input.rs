@@ -10,6 +10,7 @@ use crate::blocking::{OperationCall, OperationRunner};
 use crate::caller_dirs::CallerDirs;
 use crate::context::CancelToken;
 use crate::data_source::DataSource;
+use crate::error::CallInterrupted;
 use crate::format::bolt::has_database_header;
 use crate::member::NoSuchMember;
 use crate::observe::unreachable_cluster::observe_with_hosts;
@@ -25,6 +26,8 @@ const PAGE_SIZE: usize = 4096;
 pub enum PipedData {
     /// A single item; null if there is no input.
     Item(Value),
+    /// The null that a command such as `first` returns for an empty list.
+    NoItem,
     /// A list or a table, which may never end.
     List(Box<dyn Iterator<Item = Result<Value>>>),
     Bytes(Box<dyn Read>),
@@ -60,6 +63,9 @@ enum InputRefused {
     #[error("the pipeline has no bytes, as after a program that has failed")]
     #[help("to write an empty value, pass an empty string or `--stdin`")]
     Empty,
+    #[error("the input of `{operation}` is null, so it names no member")]
+    #[help("after a filter, use `first 1` in place of `first`; to discard the input, put `null |` before the command")]
+    NoMember { operation: &'static str },
     #[error("cannot read the pipeline")]
     #[help("check the command before this one")]
     Unreadable(#[source] std::io::Error),
@@ -126,6 +132,11 @@ impl PipedCall {
         let (streams, backups) = (StandardStreams::default(), Vec::new());
         let mut call = PipedCall { entry, args, settings, streams, bytes: None, possible_member: None, backups };
         let bytes: Box<dyn Read> = match input {
+            PipedData::NoItem if call.find_open_input() == Some(PipedInput::Members) => {
+                return Err(InputRefused::NoMember { operation: entry.spec.name }.into());
+            }
+            PipedData::NoItem => return Ok(call),
+            PipedData::Item(_) if call.has_null_target() => return Ok(call),
             PipedData::Bytes(bytes) => {
                 let mut bytes = BufReader::new(bytes);
                 let is_value = call.find_open_input() == Some(PipedInput::Value) && !is_given(&call.args, "stdin");
@@ -154,6 +165,14 @@ impl PipedCall {
 
     fn find_given_target(&self) -> Option<&'static str> {
         self.list_targets().iter().map(|param| param.name).find(|name| is_given(&self.args, name))
+    }
+
+    /// Returns whether the call passes null for a target that it needs, as after a failed lookup. The item of a loop is not meant then.
+    fn has_null_target(&self) -> bool {
+        // A list of members that is null would mean all of them.
+        let is_null =
+            |param: &&Param| param.kind != Kind::List(&Kind::Member) && self.args.get(param.name) == Some(&Value::Null);
+        !is_given(&self.args, "stdin") && self.list_targets().iter().any(is_null)
     }
 
     /// Returns the kind of input that the call takes, unless its arguments name a target.
@@ -339,11 +358,6 @@ impl PipedCall {
         }
     }
 
-    /// Returns whether the call takes members from a pipeline, and has got none.
-    pub fn lacks_members(&self) -> bool {
-        self.find_open_input() == Some(PipedInput::Members)
-    }
-
     /// Reads the piped text or bytes up to a limit, if the operation takes them.
     pub fn read_bytes(&self, limit: usize) -> Option<std::io::Result<Vec<u8>>> {
         let mut content = Vec::new();
@@ -377,11 +391,15 @@ impl PipedCall {
         }
     }
 
-    /// Runs the call: once, or once for each piped backup.
+    /// Runs the call: once, or once for each piped backup. A backup whose run fails gets a warning, and a row that is not `ok`.
     ///
     /// # Errors
-    /// A run failed.
-    pub fn run_operation(&self, run: impl Fn(Record) -> Result<OperationOutput>) -> Result<OperationOutput> {
+    /// All runs failed, or one was interrupted.
+    pub fn run_operation(
+        &self,
+        run: impl Fn(Record) -> Result<OperationOutput>,
+        warn: impl Fn(String),
+    ) -> Result<OperationOutput> {
         let Some(param) = self.list_targets().first().copied().filter(|_| !self.backups.is_empty()) else {
             return run(self.args.clone()).map(|output| match output {
                 OperationOutput::Value(value) => OperationOutput::Value(self.streams.hide_copy_in(value)),
@@ -391,12 +409,28 @@ impl PipedCall {
         let run_for = |backup: &Value| {
             let mut args = self.args.clone();
             args.insert(param.name, backup.clone());
-            match run(args)? {
-                OperationOutput::Value(report) => Ok(report),
-                OperationOutput::Stream(_) => Err(Error::internal("an operation on a backup returned a stream")),
+            match run(args) {
+                Ok(OperationOutput::Value(report)) => Ok(Ok(report)),
+                Ok(OperationOutput::Stream(_)) => Err(Error::internal("an operation on a backup returned a stream")),
+                Err(error) if error.code() == CallInterrupted::CODE => Err(error),
+                Err(error) => Ok(Err(error)),
             }
         };
-        Ok(OperationOutput::Value(Value::List(self.backups.iter().map(run_for).collect::<Result<_>>()?)))
+        let results: Vec<Result<Value>> = self.backups.iter().map(run_for).collect::<Result<_>>()?;
+        let has_report = results.iter().any(Result::is_ok);
+        let to_row = |(result, backup): (Result<Value>, &Value)| match result {
+            Err(error) if has_report => {
+                warn(error.to_single_line());
+                let columns = self.entry.choose_shape(false).columns().iter();
+                let mut row: Record = columns.map(|column| (column.name, Value::Null)).collect();
+                row.insert("ok", false);
+                row.insert("path", backup.clone());
+                Ok(Value::Record(row))
+            }
+            result => result,
+        };
+        let rows = results.into_iter().zip(&self.backups).map(to_row);
+        Ok(OperationOutput::Value(Value::List(rows.collect::<Result<_>>()?)))
     }
 }
 

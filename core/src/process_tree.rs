@@ -3,8 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+
+/// The time that a program gets to end after a signal, before the next stronger one.
+pub const TERMINATION_GRACE: Duration = Duration::from_secs(5);
 
 /// A process ID and the start time of the process, because an ID can be used again.
 type Process = (i32, u64);

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::sync::Arc;
+use std::time::Instant;
 
 use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::blocking::OperationCall;
@@ -12,7 +13,7 @@ use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::piped_input::PipedCall;
-use etcdsh_core::process_tree::ProcessTree;
+use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::text_commands::TextCommand;
 use etcdsh_core::value::Value;
@@ -69,8 +70,7 @@ impl OperationCommand {
         let ParsedCall { args, flags, closures } = parse_call(self.entry, call, spans)?;
         let shell = CallerShell::new(engine)?;
         let is_multi_cluster = selects_multiple_clusters(&flags);
-        let is_null = matches!(input, PipelineData::Value(NuValue::Nothing { .. }, _));
-        let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(input)?, &shell.dirs)?;
+        let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(engine, input)?, &shell.dirs)?;
         // Ctrl-C ends a stream as if it were complete.
         if cancel.is_cancelled() {
             return Err(CallInterrupted.into());
@@ -88,16 +88,11 @@ impl OperationCommand {
         let assumed = matches!(&source, Some(DataSource::Cluster(profile)) if profile.assumed);
         piped.select_member(plugin.driver()?, source.as_ref(), &shell.dirs, &cancel)?;
         let notices = ProgressOutput::new();
-        if is_null && piped.lacks_members() {
-            let message =
-                "the input is null, so it selects no members and the default applies; after a filter, use `first 1` in place of `first`"
-                    .to_owned();
-            notices.show_event(&OperationEvent::Warning { message });
-        }
+        let warn = |message| notices.show_event(&OperationEvent::Warning { message });
         let is_change =
             self.entry.spec.effect != OperationEffect::Reads && piped.args.get(DRY_RUN) != Some(&Value::Bool(true));
         if let Some(message) = is_change.then(|| plugin.take_version_warning()).flatten() {
-            notices.show_event(&OperationEvent::Warning { message });
+            warn(message);
         }
         let has_command = self.entry.all_params().any(|param| param.name == COMMAND_PARAM);
         let on_signal = has_command.then(|| cancel.clone());
@@ -105,7 +100,7 @@ impl OperationCommand {
             closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
         let read_input =
             |limit| piped.read_bytes(limit).unwrap_or_else(|| Err(std::io::Error::other("the pipeline has no text")));
-        let answer = piped.run_operation(|args| {
+        let run = |args| {
             plugin.driver()?.run_call(OperationCall {
                 source: source.clone(),
                 closures: &closures,
@@ -119,7 +114,8 @@ impl OperationCommand {
                 cancel: cancel.clone(),
                 ..OperationCall::new(self.entry, args, &shell.dirs)
             })
-        });
+        };
+        let answer = piped.run_operation(run, warn);
         notices.clear_line();
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
@@ -158,8 +154,12 @@ fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
     let (tracked, mut terminate) = (Arc::downgrade(&programs), Some(Signal::TERM));
     // Ctrl-C may end a program and not its children, which could not be found afterwards.
     std::thread::spawn(move || {
+        let mut interrupted = None;
         while let Some(programs) = tracked.upgrade() {
-            programs.signal_running(terminate.take_if(|_| cancel.is_cancelled()));
+            // The programs may have got the Ctrl-C too, and SIGTERM would end their cleanup.
+            let is_due =
+                cancel.is_cancelled() && interrupted.get_or_insert_with(Instant::now).elapsed() > TERMINATION_GRACE;
+            programs.signal_running(terminate.take_if(|_| is_due));
             drop(programs);
             std::thread::park_timeout(std::time::Duration::from_millis(200));
         }
@@ -187,14 +187,25 @@ fn closure_callback<'a>(
         let value = to_nu(value, closure.span);
         let answer = call_closure(engine, closure, value).map_err(|error| {
             // On a terminal, Ctrl-C reaches only the program that the closure runs.
-            let is_signal =
-                || LabeledError::from(error.clone()).code.as_deref() == Some("nu::shell::terminated_by_signal");
-            on_signal.filter(|_| is_signal()).into_iter().for_each(CancelToken::cancel);
+            if let Some(cancel) = on_signal
+                && is_ended_by_signal(&error)
+            {
+                cancel.cancel();
+            }
             let error = explain_missing_parameter(error, closure);
             Error::from_closure(error.to_string(), error)
         })?;
         NuValueReader::default().read_result(answer)
     })
+}
+
+/// Returns whether a program was ended by a signal, or has reported Ctrl-C with its exit code. A plugin gets that code only as text.
+fn is_ended_by_signal(error: &ShellError) -> bool {
+    let labeled = LabeledError::from(error.clone());
+    match labeled.code.as_deref() {
+        Some("nu::shell::non_zero_exit_code") => labeled.labels.iter().any(|label| label.text.ends_with(" 130")),
+        code => code == Some("nu::shell::terminated_by_signal"),
+    }
 }
 
 /// Calls a closure through Nushell's `do` command. `do` waits for an external program at the end of the closure and

@@ -3,6 +3,7 @@
 use etcdsh_core::error::Result;
 use etcdsh_core::piped_input::PipedData;
 use etcdsh_core::value::Value;
+use nu_plugin::EngineInterface;
 use nu_protocol::{PipelineData, Span, Value as NuValue};
 
 use crate::settings::wrap_shell_error;
@@ -18,11 +19,16 @@ fn is_closure_input(span: Span) -> bool {
     span.start == span.end && span.end > 0
 }
 
+/// Tells a null that a command has returned from the one in `null | …`, and from one that Nushell itself passes.
+fn is_computed(engine: &EngineInterface, null: Span) -> bool {
+    !engine.get_span_contents(null).is_ok_and(|source| matches!(&source[..], b"null" | b""))
+}
+
 /// Converts the input without reading a stream, which may never end.
 ///
 /// # Errors
 /// The input is an error.
-pub fn convert_input(input: PipelineData) -> Result<PipedData> {
+pub fn convert_input(engine: &EngineInterface, input: PipelineData) -> Result<PipedData> {
     let read = |item| NuValueReader::default().read_value(item);
     Ok(match input {
         PipelineData::Empty => PipedData::Item(Value::Null),
@@ -33,6 +39,7 @@ pub fn convert_input(input: PipelineData) -> Result<PipedData> {
         },
         PipelineData::Value(value, _) => match value {
             NuValue::Error { error, .. } => return Err(wrap_shell_error(*error)),
+            NuValue::Nothing { .. } if is_computed(engine, value.span()) => PipedData::NoItem,
             NuValue::List { vals, .. } => PipedData::List(Box::new(vals.into_iter().map(read))),
             // No command takes these numbers, so the one item is an error.
             NuValue::Range { .. } => PipedData::List(Box::new(std::iter::once(read(value)))),

@@ -68,7 +68,7 @@ fn print_findings(result: &NuValue, shape: ReportShape) {
     let rows = result.as_list().ok().filter(|_| is_findings_table(shape.columns()) && std::io::stderr().is_terminal());
     for row in rows.into_iter().flatten() {
         let text = |name| row.as_record().ok()?.get(name)?.as_str().ok();
-        if let (Some(severity @ ("error" | "warning")), Some(message)) = (text("severity"), text("message")) {
+        if let (Some(severity), Some(message)) = (text("severity"), text("message")) {
             let subject: String =
                 ["cluster", "member"].into_iter().filter_map(text).map(|name| [name, ": "].concat()).collect();
             let _ = writeln!(std::io::stderr(), "{}", escape_text(&format!("{severity}: {subject}{message}")));

@@ -82,7 +82,7 @@ fn list_input_types(entry: &CatalogueEntry) -> Vec<Type> {
         Some(PipedInput::Backup) => vec![rows, names, Type::record(), Type::Binary, Type::Any],
         None if entry.spec.target == OperationTarget::ClusterOrFile => vec![Type::Binary, Type::Any],
         // A secret can come through the pipeline, and never as an argument.
-        None if entry.asks_for_secret() => vec![Type::String, Type::Binary],
+        None if entry.asks_for_secret() => vec![Type::String, Type::Binary, Type::Any],
         None => Vec::new(),
     };
     [vec![Type::Nothing], own].concat()

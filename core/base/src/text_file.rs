@@ -32,7 +32,7 @@ pub fn read_text_up_to(path: &Path, mebibytes: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take((mebibytes << 20) + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > mebibytes << 20 {
-        return Err(io::Error::other(format!("the file is larger than {mebibytes} MiB")));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("the file is larger than {mebibytes} MiB")));
     }
     decode_text(&bytes)
 }

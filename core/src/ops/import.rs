@@ -88,7 +88,11 @@ impl ClusterChange for ImportOperation {
                 return Err(BadArgument::invalid("file", problem, "pass either a file or rows").into());
             }
         };
+        let is_file = !matches!(input, RowInput::Rows(_));
         let (wanted, first) = read_input(ctx, input, &args)?;
+        if first.is_empty() && is_file {
+            ctx.warn("the input has no rows".to_owned());
+        }
         let keys = pruned.clone().unwrap_or(KeySelection::List(first));
         let mut comparison = Comparison::begin(ctx, &keys).await?;
         match &pruned {

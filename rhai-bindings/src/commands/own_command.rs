@@ -9,14 +9,13 @@ use std::time::Duration;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::catalogue::{COMMAND_PARAM, COMMAND_VARIABLES};
 use etcdsh_core::error::{CallInterrupted, Error, Result};
-use etcdsh_core::process_tree::ProcessTree;
+use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::value::Value;
 use rustix::process::{Signal, getpid};
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::template::{format_field, is_program};
-use crate::script::program::TERMINATION_GRACE;
 use crate::script::session::ScriptSession;
 
 pub struct OwnCommand {
@@ -70,6 +69,10 @@ impl OwnCommand {
                     self.exit_code.get_or_init(|| code);
                     return Ok(Value::Null);
                 }
+            }
+            // The command has got the Ctrl-C too, and SIGTERM would end its cleanup.
+            if session.interrupt.is_from_terminal() {
+                kill.run_until_cancelled(child.wait()).await;
             }
             let mut signal = Some(Signal::TERM);
             let ended = async {

@@ -39,7 +39,7 @@ pub fn watch_memory(session: &Arc<ScriptSession>) -> Option<Sender<()>> {
     std::thread::Builder::new().name("memory".to_owned()).spawn(observe).ok().map(|_| running)
 }
 
-fn default_memory_limit() -> u64 {
+pub(super) fn default_memory_limit() -> u64 {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let find_unused = |(limit, used): (&str, &str)| {
         let limit: u64 =

@@ -7,17 +7,16 @@ use std::time::Duration;
 use etcdsh_core::args;
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
-use etcdsh_core::units::ElapsedTime;
+use etcdsh_core::process_tree::TERMINATION_GRACE;
+use etcdsh_core::units::{ByteSize, ElapsedTime};
 use etcdsh_core::value::Value;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
+use crate::script::memory::default_memory_limit;
 use crate::script::session::ScriptSession;
 use crate::script::webhook::AnyValue;
-
-/// Time between SIGTERM and SIGKILL for a program that is stopped.
-pub(crate) const TERMINATION_GRACE: Duration = Duration::from_secs(5);
 
 args! {
     /// Arguments of `run`.
@@ -121,7 +120,9 @@ pub(crate) async fn run_program(
     let (stop, abandon) = (session.interrupt.stop_token(), session.interrupt.kill_token());
     let mut work = std::pin::pin!(wait_for_exit(child, options.stdin, options.live.then_some(session)));
     let ended = tokio::select! {
-        done = &mut work => return to_program_result(program, done),
+        done = &mut work => {
+            return to_program_result(program, done).inspect_err(|_| signal_process_group(group, Signal::KILL));
+        }
         () = stop.cancelled() => CallInterrupted.into(),
         limit = wait_until_elapsed(limit) => Error::from(RunProgramError::Timeout { program: program.clone(), limit }),
     };
@@ -170,14 +171,14 @@ async fn wait_for_exit(
 /// Reads all output of a program, and passes on each line when it is complete.
 async fn read_lines(pipe: Option<impl AsyncRead + Unpin>, show: impl Fn(&str)) -> std::io::Result<Vec<u8>> {
     let (Some(mut pipe), mut all) = (pipe.map(BufReader::new), Vec::new()) else { return Ok(Vec::new()) };
-    const LONGEST_LINE: usize = 1 << 16;
-    // An allocation that fails in the reader would abort the process, without the script's cleanup.
-    while let length @ 1.. = all
-        .try_reserve(LONGEST_LINE)
-        .map(|()| (&mut pipe).take(LONGEST_LINE as u64))?
-        .read_until(b'\n', &mut all)
-        .await?
-    {
+    const LONGEST_LINE: u64 = 1 << 16;
+    // The output is copied on its way into the script. An allocation that fails would abort the process, without the script's cleanup.
+    let limit = default_memory_limit() / 4;
+    while let length @ 1.. = (&mut pipe).take(LONGEST_LINE).read_until(b'\n', &mut all).await? {
+        if all.len() as u64 > limit {
+            let limit = ByteSize::new(limit);
+            return Err(std::io::Error::other(format!("its output exceeds {limit}; let the program write to a file")));
+        }
         show(String::from_utf8_lossy(all.get(all.len() - length..).unwrap_or_default()).trim_end_matches(['\r', '\n']));
     }
     Ok(all)

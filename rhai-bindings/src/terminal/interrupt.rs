@@ -14,6 +14,7 @@ pub struct InterruptState {
     running: AtomicBool,
     cancelled: AtomicBool,
     presses: AtomicUsize,
+    is_from_terminal: AtomicBool,
     /// True while deferred closures run. They ignore the first interrupt.
     is_cleaning: AtomicBool,
     /// The tokens of the closures that an operation can stop, the innermost last.
@@ -27,6 +28,7 @@ impl InterruptState {
         *self.lock_tokens() = Default::default();
         self.cancelled.store(false, Ordering::Relaxed);
         self.presses.store(0, Ordering::Relaxed);
+        self.is_from_terminal.store(false, Ordering::Relaxed);
         self.resume_evaluation()
     }
 
@@ -39,6 +41,20 @@ impl InterruptState {
     /// Reports whether an evaluation is running.
     pub fn is_running(&self) -> bool {
         self.running.load(Ordering::Relaxed)
+    }
+
+    /// Reports whether this evaluation has had an interrupt, also one that its cleanup ignores.
+    pub fn has_interrupt(&self) -> bool {
+        self.presses.load(Ordering::Relaxed) > 0
+    }
+
+    /// Notes that the next interrupt is a Ctrl-C on the terminal, which reaches the whole process group.
+    pub fn mark_from_terminal(&self) {
+        self.is_from_terminal.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_from_terminal(&self) -> bool {
+        self.is_from_terminal.load(Ordering::Relaxed)
     }
 
     /// Records an interrupt, and returns the number of those that this evaluation heeds.

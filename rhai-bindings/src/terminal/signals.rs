@@ -4,9 +4,11 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use crate::terminal::interrupt::InterruptState;
 use crate::terminal::typeahead::{discard_input, restore_terminal};
@@ -39,6 +41,33 @@ impl ReceivedSignals {
     }
 }
 
+/// The `si_code` of a signal from the terminal, on Linux.
+const SI_KERNEL: i32 = 0x80;
+/// The time in which a parent, such as `timeout` or a shell, passes on a signal that this process has got too.
+const FORWARDING_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy)]
+struct SignalArrival {
+    signal: i32,
+    is_from_kernel: bool,
+    at: Instant,
+}
+
+impl SignalArrival {
+    /// Returns whether the signal is a new request to stop, and not a consequence of the previous one.
+    fn counts_after(self, previous: &mut Option<SignalArrival>) -> bool {
+        let Some(last) = previous.replace(self) else { return true };
+        if self.at.duration_since(last.at) >= FORWARDING_TIME {
+            return self.signal == SIGINT || self.signal == last.signal;
+        }
+        let is_repeated = [self.signal, last.signal] == [SIGINT; 2] && self.is_from_kernel == last.is_from_kernel;
+        if !is_repeated {
+            *previous = Some(last);
+        }
+        is_repeated
+    }
+}
+
 /// Handles signals on a separate thread. At the prompt, Ctrl-C between evaluations is ignored.
 ///
 /// # Errors
@@ -48,14 +77,17 @@ pub fn handle_signals(
     at_prompt: bool,
     exit_process: ExitFn,
 ) -> io::Result<Arc<ReceivedSignals>> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new([SIGINT, SIGTERM])?;
     if !ignores_hangup() {
         signals.add_signal(SIGHUP)?;
     }
     let received = Arc::new(ReceivedSignals { last: AtomicI32::new(SIGINT), ..ReceivedSignals::default() });
     let shared = Arc::clone(&received);
     let handle = move || {
-        for signal in signals.forever() {
+        let mut previous = None;
+        for info in signals.forever() {
+            let signal = info.si_signo;
+            let arrival = SignalArrival { signal, is_from_kernel: info.si_code == SI_KERNEL, at: Instant::now() };
             shared.count.fetch_add(1, Ordering::Relaxed);
             shared.last.store(signal, Ordering::Relaxed);
             if signal != SIGINT {
@@ -70,6 +102,13 @@ pub fn handle_signals(
             }
             if at_prompt && signal == SIGINT {
                 discard_input();
+            }
+            previous = previous.filter(|_| interrupt.has_interrupt());
+            if !arrival.counts_after(&mut previous) {
+                continue;
+            }
+            if signal == SIGINT && arrival.is_from_kernel {
+                interrupt.mark_from_terminal();
             }
             match interrupt.record_interrupt() {
                 0 => print_notice("the cleanup is running; interrupt again to skip it"),
@@ -101,4 +140,25 @@ fn ignores_hangup() -> bool {
 fn print_notice(text: &str) {
     // Write errors are ignored, because they could not be reported.
     let _ = writeln!(io::stderr().lock(), "\n{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forwarded_signals_do_not_count() {
+        let count = |signals: &[(i32, bool, u64)]| {
+            let (start, mut previous) = (Instant::now(), None);
+            let counts = |&&(signal, is_from_kernel, millis): &&(i32, bool, u64)| {
+                SignalArrival { signal, is_from_kernel, at: start + Duration::from_millis(millis) }
+                    .counts_after(&mut previous)
+            };
+            signals.iter().filter(counts).count()
+        };
+        assert_eq!(count(&[(SIGINT, true, 0), (SIGINT, false, 1), (SIGINT, false, 2), (SIGTERM, false, 5000)]), 1);
+        assert_eq!(count(&[(SIGHUP, false, 0), (SIGHUP, true, 1)]), 1);
+        assert_eq!(count(&[(SIGINT, true, 0), (SIGINT, false, 1), (SIGINT, true, 100)]), 2);
+        assert_eq!(count(&[(SIGTERM, false, 0), (SIGTERM, false, 1), (SIGTERM, false, 2000)]), 2);
+    }
 }

@@ -19,6 +19,8 @@ open value.txt | etcd put /text | ignore
 {
     types: (etcd status | first | [$in.db_size $in.latency $in.name] | each { describe } | $in == [filesize duration string])
     binary: ((etcd get /binary).value == 0x[00 ff])
+    partial: (code { do -c { ^sh -c 'echo part; exit 1' } | etcd put /text } | is-not-empty)
+    discarded: (null | etcd defrag -n | get ok)
     file: ((etcd get /text).value == 'from a file')
     stream: (etcd keys -p /many/ | length | $in == 1500)
     bytes: (open --raw piped.db | etcd get /text | $in == null)

@@ -702,7 +702,7 @@ pub enum ProfileError {
     #[help(source.help())]
     InvalidLayer { origin: String, source: BadArgument },
     #[error("cannot read {}", path.display())]
-    #[help(if source.kind() == ErrorKind::InvalidData, None)]
+    #[help(if matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::FileTooLarge), None)]
     #[help(if path.starts_with("/etc/etcdsh"), "run the command as a user who can read the file")]
     #[help(if path.ends_with("etcdsh/config.toml"), "make the file readable, or set XDG_CONFIG_HOME to another directory")]
     #[help("pass the path of a readable file")]

@@ -119,6 +119,10 @@ impl ResultWriter {
                 }
             }
             (OutputFormat::Json, ResultData::Value(value)) => self.write_json(out, &value, b"\n")?,
+            (OutputFormat::Csv, ResultData::Value(Value::List(mut items))) => {
+                add_later_columns(&mut items);
+                self.write_rows(out, items.into_iter().map(Ok), false)?;
+            }
             (_, ResultData::Value(Value::List(items))) => self.write_rows(out, items.into_iter().map(Ok), false)?,
             (_, ResultData::Value(value)) => self.write_rows(out, std::iter::once(Ok(value)), false)?,
             (_, ResultData::Rows(rows)) => self.write_rows(out, rows, false)?,
@@ -284,6 +288,16 @@ fn column_names(columns: Option<&'static [Column]>, first: Option<&Value>) -> Ve
         (None, Some(Value::Record(record))) => find_columns(record).into_iter().map(|column| column.name).collect(),
         (None, Some(_)) => vec!["value".to_owned()],
         (None, None) => Vec::new(),
+    }
+}
+
+/// Gives the first row, which decides the header, the columns that only later rows have.
+fn add_later_columns(rows: &mut [Value]) {
+    let [Value::Record(first), later @ ..] = rows else { return };
+    for (name, _) in later.iter().filter_map(Value::as_record).flat_map(|row| row.iter()) {
+        if first.get(name).is_none() {
+            first.insert(name.to_owned(), Value::Null);
+        }
     }
 }
 

@@ -100,7 +100,7 @@ fn cleanup_runs_after_a_signal_unless_another_one_follows(
         "defer(|| print(\"last\")); defer(|| {{ write_file(\"cleaning\", \"\"); {wait} }}); write_file(\"running\", \"\"); sleep(300);"
     );
     home.write_file("s.rhai", &script);
-    let child = etcdsh(&home, &["run", "--allow", "files", "s.rhai"])
+    let mut child = etcdsh(&home, &["run", "--allow", "files", "s.rhai"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -110,6 +110,13 @@ fn cleanup_runs_after_a_signal_unless_another_one_follows(
             home.path().join(file).metadata().map_err(|error| error.to_string())
         });
         kill_process(Pid::from_child(&child), signal).unwrap();
+    }
+    // `timeout` sends its SIGTERM twice, so only a later one counts.
+    if is_repeated && signal == Signal::TERM {
+        wait_until("the script has ended", || {
+            kill_process(Pid::from_child(&child), signal).unwrap();
+            child.try_wait().unwrap().ok_or_else(String::new)
+        });
     }
     let output = ProgramOutput::wait_with_timeout(child, Duration::from_secs(60));
     assert_eq!(
@@ -122,13 +129,17 @@ fn cleanup_runs_after_a_signal_unless_another_one_follows(
 #[rstest]
 #[case("let s = \"x\"; loop { s += s; }", "memory")]
 #[case("let a = [1]; loop { a += a; }", "memory")]
+#[case("run([\"cat\", \"/dev/zero\"])", "its output exceeds")]
 #[case("etcd.health()", "16 MiB")]
 fn limits_end_with_an_error_and_no_abort(#[case] script: &str, #[case] expected: &str) {
     let home = TestHome::new();
     home.write_file("config/etcdsh/config.toml", &"#\n".repeat(9 << 20));
     let mut command = home.command("sh".into());
     let output = ProgramOutput::run(
-        command.args(["-c", "ulimit -v 4000000; exec \"$0\" eval \"$1\""]).arg(find_program("etcdsh")).arg(script),
+        command
+            .args(["-c", "ulimit -v 4000000; exec \"$0\" eval --allow exec \"$1\""])
+            .arg(find_program("etcdsh"))
+            .arg(script),
     );
     assert!(matches!(output.status.code(), Some(1 | 2)) && output.stderr.contains(expected), "{output:?}");
 }
