@@ -42,6 +42,7 @@ impl TestCluster {
     /// Starts a cluster of a minor version. Returns none if this host cannot have the version.
     pub fn start(minor: &str, options: SandboxOptions) -> Option<Self> {
         let tools = find_etcd(minor)?;
+        crate::wait::wait_for_cpus();
         let caller = TestCaller::new();
         let dirs = caller.dirs.clone();
         let etcd = Some(tools.program("etcd").to_string_lossy().into_owned());

@@ -55,6 +55,7 @@ impl RealMachines {
     /// Boots the machines, and waits until the cluster serves. Returns none, with a message, where they cannot run.
     pub fn boot(version: &str) -> Option<Self> {
         let (debian, tools, home) = (find_debian()?, find_etcd(version)?, TestHome::new());
+        crate::wait::wait_for_cpus();
         home.write_file("config/etcdsh/config.toml", PROFILE);
         std::fs::create_dir(home.path().join("tls")).expect("a directory");
         let authority = CertAuthority::new(&home.path().join("tls"), "lab", CertValidity::Current);

@@ -31,8 +31,9 @@ pub(crate) fn find<'r>(rows: &'r [Json], code: &str) -> &'r Json {
     rows.iter().find(|row| row["code"] == code).unwrap_or_else(|| panic!("no {code} in {rows:#?}"))
 }
 
+/// Beside other tests, members and hosts can really be too slow for the time limits of `doctor`.
 #[test]
-fn healthy_cluster_has_no_finding() {
+fn healthy_cluster_has_no_finding_by_the_clock() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let (version, cluster) = (setup.version, start_cluster(setup.version, setup.options));
         let before = cluster.observe().unwrap();
