@@ -13,7 +13,17 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
     words.extend(source.map(|name| format!("--source {}", quote_argument(name))));
     let has_lost = !request.lost.is_empty() && !more.starts_with("--lost");
     words.extend(has_lost.then(|| format!("--lost {}", quote_argument(&request.lost.join(",")))));
+    let (more, needed) = more.split_once("--allow ").map_or((more, None), |(more, code)| (more.trim_end(), Some(code)));
+    let named = request.backup.as_ref().filter(|backup| backup.is_named && more.starts_with("--lost"));
+    words.extend(named.map(|backup| format!("--backup {}", quote_argument(&backup.file.to_string_lossy()))));
     words.extend((!more.is_empty()).then(|| more.to_owned()));
+    let given = [
+        (RefusalCode::ClusterServes, request.allows_serving),
+        (RefusalCode::WritesMissing, request.allows_dropped_log),
+    ];
+    let codes: Vec<_> =
+        given.iter().filter(|(_, is_given)| *is_given).map(|(code, _)| code.word()).chain(needed).collect();
+    words.extend((!codes.is_empty()).then(|| format!("--allow {}", codes.join(","))));
     format!("`{}`", words.join(" "))
 }
 
@@ -180,6 +190,26 @@ pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> O
         message,
         format!("`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}"),
     ))
+}
+
+pub(super) fn refuse_doubtful_backup(
+    backup: &BackupCopy,
+    best: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> Option<StepRefusal> {
+    let (doubt, file) = (backup.doubt.as_ref()?, quote_argument(&backup.file.to_string_lossy()));
+    let held = describe_holdings([best].into_iter());
+    let message = format!(
+        "{held}; the backup {file} has revision {}, but is not shown to continue that: {doubt}",
+        backup.revision
+    );
+    let restore = RecoveryRequest { allows_dropped_log: true, ..request.clone() };
+    let remedy = format!(
+        "keep the data of the disk with {}, or archive them and restore the backup with {}; `snapshot diff` compares the two",
+        format_source(request, best),
+        format_command(&restore, &format!("--backup {file}"))
+    );
+    Some(refusal(RefusalCode::WritesMissing, message, remedy))
 }
 
 pub(super) fn refuse_orphaned_log(

@@ -412,6 +412,7 @@ fn check_recovery(faults: &[Fault], leader: usize) {
         index: 0,
         is_named: false,
         continues_best: true,
+        doubt: None,
         installed_over: None,
         later_log: None,
         dropped_log: None,

@@ -58,6 +58,9 @@ pub(crate) struct BackupCopy {
     pub(crate) is_named: bool,
     /// True if it is shown to have the data of the best copy.
     pub(crate) continues_best: bool,
+    /// Why it is neither shown to have those data, nor to be of another history.
+    #[serde(default)]
+    pub(crate) doubt: Option<String>,
     /// Set if an interrupted run had begun to install it.
     pub(crate) installed_over: Option<ReplacedData>,
     /// The member whose database is lost, and whose WAL has later writes for the backup.
@@ -155,8 +158,16 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     {
         return planner.plan_new_cluster(NewData::Backup(backup.clone()));
     }
-    if let Some((orphaned, best)) = diagnosis.find_orphaned_log().zip(diagnosis.get(diagnosis.best)) {
-        return RecoveryPlan::refused(advice::refuse_orphaned_log(orphaned, best, request));
+    if let Some(best) = diagnosis.get(diagnosis.best) {
+        let ahead =
+            request.backup.as_ref().filter(|backup| request.source.is_none() && planner.is_ahead(backup) == Some(true));
+        let doubt = ahead.and_then(|backup| advice::refuse_doubtful_backup(backup, best, request));
+        let orphaned =
+            diagnosis.find_orphaned_log().map(|orphaned| advice::refuse_orphaned_log(orphaned, best, request));
+        let refusals: Vec<_> = doubt.into_iter().chain(orphaned).collect();
+        if !refusals.is_empty() {
+            return RecoveryPlan { refusals, ..RecoveryPlan::default() };
+        }
     }
     if !planner.needs_rebuild() {
         return planner.plan_repair();
@@ -194,16 +205,22 @@ impl<'d> Planner<'d> {
             || member.view.as_ref().is_some_and(|own| view.accepts_writes() && view.is_not_reached(own))
     }
 
-    /// Returns true if a backup has more than any disk.
-    fn is_better(&self, backup: &BackupCopy) -> bool {
-        let best = self.diagnosis.get(self.diagnosis.best).and_then(|best| best.copy).filter(|it| !it.holds_nothing());
-        let Some((best, log)) = best.zip(self.diagnosis.choose_log().and_then(|it| it.copy)) else { return true };
+    /// Returns whether a backup has come further than any disk; none if no disk holds anything.
+    fn is_ahead(&self, backup: &BackupCopy) -> Option<bool> {
+        let best = self.diagnosis.get(self.diagnosis.best)?.copy.filter(|it| !it.holds_nothing())?;
+        let log = self.diagnosis.choose_log()?.copy?;
         let later = i64::try_from(log.count_writes_after(best)).unwrap_or(i64::MAX);
+        let has_revision =
+            best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later));
         // Not every write has a revision, so the index can tell more.
-        let has_more = backup.index > log.position().1
-            || backup.is_named && self.request.allows_dropped_log
-            || best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later));
-        backup.later_log.is_some() || backup.continues_best && has_more
+        Some(has_revision || backup.index > log.position().1)
+    }
+
+    /// Returns true if a backup has all that any disk has, and more.
+    fn is_better(&self, backup: &BackupCopy) -> bool {
+        let is_chosen = backup.is_named && self.request.allows_dropped_log;
+        backup.later_log.is_some()
+            || self.is_ahead(backup).is_none_or(|is_ahead| backup.continues_best && (is_ahead || is_chosen))
     }
 
     /// Lists the members that can run, and have every write that is known to be committed.

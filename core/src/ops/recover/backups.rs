@@ -1,18 +1,17 @@
 //! The backup that a recovery could restore, and whether it continues the best copy on a disk.
 
-use super::disk_writes::has_disk_writes;
+use super::disk_writes::find_doubt;
 use super::later_writes::add_later_writes;
 use crate::backup::hints::warn_of_losses;
 use crate::backup::point_in_time::open_newest;
 use crate::backup::{BackupLocation, BackupRepository};
-use crate::change::recovery::planner::{BackupCopy, ReplacedData};
+use crate::change::recovery::planner::{BackupCopy, NewData, RecoveryPlan, ReplacedData};
 use crate::data_source::split_point_in_time;
 use crate::observe::state::data_copy::DatabaseFacts;
 use crate::observe::state::gather::{GatheredEvidence, read_database};
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::observe::state::{compare_files, compare_with_serving};
 use crate::ops::prelude::*;
-use crate::units::quote_argument;
 
 /// Opens a snapshot, or the newest state of a location, and checks it.
 async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, DatabaseFacts)> {
@@ -33,29 +32,33 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
         index: facts.applied,
         is_named: false,
         continues_best: true,
+        doubt: None,
         installed_over: Some(replaced),
         later_log: None,
         dropped_log: None,
     })
 }
 
-/// Finds a backup that may have more than the disks. That of the profile is not considered while a quorum serves.
+/// Finds a backup that may have more than the disks. That of the profile is not considered while a quorum serves data.
 ///
 /// # Errors
 /// The backup is needed or was named, and cannot be read.
 pub(super) async fn find_backup(
     ctx: &CallContext<'_>,
-    (named, allows_missing): (Option<&Path>, bool),
+    (args, allows_missing): (&super::Args, bool),
     gathered: &GatheredEvidence,
     diagnosis: &ClusterDiagnosis<'_>,
 ) -> Result<Option<BackupCopy>> {
-    let of_profile = ctx.require_settings()?.backups.clone().filter(|_| !gathered.evidence.view.accepts_writes());
-    let Some(path) = named.map(Path::to_owned).or(of_profile) else { return Ok(None) };
+    let (named, is_serving) = (args.backup.as_deref(), gathered.evidence.view.accepts_writes());
     let best = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()));
+    let is_empty = diagnosis.best.is_some() && best.is_none() && args.source.is_none();
+    let of_profile = ctx.require_settings()?.backups.clone().filter(|_| !is_serving || is_empty);
+    let Some(path) = named.map(Path::to_owned).or(of_profile) else { return Ok(None) };
     let own = best.and_then(|best| Some((best, best.copy?.database.as_ref().ok()?)));
     let needs_log = own.is_none() || diagnosis.find_orphaned_log().is_some();
     let compare = async {
-        let own_revision = own.filter(|_| !needs_log).map(|(_, own)| own.revision);
+        let own_revision =
+            own.filter(|_| !needs_log).map(|(_, own)| own.revision).or(is_serving.then_some(Revision(1)));
         if named.is_none() && !has_revision_above(ctx, &path, own_revision).await? {
             return Ok(None);
         }
@@ -63,32 +66,19 @@ pub(super) async fn find_backup(
         if named.is_none() && own.is_none() && !is_of_cluster(&facts, diagnosis) {
             return Err(ForeignBackup { path: file }.into());
         }
-        let mut continues_best = false;
+        let (mut continues_best, mut doubt) = (false, None);
         if let Some((best, own)) = own.filter(|(_, own)| facts.revision > own.revision) {
-            let local = gathered.files.get(best.at).and_then(|files| files.database.as_deref());
-            continues_best = match local {
-                Some(local) => compare_files(ctx, [(local, own), (&file, &facts)]).await == Some(true),
-                None => compare_with_serving(ctx, (&file, &facts), best).await == Some(true),
+            let is_same = match gathered.files.get(best.at).and_then(|files| files.database.as_deref()) {
+                Some(local) => compare_files(ctx, [(local, own), (&file, &facts)]).await,
+                None => compare_with_serving(ctx, (&file, &facts), best).await,
             };
-            let wal = diagnosis.choose_log().and_then(|log| gathered.files.get(log.at)?.wal.as_deref());
-            let is_forced = named.is_some() && allows_missing;
-            if continues_best && !is_forced && !has_disk_writes(ctx, &file, (own, local), wal).await? {
-                let (path, name) = (quote_argument(&file.to_string_lossy()), &best.name);
-                ctx.warn(format!(
-                    "{path} has revision {}, but lacks writes that the disk of {name} has, as after a rollback, so it is not \
-                     used; `cluster recover --backup {path} --allow writes_missing` prefers it",
-                    facts.revision
-                ));
-                continues_best = false;
-            } else if !continues_best {
-                let (name, held) = (&best.name, own.revision);
-                ctx.warn(format!(
-                    "{} has revision {}, but is not shown to continue revision {held} of {name}, so it is not used; \
-                     `restore cluster` restores it",
-                    file.display(),
-                    facts.revision
-                ));
-            }
+            doubt = match is_same {
+                _ if named.is_some() && allows_missing => None,
+                Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,
+                Some(false) => None,
+                None => Some("a compaction has left nothing to compare"),
+            };
+            continues_best = is_same != Some(false) && doubt.is_none();
         }
         let mut backup = BackupCopy {
             file,
@@ -96,6 +86,7 @@ pub(super) async fn find_backup(
             index: facts.applied,
             is_named: named.is_some(),
             continues_best,
+            doubt: doubt.map(str::to_owned),
             installed_over: None,
             later_log: None,
             dropped_log: None,
@@ -103,9 +94,6 @@ pub(super) async fn find_backup(
         if own.is_none() || needs_log && continues_best {
             add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))
                 .await?;
-        }
-        if continues_best || own.is_none() && backup.later_log.is_none() {
-            warn_of_losses(ctx, &backup.file).await;
         }
         Ok::<_, Error>(Some(backup))
     };
@@ -121,6 +109,33 @@ pub(super) async fn find_backup(
         }
         found => found.map_err(|error| error.with_renamed_argument("file", "backup")),
     }
+}
+
+/// Warns of what a backup lacks if the plan restores it, and otherwise says why it does not.
+pub(super) async fn explain_choice(
+    ctx: &CallContext<'_>,
+    backup: &BackupCopy,
+    diagnosis: &ClusterDiagnosis<'_>,
+    plan: &RecoveryPlan,
+) {
+    if let Some((NewData::Backup(_), _)) = plan.new_cluster {
+        if backup.later_log.is_none() && backup.installed_over.is_none() {
+            warn_of_losses(ctx, &backup.file).await;
+        }
+        return;
+    }
+    let Some((name, Ok(own))) = diagnosis.get(diagnosis.best).and_then(|it| Some((&it.name, &it.copy?.database)))
+    else {
+        return;
+    };
+    let reason = match backup.revision > own.revision && !backup.continues_best {
+        _ if !plan.refusals.is_empty() => return,
+        true => format!("is not shown to continue revision {} of {name}", own.revision),
+        false if backup.is_named => format!("is not ahead of {name}"),
+        false => return,
+    };
+    let (file, revision) = (backup.file.display(), backup.revision);
+    ctx.warn(format!("{file} (revision {revision}) {reason}, so it is not used; `restore cluster` restores it"));
 }
 
 /// Returns true if a backup has one of the members: by its ID or a peer URL, or by its name if no URL is known.

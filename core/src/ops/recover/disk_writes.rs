@@ -1,6 +1,8 @@
 //! Whether a backup has the writes of a disk that the hash of its keys does not show: those that are only in its WAL, and its users.
 //! After a rollback, the backups of the abandoned history continue the disk's keys too, and neither terms nor revisions tell that.
 
+use super::later_writes::SnapshotSigns;
+use crate::data_source::split_point_in_time;
 use crate::format::bolt::BoltFile;
 use crate::format::mvcc::for_each_row;
 use crate::format::proto::MessageWriter;
@@ -8,13 +10,46 @@ use crate::format::schema::ClusterRecords;
 use crate::format::storage_error;
 use crate::format::wal::{read_store_requests, request_name};
 use crate::observe::state::data_copy::DatabaseFacts;
+use crate::observe::state::gather::GatheredEvidence;
+use crate::observe::state::states::ClusterDiagnosis;
 use crate::ops::prelude::*;
+
+/// Returns why a backup that continues the keys of the best database may still not continue its disk.
+///
+/// # Errors
+/// A file cannot be read.
+pub(super) async fn find_doubt(
+    ctx: &CallContext<'_>,
+    (file, backup): (&Path, &DatabaseFacts),
+    own: &DatabaseFacts,
+    (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
+) -> Result<Option<&'static str>> {
+    let Some((at, log)) = diagnosis.choose_log().and_then(|it| Some((it.at, &it.copy?.log))) else { return Ok(None) };
+    let database = diagnosis.best.and_then(|best| gathered.files.get(best)?.database.as_deref());
+    let wal = gathered.files.get(at).and_then(|files| files.wal.as_deref());
+    let is_known = |id| backup.members.iter().any(|member| member.id == id);
+    let mut is_restored = !own.members.is_empty() && !own.members.iter().any(|member| is_known(member.id));
+    // A restore may keep the IDs. It begins a new WAL, which lacks the last put of the database until there is another one.
+    if let Some((database, wal)) = database.zip(wal).filter(|_| log.start == 0 && log.last_index() >= own.applied) {
+        let signs = file_source::read_file(ctx, "db", database, SnapshotSigns::read).await?;
+        is_restored |= signs.last_put.is_some() && !signs.find_last_put(wal, (0, own.applied))?.0;
+    }
+    if is_restored {
+        return Ok(Some("a restore may have rolled back its later writes on purpose"));
+    }
+    // A state from a change log has the term of its base snapshot.
+    let term = backup.term.filter(|_| split_point_in_time(file).is_none());
+    let last_write = log.list_writes().next().and_then(|index| log.get(index));
+    let has_writes = term.zip(last_write).is_none_or(|(term, write)| term >= write.term)
+        && has_disk_writes(ctx, file, (own, database), wal).await?;
+    Ok((!has_writes).then_some("it may lack the last writes or users of that disk"))
+}
 
 /// Returns whether a backup lacks nothing of a database and a WAL, or else has only changes that the WAL has too.
 ///
 /// # Errors
 /// A file cannot be read.
-pub(super) async fn has_disk_writes(
+async fn has_disk_writes(
     ctx: &CallContext<'_>,
     backup: &Path,
     (own, database): (&DatabaseFacts, Option<&Path>),

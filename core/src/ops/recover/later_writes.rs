@@ -82,15 +82,15 @@ pub(super) async fn add_later_writes(
 }
 
 /// What shows whether a WAL continues a snapshot. Its Raft index alone does not.
-struct SnapshotSigns {
+pub(super) struct SnapshotSigns {
     is_built: bool,
     is_encrypted: bool,
     /// The key and value of its newest put, as a request has them.
-    last_put: Option<Vec<u8>>,
+    pub(super) last_put: Option<Vec<u8>>,
 }
 
 impl SnapshotSigns {
-    fn read(image: &BoltFile) -> storage_error::Result<Self> {
+    pub(super) fn read(image: &BoltFile) -> storage_error::Result<Self> {
         let mut last_put = None;
         for_each_row(image, None, |_, _, pair| {
             if pair.created != 0 {
@@ -104,7 +104,7 @@ impl SnapshotSigns {
 
     /// Returns whether a WAL has that put between its start and an index, and whether it has it after that index. Earlier versions did
     /// not mark the files that they built from a change log, whose last put comes only after their index.
-    fn find_last_put(&self, wal: &Path, (start, index): (u64, u64)) -> Result<(bool, bool)> {
+    pub(super) fn find_last_put(&self, wal: &Path, (start, index): (u64, u64)) -> Result<(bool, bool)> {
         let Some(put) = &self.last_put else { return Ok((false, false)) };
         let count_after = |index| {
             let has_put = |request: &&Vec<u8>| request.windows(put.len()).any(|part| part == put);

@@ -161,19 +161,13 @@ impl RecoveryRun {
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request =
             RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
-        let source = self.args.source.as_ref().and_then(|name| diagnosis.get(gathered.evidence.find(name)));
-        if let Some(source) = source.filter(|it| {
-            it.copy.is_none_or(|copy| copy.database.is_err()) && self.plans.is_empty() && interrupted.is_none()
-        }) {
-            let problem = format!("names {}, whose data cannot be used: {}", source.name, source.reason);
-            return Err(BadArgument::invalid(
-                "source",
-                problem,
-                "`cluster recover --dry-run` shows what each member has",
-            )
-            .into());
-        }
         let recovery = plan_recovery(&diagnosis, &request);
+        if self.plans.is_empty() && interrupted.is_none() {
+            self.check_source(&diagnosis)?;
+        }
+        if let Some(backup) = &request.backup {
+            backups::explain_choice(ctx, backup, &diagnosis, &recovery).await;
+        }
         let steps: Vec<_> =
             recovery.steps.iter().map(|it| format!("{} {}", it.action.word(), it.action.target_label(view))).collect();
         if let Some((_, error)) = self.plans.iter_mut().find(|(planned, _)| *planned == steps && !steps.is_empty()) {
@@ -226,6 +220,13 @@ impl RecoveryRun {
             Err(error) => return Err(error),
         }
         Ok(None)
+    }
+
+    fn check_source(&self, diagnosis: &ClusterDiagnosis<'_>) -> Result<()> {
+        let source = self.args.source.as_ref().and_then(|name| diagnosis.get(diagnosis.evidence.find(name)));
+        let Some(source) = source.filter(|it| it.copy.is_none_or(|copy| copy.database.is_err())) else { return Ok(()) };
+        let problem = format!("names {}, whose data cannot be used: {}", source.name, source.reason);
+        Err(BadArgument::invalid("source", problem, "`cluster recover --dry-run` shows what each member has").into())
     }
 
     /// Checks the names in the arguments, and that the hosts have the cluster of the profile.
@@ -282,7 +283,7 @@ impl RecoveryRun {
             None => {
                 backups::find_backup(
                     ctx,
-                    (self.args.backup.as_deref(), self.options.allow.contains(&RefusalCode::WritesMissing)),
+                    (&self.args, self.options.allow.contains(&RefusalCode::WritesMissing)),
                     gathered,
                     diagnosis,
                 )

@@ -381,6 +381,7 @@ fn login_at_a_member_without_authentication_does_not_stop_the_recovery() {
 
 /// The first restore raises the revision, so that nothing but the content shows the rollback.
 #[rstest]
+#[case(&["get", "/old"], &["get", "/old"])]
 #[case(&["put", "/new", "1"], &["get", "/new"])]
 #[case(&["user", "add", "new", "--no-password"], &["user", "list"])]
 fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &[&str], #[case] read: &[&str]) {
@@ -394,13 +395,36 @@ fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &
     cluster.run_etcdctl(&["put", "/old", "1"]);
     save(&first);
     restore(&first, 1_000_000_000);
-    cluster.run_etcdctl(&["put", "/old", "2"]);
+    cluster.run_etcdctl(&["put", "/old", "newer"]);
     save(&second);
     (0..10).for_each(|_| drop(cluster.run_etcdctl(&["put", "/abandoned", "1"])));
     save(&abandoned);
     restore(&second, 0);
     cluster.run_etcdctl(write);
     cluster.kill(&["infra1"]);
-    cluster.call("cluster recover", json!({ "backup": abandoned })).unwrap();
+    match cluster.call("cluster recover", json!({ "backup": abandoned })) {
+        Err(error) => assert_eq!(error.code(), "writes_missing"),
+        // A put that has reached the database proves that the backup has another history.
+        Ok(_) => assert_eq!(write[0], "put"),
+    }
+    cluster.call("cluster recover", json!({ "backup": abandoned, "source": "infra1" })).unwrap();
     assert!(cluster.run_etcdctl(read).contains("new") && cluster.run_etcdctl(&["get", "/abandoned"]).trim().is_empty());
+}
+
+#[test]
+fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let mut profile = cluster.profile();
+    profile.backups = Some(cluster.home().join("backups"));
+    cluster.run_etcdctl(&["put", "/k", "saved"]);
+    cluster.call_with_profile(&profile, "backup run", json!({})).unwrap();
+    cluster.kill(&["infra1"]);
+    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.call("sandbox restart", json!({})).unwrap();
+    assert_eq!(cluster.run_etcdctl(&["get", "/k"]), "");
+    let recover = |args| cluster.call_with_profile(&profile, "cluster recover", args);
+    assert_eq!(recover(json!({})).unwrap_err().code(), "cluster_serves");
+    assert_eq!(recover(json!({ "source": "infra1" })).unwrap()["plan"], json!([]));
+    recover(json!({ "allow": ["cluster_serves"] })).unwrap();
+    assert!(cluster.run_etcdctl(&["get", "/k"]).contains("saved"));
 }
