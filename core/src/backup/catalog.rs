@@ -35,6 +35,10 @@ impl BackupFile {
         self.metadata.lineage.as_ref().map_or(HistoryId(self.metadata.cluster_id), |lineage| lineage.history_id)
     }
 
+    pub(super) fn origin(&self) -> ClusterOrigin {
+        self.metadata.lineage.as_ref().map(|lineage| lineage.origin.clone()).unwrap_or_default()
+    }
+
     /// Returns true if it can be read without a key or a download.
     pub(super) fn is_plain_file(&self) -> bool {
         !self.metadata.is_encrypted() && !BackupLocation::of_file(&self.path).is_bucket()
@@ -85,12 +89,15 @@ impl BackupHistory<'_> {
         of_backups.max(self.log.and_then(|log| log.manifest.find_last_time()))
     }
 
+    pub(super) fn find_highest(&self) -> Option<Revision> {
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| chain.revision);
+        self.backups.iter().map(|backup| backup.metadata.revision).chain(chains).max()
+    }
+
     /// Returns true if a revision is so far ahead that it comes from a restore with a revision bump, not from writes.
     pub(super) fn is_bumped_to(&self, (time, revision): (UtcTimestamp, Revision)) -> bool {
         const MAX_REVISIONS_PER_SECOND: i64 = 100_000;
-        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| chain.revision);
-        let highest = self.backups.iter().map(|backup| backup.metadata.revision).chain(chains).max();
-        highest.zip(self.find_last_time()).is_some_and(|(highest, last)| {
+        self.find_highest().zip(self.find_last_time()).is_some_and(|(highest, last)| {
             let possible = ((time.0 - last.0) / SECOND).saturating_mul(MAX_REVISIONS_PER_SECOND);
             revision.0 - highest.0 >= possible.clamp(MIN_REVISION_BUMP, 500 * MIN_REVISION_BUMP)
         })
@@ -292,6 +299,17 @@ impl BackupCatalog {
             return Err(SeveralHistories::new(&self.location, problem, &routes).into());
         }
         let Some(route) = routes.pop() else { return Ok(None) };
+        let backups =
+            || self.snapshots.backups.iter().filter(|it| it.metadata.verified && it.history_id() == route.history_id);
+        if let Some(named) =
+            settings.and_then(|profile| backups().find(|it| it.origin().has_endpoint(&profile.endpoints)))
+            && backups().any(|it| it.path == route.base_path && !it.origin().shares_urls(&named.origin()))
+        {
+            ctx.warn(format!(
+                "this state was saved from other URLs than those of the profile. Unless the cluster has moved there, pass {}",
+                quote_argument(&named.path.to_string_lossy())
+            ));
+        }
         let moved = self
             .list_replaced_by(ctx.caller_dirs(), route.history_id)
             .into_iter()

@@ -124,7 +124,7 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
     let own = catalog.snapshots.backups.iter().find(|backup| is_file(&backup.path))?;
     let (cluster_id, time, revision) = (own.metadata.cluster_id, own.metadata.timestamp(), own.metadata.revision);
     // A cluster that was restored has another ID, and the same clients.
-    let origin = own.metadata.lineage.as_ref().map(|lineage| lineage.origin.clone()).unwrap_or_default();
+    let origin = own.origin();
     let of_cluster = catalog.list_histories().into_iter().filter(|it| {
         it.cluster_id == cluster_id
             || it.find_origin().is_known_same(&origin)

@@ -301,7 +301,11 @@ impl HistoryFinder<'_> {
         let restored_from = find_restore_sources(ctx, &all, (cluster_id, &origin), (snapshot, (time, revision))).await;
         // Two jobs that meet a new history at the same time choose the same ID.
         let known: Vec<_> = same_id.iter().filter(|it| origin.is_same(&it.find_origin())).map(|it| it.id).collect();
-        let history_id = HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"));
+        let mut history_id = HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"));
+        // A history that began at these URLs may have moved to others.
+        while histories.iter().any(|history| history.id == history_id) {
+            history_id = HistoryId::derive(&history_id.to_string());
+        }
         BackupLineage { history_id, since: time, previous: None, restored_from, origin }
     }
 }
@@ -381,9 +385,12 @@ async fn is_restore_of(
         .iter()
         .filter(|old| old.metadata.revision <= revision && (old.metadata.history.is_some() || old.is_plain_file()));
     for old in older.take(MAX_RESTORE_SOURCES) {
+        let is_bumped = revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP;
+        // An application writes the same first keys into an empty cluster, which then looks like a rollback.
+        let is_last = history.backups.first() == Some(old) && history.find_highest() <= Some(revision);
         match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
-            Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) => return true,
-            Some(HistoryMatch::SameKeys) if revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP => return true,
+            Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) if is_bumped || is_last => return true,
+            Some(HistoryMatch::SameKeys) if is_bumped => return true,
             _ => {}
         }
     }

@@ -35,11 +35,13 @@ impl BackupCatalog {
         let all = self.list_histories();
         let sources = list_recorded_sources(dirs, &all.iter().collect::<Vec<_>>(), (cluster_id, origin), revision);
         // Otherwise a cluster with another ID may run at the same addresses in another network.
-        let is_new = all.iter().all(|history| history.cluster_id != cluster_id);
+        let has_ended = |old: &BackupHistory<'_>| {
+            all.iter().all(|own| own.cluster_id != cluster_id || old.id != own.id && old.has_ended_before(own))
+        };
         let is_ahead = |(old, end): &(BackupHistory<'_>, Revision)| {
             *end > revision
                 && old.find_origin().is_known_same(origin)
-                && (is_new || old.is_restored())
+                && (has_ended(old) || old.is_restored())
                 && !sources.contains(&old.id)
         };
         self.list_candidates(dirs).into_iter().filter(is_ahead).map(|(old, _)| old.id).collect()

@@ -574,3 +574,18 @@ fn lost_restore_is_named_before_and_after_the_next_backup(#[case] options: &str,
     check(&host.run("backup list").stderr);
     check(&host.find_finding("revision_lost").unwrap().to_string());
 }
+
+#[test]
+fn twin_with_the_same_first_writes_keeps_its_last_backup() {
+    let (first, twin) = start_twins();
+    let host = BackupHost::for_dir(&first);
+    first.put("/seed", "1");
+    let last = host.save_backup("");
+    twin.put("/seed", "1");
+    let of_twin = twin.put("/twin", "1");
+    BackupHost::new(&twin, &host.location).save_backup("--keep-last 1");
+    assert!(host.run(&format!("snapshot restore plan {}", host.location)).stderr.contains(&last));
+    let of_first = first.put("/first", "1");
+    host.save_backup("");
+    check_choices(&host.location, [&of_first, &of_twin]);
+}

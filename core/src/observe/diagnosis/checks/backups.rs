@@ -190,13 +190,16 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
         );
         let remedy = if facts.has_hosts {
             format!(
-                "check that the members use their original data directories, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
+                "check that the members use the data directories that they had at the time of that backup, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
             )
         } else {
             format!(
-                "check that the members use their original data directories; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
+                "check that the members use the data directories that they had at the time of that backup; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
             )
         };
+        let remedy = format!(
+            "{remedy}. If the cluster went back on purpose, move the backups of that history, and its change log, out of the location"
+        );
         let finding = ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy);
         return Some(
             finding
