@@ -169,9 +169,9 @@ impl PipedCall {
 
     /// Returns whether the call passes null for a target that it needs, as after a failed lookup. The item of a loop is not meant then.
     fn has_null_target(&self) -> bool {
-        // A list of members that is null would mean all of them.
-        let is_null =
-            |param: &&Param| param.kind != Kind::List(&Kind::Member) && self.args.get(param.name) == Some(&Value::Null);
+        // Without an optional member, the operation would choose one itself.
+        let is_needed = |param: &Param| param.required || self.entry.spec.input != Some(PipedInput::Members);
+        let is_null = |param: &&Param| is_needed(param) && self.args.get(param.name) == Some(&Value::Null);
         !is_given(&self.args, "stdin") && self.list_targets().iter().any(is_null)
     }
 

@@ -21,7 +21,16 @@ fn is_closure_input(span: Span) -> bool {
 
 /// Tells a null that a command has returned from the one in `null | …`, and from one that Nushell itself passes.
 fn is_computed(engine: &EngineInterface, null: Span) -> bool {
-    !engine.get_span_contents(null).is_ok_and(|source| matches!(&source[..], b"null" | b""))
+    // A span that goes beyond its file has no contents.
+    let is_piped = |length| {
+        let after = engine.get_span_contents(Span::new(null.end, null.end + length));
+        after.is_ok_and(|source| source.trim_ascii_start().starts_with(b"|"))
+    };
+    match engine.get_span_contents(null).as_deref() {
+        Ok(b"null") => ![2, 8, 16, 64].into_iter().any(is_piped),
+        Ok(source) => !source.is_empty() && !source.starts_with(b"job spawn"),
+        Err(_) => true,
+    }
 }
 
 /// Converts the input without reading a stream, which may never end.

@@ -78,6 +78,11 @@ fn piped_members_and_backups_are_the_target() {
             (&restarted("etcd member list | where name == infra9"), json!([])),
             (&restarted("etcd member list | where name == infra9 | first"), refused()),
             (&restarted("etcd member list | where name == infra9 | get 0?.name"), refused()),
+            (&restarted("do { null }"), refused()),
+            (
+                "def move-to [to?] { etcd leader move $to -n }; {member_id: abc} | move-to",
+                json!("etcd::member_not_found"),
+            ),
             (&restarted("null"), all()),
             (&restarted("'infra2'"), json!(["infra2"])),
             (&restarted("{name: infra2}"), json!(["infra2"])),
