@@ -81,6 +81,7 @@ const NO_RANGES: &str = "`delete` does not accept a key range: `keys --from KEY 
 
 /// Commands that have no counterpart, and what to do.
 const COMMANDS: &[(&str, &str)] = &[
+    ("cluster-health", "`health` checks each member, and `quorum` the cluster as a whole"),
     (
         "check perf,check datascale",
         "etcdsh does not run load tests; `doctor` checks the disks and the network under the current load",

@@ -73,8 +73,10 @@ impl ElapsedTime {
         const LARGE_UNITS: [(i64, &str, i64, &str); 3] =
             [(86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s")];
         let seconds = self.0 / 1_000_000_000;
-        if let Some((unit, name, rest_unit, rest_name)) = LARGE_UNITS.into_iter().find(|(unit, ..)| seconds >= *unit) {
-            let rest = seconds % unit / rest_unit;
+        if let Some((unit, name, rest_unit, rest_name)) =
+            LARGE_UNITS.into_iter().find(|(unit, ..)| seconds.abs() >= *unit)
+        {
+            let rest = seconds.abs() % unit / rest_unit;
             let rest = if rest > 0 { format!(" {rest} {rest_name}") } else { String::new() };
             return format!("{} {name}{rest}", seconds / unit);
         }

@@ -67,6 +67,10 @@ impl Operation for GetOperation {
         };
         let page = find_reader(cluster, query.consistency).await?.read_range(&query, cluster.call_deadline()).await;
         let page = page.map_err(name_revision_argument)?;
+        if page.items.is_empty() && query.key.ends_with(b"/") {
+            let message = "nothing found; `keys --prefix PREFIX` lists the keys below a prefix".to_owned();
+            ctx.send_event(&OperationEvent::Summary { message });
+        }
         Ok(page.items.into_iter().next().map(|item| KeyRow::new(item, false)))
     }
 }

@@ -11,12 +11,13 @@ use etcdsh_core::catalogue::{COMMAND_PARAM, COMMAND_VARIABLES};
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::value::Value;
-use rustix::process::{Signal, getpid};
-use tokio::process::Command;
+use rustix::process::{Pid, Signal, getpgid, getpgrp, getpid, kill_process};
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::template::{format_field, is_program};
 use crate::script::session::ScriptSession;
+use crate::terminal::signals::print_notice;
 
 pub struct OwnCommand {
     program: OsString,
@@ -70,9 +71,8 @@ impl OwnCommand {
                     return Ok(Value::Null);
                 }
             }
-            // The command has got the Ctrl-C too, and SIGTERM would end its cleanup.
             if session.interrupt.is_from_terminal() {
-                kill.run_until_cancelled(child.wait()).await;
+                kill.run_until_cancelled(wait_for_cleanup(&mut child)).await;
             }
             let mut signal = Some(Signal::TERM);
             let ended = async {
@@ -86,6 +86,19 @@ impl OwnCommand {
         });
         adopt_orphans(false);
         ended
+    }
+}
+
+/// Waits for a command after Ctrl-C. SIGTERM would end its cleanup.
+async fn wait_for_cleanup(child: &mut Child) {
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    // `timeout` moves into a process group of its own, which the terminal does not reach.
+    if let Some(pid) = pid.filter(|pid| getpgid(Some(*pid)) != Ok(getpgrp())) {
+        let _ = kill_process(pid, Signal::INT);
+    }
+    if timeout(Duration::from_secs(1), child.wait()).await.is_err() {
+        print_notice("the command is still running, and keeps the lock; interrupt again to kill it");
+        let _ = child.wait().await;
     }
 }
 

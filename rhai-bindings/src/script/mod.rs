@@ -7,6 +7,7 @@ pub mod caught;
 pub mod check;
 pub mod cleanup;
 pub mod cluster;
+mod comparers;
 pub mod docs;
 pub mod engine;
 pub mod error;

@@ -214,40 +214,8 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
     register_array_functions(engine);
 }
 
-/// A merge sort that stops at the first error of the closure. Rhai's own sort ignores those, and leaves the items unsorted.
-fn sort_by_closure(ctx: &NativeCallContext<'_>, mut items: Array, comparer: &rhai::FnPtr) -> EngineResult<Array> {
-    if items.len() < 2 {
-        return Ok(items);
-    }
-    let mut sorted = Array::with_capacity(items.len());
-    let mut later = sort_by_closure(ctx, items.split_off(items.len() / 2), comparer)?.into_iter().peekable();
-    for item in sort_by_closure(ctx, items, comparer)? {
-        while let Some(other) = later.peek() {
-            let order = comparer.call_raw(ctx, None, [other.clone(), item.clone()])?;
-            let is_before = order.as_bool().or(order.as_int().map(|it| it < 0)).or(order.as_float().map(|it| it < 0.0));
-            if !is_before.map_err(|_| "the closure of a sort must return a number or a bool")? {
-                break;
-            }
-            sorted.extend(later.next());
-        }
-        sorted.push(item);
-    }
-    sorted.extend(later);
-    Ok(sorted)
-}
-
 fn register_array_functions(engine: &mut Engine) {
-    for name in ["sort", "sort_by"] {
-        FuncRegistration::new(name)
-            .with_params_info(["items: array", "comparer: Fn", "()"])
-            .with_comments([
-                "/// Sorts an array. The closure returns true or a negative number if its first argument comes first.",
-            ])
-            .with_purity(false)
-            .register_into_engine(engine, |ctx: NativeCallContext<'_>, items: &mut Array, comparer: rhai::FnPtr| {
-                sort_by_closure(&ctx, items.clone(), &comparer).map(|sorted| *items = sorted)
-            });
-    }
+    super::comparers::register_comparers(engine);
     FuncRegistration::new("first")
         .with_params_info(["items: array", "any"])
         .with_comments(["/// Returns the first item of an array, or the next row of a stream; `()` if there is none."])

@@ -45,6 +45,8 @@ impl ReceivedSignals {
 const SI_KERNEL: i32 = 0x80;
 /// The time in which a parent, such as `timeout` or a shell, passes on a signal that this process has got too.
 const FORWARDING_TIME: Duration = Duration::from_secs(1);
+/// `timeout` signals its child, and at once its whole process group.
+const DUPLICATE_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy)]
 struct SignalArrival {
@@ -57,10 +59,13 @@ impl SignalArrival {
     /// Returns whether the signal is a new request to stop, and not a consequence of the previous one.
     fn counts_after(self, previous: &mut Option<SignalArrival>) -> bool {
         let Some(last) = previous.replace(self) else { return true };
-        if self.at.duration_since(last.at) >= FORWARDING_TIME {
+        let elapsed = self.at.duration_since(last.at);
+        if elapsed >= FORWARDING_TIME {
             return self.signal == SIGINT || self.signal == last.signal;
         }
-        let is_repeated = [self.signal, last.signal] == [SIGINT; 2] && self.is_from_kernel == last.is_from_kernel;
+        let is_repeated = [self.signal, last.signal] == [SIGINT; 2]
+            && self.is_from_kernel == last.is_from_kernel
+            && (self.is_from_kernel || elapsed >= DUPLICATE_TIME);
         if !is_repeated {
             *previous = Some(last);
         }
@@ -137,7 +142,7 @@ fn ignores_hangup() -> bool {
         .is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
 }
 
-fn print_notice(text: &str) {
+pub fn print_notice(text: &str) {
     // Write errors are ignored, because they could not be reported.
     let _ = writeln!(io::stderr().lock(), "\n{text}");
 }
@@ -157,6 +162,7 @@ mod tests {
             signals.iter().filter(counts).count()
         };
         assert_eq!(count(&[(SIGINT, true, 0), (SIGINT, false, 1), (SIGINT, false, 2), (SIGTERM, false, 5000)]), 1);
+        assert_eq!(count(&[(SIGINT, false, 0), (SIGINT, false, 5), (SIGINT, false, 200)]), 2);
         assert_eq!(count(&[(SIGHUP, false, 0), (SIGHUP, true, 1)]), 1);
         assert_eq!(count(&[(SIGINT, true, 0), (SIGINT, false, 1), (SIGINT, true, 100)]), 2);
         assert_eq!(count(&[(SIGTERM, false, 0), (SIGTERM, false, 1), (SIGTERM, false, 2000)]), 2);

@@ -69,6 +69,7 @@ fn whatever_is_caught_has_the_fields_of_an_error(#[case] call: &str, #[case] exp
 #[case("let a = [0.5, 0.1, 0.3]; a.sort(|x, y| x - y); a", "[0.1, 0.3, 0.5]")]
 #[case("let a = [3, 2, 1, 4]; a.sort_by(|x, y| x % 2 < y % 2); a", "[2, 4, 3, 1]")]
 #[case("let a = [2, 1]; try { a.sort(|x, y| x.none); } catch { a.push(0); } a", "[2, 1, 0]")]
+#[case("let a = [0.5, 0.1, 0.5].order(|x, y| x - y); a.dedup(|x, y| x == y); a", "[0.1, 0.5]")]
 #[case("[1, 2, 3].group_by(|it| it % 2)", r#"#{"0": [2], "1": [1, 3]}"#)]
 #[case(
     "[[1, ()].to_json(), #{ a: \"\\u0001\" }.to_json().parse_json().a.len, [#{ a: 1 }].to_csv()]",

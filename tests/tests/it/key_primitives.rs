@@ -133,6 +133,12 @@ fn granted_lease_takes_keys_and_certificates_are_listed() {
     let rows = cluster.call("cert list", json!({})).unwrap();
     assert_eq!(get_column(&rows, "member").iter().filter(|member| **member == "infra1").count(), 2, "{rows:#}");
     assert!(rows.as_array().unwrap().iter().all(|row| row["expires"].is_string()), "{rows:#}");
+    // etcd reads the file for each connection, and presents all certificates in it.
+    let path = cluster.sandbox.directory().join("certs/infra1.crt");
+    let other = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+    std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + &other).unwrap();
+    let with_chain = cluster.call("cert list", json!({})).unwrap();
+    assert_eq!(with_chain.as_array().unwrap().len(), rows.as_array().unwrap().len() + 1, "{with_chain:#}");
 }
 
 #[rstest]

@@ -280,8 +280,12 @@ pub(super) fn read_file(path: &Path) -> Result<Record> {
     };
     // The parser's full message quotes the line, which may contain a password. Only the line number is reported.
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().lines().count().max(1));
-        Error::from(ProfileError::NotToml { path: path.to_owned(), line, problem: error.message().to_owned() })
+        let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().split('\n').count());
+        let problem = match text.lines().nth(line - 1).is_some_and(|it| it.contains('\u{a0}')) {
+            true => "the line has a no-break space (U+00A0) in place of a space",
+            false => error.message(),
+        };
+        Error::from(ProfileError::NotToml { path: path.to_owned(), line, problem: problem.to_owned() })
     })?;
     let directory = path.parent().unwrap_or(Path::new("/"));
     Ok(table.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, directory))).collect())

@@ -326,8 +326,8 @@ struct NothingToUndo {
 #[info(code = "compacted", sent = SendState::Never)]
 #[help(
     if *has_overwritten,
-    "read the old rows from a backup with `keys --db FILE --prefix PREFIX -o jsonl`, adding `--revision {before}` if it was saved after the \
-     run, and pass them to `import - --dry-run` first: it also reverts what other clients have written below that prefix, and \
+    "read the old rows from a backup with `keys --db FILE --prefix PREFIX`, adding `--revision {before}` if it was saved after the \
+     run, and pass them as JSON to `import --dry-run` first: it also reverts what other clients have written below that prefix, and \
      leaves the keys that the run has created"
 )]
 #[help(if let KeySelection::Key(_) = keys, "read the old value from a backup: `get {key} --db FILE`", key = keys.to_arguments())]

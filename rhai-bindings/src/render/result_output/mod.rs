@@ -119,7 +119,7 @@ impl ResultWriter {
                 }
             }
             (OutputFormat::Json, ResultData::Value(value)) => self.write_json(out, &value, b"\n")?,
-            (OutputFormat::Csv, ResultData::Value(Value::List(mut items))) => {
+            (OutputFormat::Csv | OutputFormat::Sheet | OutputFormat::Md, ResultData::Value(Value::List(mut items))) => {
                 add_later_columns(&mut items);
                 self.write_rows(out, items.into_iter().map(Ok), false)?;
             }

@@ -111,8 +111,8 @@ fn cleanup_runs_after_a_signal_unless_another_one_follows(
         });
         kill_process(Pid::from_child(&child), signal).unwrap();
     }
-    // `timeout` sends its SIGTERM twice, so only a later one counts.
-    if is_repeated && signal == Signal::TERM {
+    // `timeout` sends its signal twice, so only a later one counts.
+    if is_repeated {
         wait_until("the script has ended", || {
             kill_process(Pid::from_child(&child), signal).unwrap();
             child.try_wait().unwrap().ok_or_else(String::new)
@@ -152,4 +152,14 @@ fn check_takes_a_directory_and_docs_a_name() {
     assert_eq!(etcdsh_tests::get_column(&findings, "code"), ["wrong_quotes"]);
     let page = ProgramOutput::run(&mut etcdsh(&home, &["docs", "defer"])).stdout;
     assert!(page.contains("SIGTERM") && page.lines().count() < 40, "{page}");
+}
+
+#[test]
+fn fraction_is_a_default_and_a_no_break_space_is_named() {
+    let home = TestHome::new();
+    home.write_file("s.rhai", "print(options(#{ share: 0.2 }).share);");
+    assert_eq!(ProgramOutput::run(&mut etcdsh(&home, &["run", "s.rhai"])).stdout, "0.2\n");
+    home.write_file("config/etcdsh/config.toml", "[profiles.a]\n\u{a0}endpoints = []\n");
+    let output = ProgramOutput::run(&mut etcdsh(&home, &["profile", "list"]));
+    assert!(output.stderr.contains("U+00A0"), "{output:?}");
 }

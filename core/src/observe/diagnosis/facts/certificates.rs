@@ -6,7 +6,7 @@ use super::{ClusterFacts, Fact, PeerPort, client_port, gather_ports, read_endpoi
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::observe::{ObserveDepth, observe_members};
-use crate::rpc::{CertificateFacts, PresentedCertificates, read_certificate_file};
+use crate::rpc::{CertificateFacts, read_certificate_file};
 
 crate::choice! {
     /// What a certificate is used for.
@@ -17,7 +17,7 @@ crate::choice! {
         Peer = "peer",
         /// This client presents it.
         Client = "client",
-        /// This client trusts it.
+        /// This client trusts it, or it is part of a presented chain.
         Authority = "ca",
     }
 }
@@ -25,37 +25,58 @@ crate::choice! {
 /// The name of a member, the use of a certificate, and the certificate or the reason why it is unknown.
 type FoundCertificate = (Option<String>, CertificateUse, Fact<CertificateFacts>);
 
-fn find_leaf(presented: &PresentedCertificates) -> Fact<CertificateFacts> {
-    presented.chain.first().cloned().ok_or_else(|| "the server presents no certificate".to_owned())
+/// Adds the first certificate of a chain, and its CAs.
+fn add_chain(
+    found: &mut Vec<FoundCertificate>,
+    owner: Option<String>,
+    usage: CertificateUse,
+    chain: Fact<&[CertificateFacts]>,
+) {
+    let leaf = chain
+        .clone()
+        .and_then(|chain| chain.first().cloned().ok_or_else(|| "the server presents no certificate".to_owned()));
+    found.push((owner, usage, leaf));
+    add_authorities(found, chain.unwrap_or_default().iter().skip(1));
+}
+
+fn add_authorities<'c>(found: &mut Vec<FoundCertificate>, authorities: impl Iterator<Item = &'c CertificateFacts>) {
+    for authority in authorities.map(|it| (None, CertificateUse::Authority, Ok(it.clone()))) {
+        if !found.contains(&authority) {
+            found.push(authority);
+        }
+    }
 }
 
 fn list_of_members(facts: &ClusterFacts) -> Vec<FoundCertificate> {
     let mut found = Vec::new();
     for (member, known) in facts.each_member() {
-        let client = known.client_port.as_ref().map(|port| port.as_ref().map_err(String::clone).and_then(find_leaf));
+        let client = known.client_port.as_ref().map(|port| port.as_ref().map_err(String::clone));
         let peer = match &known.peer_port {
-            Some(PeerPort::Tls(presented)) => Some(find_leaf(presented)),
+            Some(PeerPort::Tls(presented)) => Some(Ok(presented)),
             Some(PeerPort::Failed(failure)) if member.member.peer_urls.iter().any(|url| url.starts_with("https")) => {
                 Some(Err(failure.message.clone()))
             }
             _ => None,
         };
-        let ports = [(CertificateUse::Server, client), (CertificateUse::Peer, peer)];
-        found.extend(
-            ports.into_iter().filter_map(|(usage, read)| Some((Some(member.member.display_name()), usage, read?))),
-        );
+        for (usage, read) in [(CertificateUse::Server, client), (CertificateUse::Peer, peer)] {
+            if let Some(read) = read {
+                add_chain(&mut found, Some(member.member.display_name()), usage, read.map(|it| &it.chain[..]));
+            }
+        }
     }
     found
 }
 
-fn list_own(
-    own: Option<CertificateFacts>,
-    authorities: Vec<CertificateFacts>,
-) -> impl Iterator<Item = FoundCertificate> {
-    let own = own.map(|it| (CertificateUse::Client, it));
-    own.into_iter()
-        .chain(authorities.into_iter().map(|it| (CertificateUse::Authority, it)))
-        .map(|(usage, it)| (None, usage, Ok(it)))
+fn add_own(
+    mut found: Vec<FoundCertificate>,
+    own: &[CertificateFacts],
+    authorities: &[CertificateFacts],
+) -> Vec<FoundCertificate> {
+    if !own.is_empty() {
+        add_chain(&mut found, None, CertificateUse::Client, Ok(own));
+    }
+    add_authorities(&mut found, authorities.iter());
+    found
 }
 
 /// Reads the certificates of the members and of this client. An expired one may keep the members from being listed; the endpoints are
@@ -66,10 +87,7 @@ fn list_own(
 pub(crate) async fn gather_certificates(ctx: &CallContext<'_>) -> Result<Vec<FoundCertificate>> {
     if let Some(replay) = ctx.replay() {
         let facts = replay.lock().facts.clone();
-        return Ok(list_of_members(&facts)
-            .into_iter()
-            .chain(list_own(facts.own_certificates.into_iter().next(), facts.authorities))
-            .collect());
+        return Ok(add_own(list_of_members(&facts), &facts.own_certificates, &facts.authorities));
     }
     let cluster = ctx.require_cluster()?;
     let found = match observe_members(ctx, ObserveDepth::Status).await {
@@ -89,15 +107,16 @@ pub(crate) async fn gather_certificates(ctx: &CallContext<'_>) -> Result<Vec<Fou
                 "only the endpoints were read, because the members cannot be listed: {}",
                 error.to_single_line()
             ));
-            endpoints
-                .iter()
-                .map(|(endpoint, presented)| (Some(endpoint.to_string()), CertificateUse::Server, find_leaf(presented)))
-                .collect()
+            let mut found = Vec::new();
+            for (endpoint, presented) in &endpoints {
+                add_chain(&mut found, Some(endpoint.to_string()), CertificateUse::Server, Ok(&presented.chain));
+            }
+            found
         }
     };
     let tls = &cluster.profile().tls;
     let [own, authorities] = [("cert", &tls.cert), ("cacert", &tls.cacert)].map(|(setting, path)| {
         path.as_deref().and_then(|path| read_certificate_file(setting, path).ok()).unwrap_or_default()
     });
-    Ok(found.into_iter().chain(list_own(own.into_iter().next(), authorities)).collect())
+    Ok(add_own(found, &own, &authorities))
 }
