@@ -387,7 +387,7 @@ async fn is_restore_of(
     for old in older.take(MAX_RESTORE_SOURCES) {
         let is_bumped = revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP;
         // An application writes the same first keys into an empty cluster, which then looks like a rollback.
-        let is_last = history.backups.first() == Some(old) && history.find_highest() <= Some(revision);
+        let is_last = history.find_highest() == Some(old.metadata.revision);
         match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
             Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) if is_bumped || is_last => return true,
             Some(HistoryMatch::SameKeys) if is_bumped => return true,

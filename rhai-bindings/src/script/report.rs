@@ -410,7 +410,8 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
         report.notes.extend(Some(help).filter(|help| !help.is_empty()).map(|help| ("help", help)));
         return;
     }
-    report.headline = format!("there is no function named {name}");
+    // Rhai's `sort` puts a sentence in the place of the name.
+    report.headline = if name.contains(' ') { name.to_owned() } else { format!("there is no function named {name}") };
     let known: Vec<_> = known.iter().map(String::as_str).collect();
     let near = if on_cluster { docs::find_similar_operation(name) } else { find_similar_name(name, &known) };
     report.notes.extend(near.map(|near| ("help", format!("did you mean {near}?"))));

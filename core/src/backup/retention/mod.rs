@@ -172,16 +172,7 @@ fn select_for_deletion(
     let among_runs = select(&|backup| is_own(backup) && !backup.metadata.is_base);
     let mut protected = catalog.list_protected(now);
     protected.extend(catalog.list_retained_bases(now));
-    // A cluster that has moved to other URLs at once looks like a copy of one that still runs.
-    let mut origins = vec![newest.origin()];
-    for (backup, origin) in kept.iter().filter(|it| it.metadata.verified).map(|it| (it, it.origin())) {
-        if !origins.iter().any(|later| later.shares_urls(&origin)) {
-            protected.insert(file_name(&backup.path));
-        }
-        if !origin.urls.is_empty() && !origins.contains(&origin) {
-            origins.push(origin);
-        }
-    }
+    protected.extend(newest.list_last_elsewhere(kept.iter()).into_iter().map(|backup| file_name(&backup.path)));
     let is_expired = |backup: &&BackupFile| {
         let is_free = has_backup_name(&backup.path)
             && backup.path != newest.path
