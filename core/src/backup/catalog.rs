@@ -11,7 +11,6 @@ use crate::caller_dirs::CallerDirs;
 use crate::data_source::name_point_in_time;
 use crate::format::changes::PastLimit;
 use crate::observe::revision_samples::find_first_revision;
-use crate::observe::state::gather::RAISED_REVISION;
 
 pub(crate) struct BackupCatalog {
     pub(crate) location: BackupLocation,
@@ -34,6 +33,25 @@ pub(crate) struct BackupHistory<'c> {
 impl BackupFile {
     pub(crate) fn history_id(&self) -> HistoryId {
         self.metadata.lineage.as_ref().map_or(HistoryId(self.metadata.cluster_id), |lineage| lineage.history_id)
+    }
+
+    pub(super) fn origin(&self) -> ClusterOrigin {
+        self.metadata.lineage.as_ref().map(|lineage| lineage.origin.clone()).unwrap_or_default()
+    }
+
+    /// Lists the last backup of each cluster whose client URLs are not connected with its own. A cluster that has moved to other URLs at
+    /// once looks like a copy of one that still runs. The backups must be sorted, the newest first.
+    pub(super) fn list_last_elsewhere<'b>(&self, backups: impl Iterator<Item = &'b BackupFile>) -> Vec<&'b BackupFile> {
+        let (mut origins, mut found) = (vec![self.origin()], Vec::new());
+        for (backup, origin) in backups.filter(|it| it.metadata.verified).map(|it| (it, it.origin())) {
+            if !origins.iter().any(|later| later.shares_urls(&origin)) {
+                found.push(backup);
+            }
+            if !origin.urls.is_empty() && !origins.contains(&origin) {
+                origins.push(origin);
+            }
+        }
+        found
     }
 
     /// Returns true if it can be read without a key or a download.
@@ -86,12 +104,15 @@ impl BackupHistory<'_> {
         of_backups.max(self.log.and_then(|log| log.manifest.find_last_time()))
     }
 
+    pub(super) fn find_highest(&self) -> Option<Revision> {
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| chain.revision);
+        self.backups.iter().map(|backup| backup.metadata.revision).chain(chains).max()
+    }
+
     /// Returns true if a revision is so far ahead that it comes from a restore with a revision bump, not from writes.
     pub(super) fn is_bumped_to(&self, (time, revision): (UtcTimestamp, Revision)) -> bool {
         const MAX_REVISIONS_PER_SECOND: i64 = 100_000;
-        let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| chain.revision);
-        let highest = self.backups.iter().map(|backup| backup.metadata.revision).chain(chains).max();
-        highest.zip(self.find_last_time()).is_some_and(|(highest, last)| {
+        self.find_highest().zip(self.find_last_time()).is_some_and(|(highest, last)| {
             let possible = ((time.0 - last.0) / SECOND).saturating_mul(MAX_REVISIONS_PER_SECOND);
             revision.0 - highest.0 >= possible.clamp(MIN_REVISION_BUMP, 500 * MIN_REVISION_BUMP)
         })
@@ -233,50 +254,10 @@ impl BackupCatalog {
         found
     }
 
-    /// Lists the restored clusters that were the last to run at the URLs of a cluster, and are ahead of its revision. Members that lose
-    /// their disks after a restore bootstrap with their original settings, and so with another cluster ID.
-    pub(super) fn list_lost_restores(
-        &self,
-        dirs: &CallerDirs,
-        origin: &ClusterOrigin,
-        revision: Revision,
-    ) -> Vec<HistoryId> {
-        let (mut histories, restores) = (self.list_histories(), self.list_restores(dirs));
-        histories.retain(|history| history.find_origin().is_known_same(origin));
-        let is_lost = |history: &&BackupHistory<'_>| {
-            let Some(end) = self.find_newest_of(history.id).map(|route| route.revision) else { return false };
-            // The backups of its source may have been deleted.
-            let is_restored = restores.iter().any(|it| it.new == history.id && it.is_in_place)
-                || end.0 > RAISED_REVISION && revision.0 < RAISED_REVISION;
-            let is_replaced = restores.iter().any(|it| it.old == history.id && it.is_in_place);
-            // The operator has gone back to the data from before the restore. Every empty cluster continues one that had none.
-            let had_data =
-                |it: &&BackupFile| it.metadata.timestamp() < history.find_first_time() && it.metadata.revision.0 > 1;
-            let is_abandoned = histories
-                .iter()
-                .any(|old| old.backups.iter().any(had_data) && old.find_last_time() > history.find_last_time());
-            end > revision && is_restored && !is_replaced && !is_abandoned
-        };
-        histories.iter().filter(is_lost).map(|history| history.id).collect()
-    }
-
-    /// Lists the histories that ran before one at the same URLs, or at unknown ones, and that no restore has replaced.
-    pub(super) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
-        let (histories, replaced) = (self.list_histories(), self.list_replaced_by(dirs, id));
-        let (own, mut others): (Vec<_>, Vec<_>) = histories.into_iter().partition(|history| history.id == id);
-        let Some(own) = own.first() else { return Vec::new() };
-        let lost = own
-            .backups
-            .first()
-            .map(|newest| self.list_lost_restores(dirs, &own.find_origin(), newest.metadata.revision));
-        let lost = lost.unwrap_or_default();
-        others.retain(|old| {
-            let is_own = old.cluster_id == own.cluster_id && old.find_origin().is_same(&own.find_origin());
-            let is_own = is_own || lost.contains(&old.id);
-            let has_ended = old.has_ended_before(own) || old.find_first_time() == own.find_first_time();
-            is_own && has_ended && !replaced.contains_key(&old.id)
-        });
-        others
+    /// Lists the histories that a restore has replaced at their own URLs. No remedy names them while their successor can be restored.
+    pub(super) fn list_superseded(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
+        let restores = self.list_restores(dirs).into_iter();
+        restores.filter(|it| it.is_in_place && self.find_newest_of(it.new).is_some()).map(|it| it.old).collect()
     }
 
     /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no data.
@@ -333,6 +314,16 @@ impl BackupCatalog {
             return Err(SeveralHistories::new(&self.location, problem, &routes).into());
         }
         let Some(route) = routes.pop() else { return Ok(None) };
+        let backups = self.snapshots.backups.iter().filter(|it| it.history_id() == route.history_id);
+        if let Some(chosen) = backups.clone().find(|it| it.path == route.base_path) {
+            for other in chosen.list_last_elsewhere(backups) {
+                ctx.warn(format!(
+                    "this state was saved from other client URLs than {}. Unless the cluster has moved, the two are copies of one cluster; \
+                     pass that file for the other one",
+                    quote_argument(&other.path.to_string_lossy())
+                ));
+            }
+        }
         let moved = self
             .list_replaced_by(ctx.caller_dirs(), route.history_id)
             .into_iter()

@@ -215,6 +215,7 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
 }
 
 fn register_array_functions(engine: &mut Engine) {
+    super::comparers::register_comparers(engine);
     FuncRegistration::new("first")
         .with_params_info(["items: array", "any"])
         .with_comments(["/// Returns the first item of an array, or the next row of a stream; `()` if there is none."])

@@ -296,8 +296,12 @@ pub(super) fn read_file(path: &Path) -> Result<Record> {
 pub(super) fn parse_file(path: &Path, text: &str) -> Result<Record> {
     // The parser's full message quotes the line, which may contain a password. Only the line number is reported.
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().lines().count().max(1));
-        Error::from(ProfileError::NotToml { path: path.to_owned(), line, problem: error.message().to_owned() })
+        let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().split('\n').count());
+        let problem = match text.lines().nth(line - 1).is_some_and(|it| it.contains('\u{a0}')) {
+            true => "the line has a no-break space (U+00A0) in place of a space",
+            false => error.message(),
+        };
+        Error::from(ProfileError::NotToml { path: path.to_owned(), line, problem: problem.to_owned() })
     })?;
     let directory = path.parent().unwrap_or(Path::new("/"));
     Ok(table.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, directory))).collect())
@@ -718,7 +722,7 @@ pub enum ProfileError {
     #[help(source.help())]
     InvalidLayer { origin: String, source: BadArgument },
     #[error("cannot read {}", path.display())]
-    #[help(if source.kind() == ErrorKind::InvalidData, None)]
+    #[help(if matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::FileTooLarge), None)]
     #[help(if path.starts_with("/etc/etcdsh"), "run the command as a user who can read the file")]
     #[help(if path.ends_with("etcdsh/config.toml"), "make the file readable, or set XDG_CONFIG_HOME to another directory")]
     #[help("pass the path of a readable file")]
