@@ -239,7 +239,7 @@ fn complete_in_bash(cluster: &TestCluster, line: &str) -> Vec<String> {
 }
 
 #[test]
-fn bash_completes_members_profiles_and_changes() {
+fn bash_completes_members_profiles_and_changes_by_the_clock() {
     let cluster = start_cluster(3);
     let [over, open] = crate::nu_complete::write_journals(&cluster);
     let complete = |line: &str| complete_in_bash(&cluster, line);

@@ -136,10 +136,7 @@ fn limits_end_with_an_error_and_no_abort(#[case] script: &str, #[case] expected:
     home.write_file("config/etcdsh/config.toml", &"#\n".repeat(9 << 20));
     let mut command = home.command("sh".into());
     let output = ProgramOutput::run(
-        command
-            .args(["-c", "ulimit -v 4000000; exec \"$0\" eval --allow exec \"$1\""])
-            .arg(find_program("etcdsh"))
-            .arg(script),
+        command.args(["-c", "ulimit -v 4000000; exec \"$0\" eval \"$1\""]).arg(find_program("etcdsh")).arg(script),
     );
     assert!(matches!(output.status.code(), Some(1 | 2)) && output.stderr.contains(expected), "{output:?}");
 }

@@ -16,6 +16,17 @@ async fn refused(scheme: &str, port: u16, tls: TlsSettings) -> Error {
     error
 }
 
+/// Requests the status with long time limits, because reading the system's CAs can use up the short ones.
+async fn wait_for_refusal(scheme: &str, port: u16) -> Error {
+    let (url, timeout) = (format!("{scheme}://127.0.0.1:{port}"), Duration::from_secs(60));
+    let cluster =
+        Cluster::new(Profile { timeout, connect_timeout: timeout, ..profile(&url, TlsSettings::default()) }).unwrap();
+    let error =
+        cluster.node(&cluster.seed_endpoints()[0]).unwrap().member_status(cluster.call_deadline()).await.unwrap_err();
+    assert_eq!(error.endpoint(), Some(url));
+    error
+}
+
 /// Checks that the call was not sent, and returns the error code.
 fn unsent_code(error: &Error) -> String {
     assert_eq!(error.send_state(), Some(SendState::Never), "{error:?}");
@@ -107,7 +118,7 @@ async fn other_protocols_are_detected(#[case] greeting: &'static [u8], #[case] c
 async fn port_that_closes_at_once_is_a_lost_connection() {
     let port = start_server(|stream| async move { drop(stream) }).await;
     for scheme in ["http", "https"] {
-        let error = refused(scheme, port, TlsSettings::default()).await;
+        let error = wait_for_refusal(scheme, port).await;
         assert_eq!((error.code(), error.send_state()), ("connection_lost", Some(SendState::Never)));
     }
 }
@@ -130,7 +141,7 @@ async fn wrong_scheme_is_detected() {
         }
     })
     .await;
-    let error = refused("https", plain, TlsSettings::default()).await;
+    let error = wait_for_refusal("https", plain).await;
     assert_eq!(unsent_code(&error), "tls_to_plain_port");
 }
 
