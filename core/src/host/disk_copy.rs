@@ -81,11 +81,12 @@ impl MemberDriver {
         });
         for (from, to) in &files {
             ctx.run_cancellable(async { Ok(machine.download(from, to, &moved).await?) }).await?;
-        }
-        // A copy of a database that was written meanwhile looks corrupt. A WAL only grows.
-        let after = machine.read_output(ctx, &stat).await?;
-        if copy.database.is_some() && before.lines().next() != after.lines().next() {
-            return Err(HostError::ChangedWhileRead { path, place }.into());
+            // A copy of a database that was written meanwhile looks corrupt. A WAL only grows, and takes much longer to read.
+            if copy.database.as_ref() == Some(to)
+                && machine.read_output(ctx, &stat).await?.lines().next() != before.lines().next()
+            {
+                return Err(HostError::ChangedWhileRead { path, place }.into());
+            }
         }
         Ok(copy)
     }

@@ -160,7 +160,11 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
     refusal(RefusalCode::NoCopy, message, remedy)
 }
 
-pub(super) fn refuse_serving(data: &NewData, request: &RecoveryRequest) -> StepRefusal {
+pub(super) fn refuse_serving(
+    data: &NewData,
+    best: Option<&DiagnosedMember<'_>>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
     let (what, option) = match data {
         NewData::Disk { .. } => ("a rebuild".to_owned(), String::new()),
         NewData::Backup(backup) => (
@@ -170,6 +174,13 @@ pub(super) fn refuse_serving(data: &NewData, request: &RecoveryRequest) -> StepR
     };
     let message = format!("enough members are running for a quorum, and {what} would replace what they serve");
     let command = format_command(request, &format!("{option}--allow cluster_serves"));
+    if let Some(empty) = best.filter(|best| best.copy.is_some_and(|copy| copy.holds_nothing())) {
+        let remedy = format!(
+            "if they have lost their data, run {command}. To keep the cluster empty, run {}",
+            format_source(request, empty)
+        );
+        return refusal(RefusalCode::ClusterServes, format!("{message}, which is no data at all"), remedy);
+    }
     refusal(
         RefusalCode::ClusterServes,
         message,
@@ -205,7 +216,7 @@ pub(super) fn refuse_doubtful_backup(
     );
     let restore = RecoveryRequest { allows_dropped_log: true, ..request.clone() };
     let remedy = format!(
-        "keep the data of the disk with {}, or archive them and restore the backup with {}; `snapshot diff` compares the two",
+        "keep the data of the disk with {}, or archive them and restore the backup with {}; `wal list DATA_DIR` shows the last writes of the disk",
         format_source(request, best),
         format_command(&restore, &format!("--backup {file}"))
     );

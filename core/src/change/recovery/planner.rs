@@ -260,7 +260,7 @@ impl<'d> Planner<'d> {
         let is_chosen = self.request.allows_serving || is_resumed || !is_backup && self.request.source.is_some();
         let refusal = match () {
             () if self.count_voters(runs) >= self.quorum && !is_chosen => {
-                Some(advice::refuse_serving(&data, self.request))
+                Some(advice::refuse_serving(&data, self.diagnosis.get(self.diagnosis.best), self.request))
             }
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
             () => self.refuse_unknown().or_else(|| advice::refuse_dropped_log(&data, self.request)),

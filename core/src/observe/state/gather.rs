@@ -39,6 +39,8 @@ pub(crate) const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
 pub(crate) const RAISED_REVISION: i64 = 1_000_000_000;
 /// The time for which running members may be electing a leader.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
+/// A member in a crash loop writes its database at each start.
+const DISK_RETRIES: usize = 4;
 /// The most bytes of a member's files that a quick look reads.
 const QUICK_SIZE: u64 = 256 << 20;
 /// The least time that it gives the hosts to respond, and the time for their disks.
@@ -479,11 +481,12 @@ async fn read_host(
         return (MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default());
     };
     let read_disk = async {
-        let files = match driver.copy_disk(ctx, CopiedPart::All(limit), directory).await {
-            Err(error) if error.code() == codes::DISK_CHANGED => {
-                driver.copy_disk(ctx, CopiedPart::All(limit), directory).await?
+        let mut retries = 0..DISK_RETRIES;
+        let files = loop {
+            match driver.copy_disk(ctx, CopiedPart::All(limit), directory).await {
+                Err(error) if error.code() == codes::DISK_CHANGED && retries.next().is_some() => {}
+                files => break files?,
             }
-            files => files?,
         };
         Ok::<_, Error>((read_copy(ctx, &files).await?, files))
     };
@@ -583,9 +586,13 @@ async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<Dat
         None if files.wal.is_none() => return Ok(None),
         None => Err("the file is missing".to_owned()),
     };
-    if files.wal.is_none() && database.as_ref().is_ok_and(|database| database.is_unused) {
-        // etcd creates the database before it learns that it cannot join.
-        return Ok(None);
+    // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
+    if let (Some(path), None) = (&files.database, &files.wal) {
+        let has_no_store =
+            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|it| it.code() == codes::STORE_MISSING);
+        if has_no_store || database.as_ref().is_ok_and(|database| database.is_unused) {
+            return Ok(None);
+        }
     }
     // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
     let is_foreign = |database: &DatabaseFacts| {

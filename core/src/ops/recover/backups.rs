@@ -51,8 +51,9 @@ pub(super) async fn find_backup(
 ) -> Result<Option<BackupCopy>> {
     let (named, is_serving) = (args.backup.as_deref(), gathered.evidence.view.accepts_writes());
     let best = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()));
-    let is_empty = diagnosis.best.is_some() && best.is_none() && args.source.is_none();
-    let of_profile = ctx.require_settings()?.backups.clone().filter(|_| !is_serving || is_empty);
+    let is_empty = diagnosis.best.is_some() && best.is_none();
+    let is_needed = if is_empty { args.source.is_none() } else { !is_serving };
+    let of_profile = ctx.require_settings()?.backups.clone().filter(|_| is_needed);
     let Some(path) = named.map(Path::to_owned).or(of_profile) else { return Ok(None) };
     let own = best.and_then(|best| Some((best, best.copy?.database.as_ref().ok()?)));
     let needs_log = own.is_none() || diagnosis.find_orphaned_log().is_some();
@@ -63,7 +64,8 @@ pub(super) async fn find_backup(
             return Ok(None);
         }
         let (file, facts) = open_backup(ctx, &path).await?;
-        if named.is_none() && own.is_none() && !is_of_cluster(&facts, diagnosis) {
+        let is_foreign = !is_of_cluster(&facts, diagnosis);
+        if named.is_none() && is_foreign {
             return Err(ForeignBackup { path: file }.into());
         }
         let (mut continues_best, mut doubt) = (false, None);
@@ -76,6 +78,7 @@ pub(super) async fn find_backup(
                 _ if named.is_some() && allows_missing => None,
                 Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,
                 Some(false) => None,
+                None if is_foreign => Some("it has none of these members, so it may be of another cluster"),
                 None => Some("a compaction has left nothing to compare"),
             };
             continues_best = is_same != Some(false) && doubt.is_none();
@@ -150,7 +153,7 @@ fn is_of_cluster(backup: &DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> bo
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("no disk has a valid database, and the backup {} has none of these members, so it may be of another cluster", path.display())]
+#[error("the backup {} has none of these members, so it may be of another cluster", path.display())]
 #[info(code = "other_cluster", sent = SendState::Never)]
 #[help("check `backups` in the profile. To restore that backup anyway, pass it with `--backup`")]
 struct ForeignBackup {

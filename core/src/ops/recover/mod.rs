@@ -509,6 +509,13 @@ fn report_refusal(
         lines.push(format_steps(&list_quorum_steps(diagnosis, request.source.as_deref())));
         refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
     }
+    // The operator may be able to log in where etcdsh cannot.
+    if refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
+        && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
+        && !diagnosis.evidence.view.has_quorum()
+    {
+        lines.push(format_steps(&list_quorum_steps(diagnosis, None)));
+    }
     let summary = lines.join("\n");
     ChangeReport {
         ok: false,

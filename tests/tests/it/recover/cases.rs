@@ -428,3 +428,12 @@ fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
     recover(json!({ "allow": ["cluster_serves"] })).unwrap();
     assert!(cluster.run_etcdctl(&["get", "/k"]).contains("saved"));
 }
+
+#[test]
+fn wiped_member_that_could_not_join_has_no_data() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    cluster.run_etcdctl(&["put", "/k", "v"]);
+    cluster.call("sandbox break", json!({ "member": "infra3", "how": "wiped" })).unwrap();
+    let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(report["summary"].to_string().contains("infra3 (no_data)"), "{report:#}");
+}
