@@ -322,7 +322,7 @@ fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
         return Err(error);
     }
     let message = format!("cannot query any member: {}", error.to_single_line());
-    let remedy = "renew the client certificate; `profile show` lists its file as cert";
+    let remedy = "renew the client certificate; `cert list` then shows whether those of the members have expired too";
     Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, remedy))
 }
 

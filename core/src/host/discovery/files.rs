@@ -61,13 +61,20 @@ impl NodeAccess {
         DiscoveryError::BadFile { place: self.machine.machine_name(), path: path.to_owned() }
     }
 
-    /// Lists the files in a directory, or the one file, that only root can have written. Shorter names come first, so
+    /// Lists the files in a directory, or the one file, that only root can have written. Usual and short names come first, so
     /// that a file precedes its backups.
     pub(super) async fn list_root_files(&self, ctx: &CallContext<'_>, path: &str) -> Result<Vec<String>> {
         let tests = "-maxdepth 1 -type f ! -name .* -user 0 ! -perm -002 ( -group 0 -o ! -perm -020 ) -print0";
         let words: Vec<_> = ["find", "-L", path].into_iter().chain(tests.split(' ')).collect();
         let mut files: Vec<_> = self.query(ctx, &words).await?.split_terminator('\0').map(str::to_owned).collect();
-        files.sort_by_key(|file| (file.len(), file.clone()));
+        files.sort_by_key(|file| {
+            (
+                ![".yaml", ".yml", ".json"].iter().any(|end| file.ends_with(end)),
+                !file.ends_with("/etcd.yaml"),
+                file.len(),
+                file.clone(),
+            )
+        });
         Ok(files)
     }
 }

@@ -27,7 +27,10 @@ use files::{FileView, NodeAccess};
 #[info(code = "discovery_failed", sent = SendState::Never)]
 pub(crate) enum DiscoveryError {
     #[error("no etcd was found on {place}")]
-    #[help("run the command with sudo on an etcd node, or name a node with `profile init --ssh USER@HOST`")]
+    #[help(
+        "run the command with sudo on an etcd node, or name a node with `profile init --ssh USER@HOST`. If a static pod's \
+            manifest was moved away, move it to the directory etcdsh-parked beside the manifests directory"
+    )]
     NoEtcd { place: String },
     #[error("discovery on this host is disabled")]
     #[help("unset ETCDSH_DISCOVERY, or name a node with `profile init --ssh USER@HOST`")]

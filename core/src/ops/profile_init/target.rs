@@ -92,6 +92,16 @@ impl ProfileTarget {
         })
     }
 
+    /// The remedy for missing `hosts` names no profile, so the one in use may have been meant.
+    pub(super) fn suggest_default(&self, caller: &Profile) -> Option<String> {
+        let name = crate::units::quote_argument(
+            caller.name.as_ref().filter(|name| **name != self.name && caller.hosts.is_none())?,
+        );
+        Some(format!(
+            "the profile {name} still has no `hosts`; if it is for this cluster, repeat the command as `profile init {name} --force`"
+        ))
+    }
+
     /// A default profile in the user's file ends the search for settings before the system's file.
     pub(super) fn warn_of_hidden_settings(&self, ctx: &CallContext<'_>, before: &Profile) {
         let layers = SettingLayers { flags: Record::new(), env: &|_| None, shell: None };

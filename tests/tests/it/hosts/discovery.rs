@@ -1,11 +1,12 @@
 //! Discovery and `profile init`. They run only on the test machines, which do not see the processes of other tests.
 
 use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::pages::work_tree_root;
-use etcdsh_tests::{ProgramOutput, find_program, get_column, wait_until};
+use etcdsh_tests::{ProgramOutput, find_program, get_column, wait_until, wait_until_within};
 use serde_json::Value as Json;
 
 const CONFIG: &str = "/root/.config/etcdsh/config.toml";
@@ -45,7 +46,7 @@ impl EtcdNodes {
 
     /// Repeats a shell line until it succeeds: under load, a member may be slow or the leader may change.
     fn wait_for(&self, machine: usize, line: &str) -> ProgramOutput {
-        wait_until(line, || match self.0.try_shell(machine, line) {
+        wait_until_within(Duration::from_secs(240), line, || match self.0.try_shell(machine, line) {
             output if output.status.success() => Ok(output),
             output => Err(format!("{output:?}")),
         })
@@ -186,7 +187,9 @@ fn machine_with_static_pods_needs_no_configuration() {
         assert!(nodes.0.command("sh").args(["-c", &line]).status().unwrap().success());
     }
     nodes.set_up(["kubeadm"; 3]);
+    nodes.0.run_shell(3, &format!("cp {MANIFEST} /etc/kubernetes/manifests/etcd.bak"));
     nodes.expect_discovery(3, &["https://[fd99::3]:2379", MANIFEST, "/etc/kubernetes/pki/etcd/healthcheck-client.crt"]);
+    nodes.0.run_shell(3, "rm /etc/kubernetes/manifests/etcd.bak");
     nodes.expect_failure(3, &format!("{AS_USER} etcdsh health"), &["discovery_denied", "sudo"]);
     nodes.expect_failure(3, &format!("chown ops {MANIFEST}; etcdsh profile init"), &["no etcd was found"]);
     // This key is outside the mounts, and the server's certificate is not for clients.

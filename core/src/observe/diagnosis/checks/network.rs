@@ -282,7 +282,7 @@ fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let own = facts.own_certificates.first()?;
     let (severity, end) = assess_validity(own, facts.now)?;
     let message = format!("the configured client certificate {end}");
-    let remedy = "renew the client certificate; `profile show` lists its file as cert";
+    let remedy = "renew the client certificate; if it is configured, `profile show` lists its file as cert";
     Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
 }
 
