@@ -39,21 +39,6 @@ impl BackupFile {
         self.metadata.lineage.as_ref().map(|lineage| lineage.origin.clone()).unwrap_or_default()
     }
 
-    /// Lists the last backup of each cluster whose client URLs are not connected with its own. A cluster that has moved to other URLs at
-    /// once looks like a copy of one that still runs. The backups must be sorted, the newest first.
-    pub(super) fn list_last_elsewhere<'b>(&self, backups: impl Iterator<Item = &'b BackupFile>) -> Vec<&'b BackupFile> {
-        let (mut origins, mut found) = (vec![self.origin()], Vec::new());
-        for (backup, origin) in backups.filter(|it| it.metadata.verified).map(|it| (it, it.origin())) {
-            if !origins.iter().any(|later| later.shares_urls(&origin)) {
-                found.push(backup);
-            }
-            if !origin.urls.is_empty() && !origins.contains(&origin) {
-                origins.push(origin);
-            }
-        }
-        found
-    }
-
     /// Returns true if it can be read without a key or a download.
     pub(super) fn is_plain_file(&self) -> bool {
         !self.metadata.is_encrypted() && !BackupLocation::of_file(&self.path).is_bucket()
@@ -314,16 +299,7 @@ impl BackupCatalog {
             return Err(SeveralHistories::new(&self.location, problem, &routes).into());
         }
         let Some(route) = routes.pop() else { return Ok(None) };
-        let backups = self.snapshots.backups.iter().filter(|it| it.history_id() == route.history_id);
-        if let Some(chosen) = backups.clone().find(|it| it.path == route.base_path) {
-            for other in chosen.list_last_elsewhere(backups) {
-                ctx.warn(format!(
-                    "this state was saved from other client URLs than {}. Unless the cluster has moved, the two are copies of one cluster; \
-                     pass that file for the other one",
-                    quote_argument(&other.path.to_string_lossy())
-                ));
-            }
-        }
+        self.describe_move(route.history_id).into_iter().for_each(|message| ctx.warn(message));
         let moved = self
             .list_replaced_by(ctx.caller_dirs(), route.history_id)
             .into_iter()

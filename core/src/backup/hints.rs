@@ -143,7 +143,11 @@ pub(crate) async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<Re
             quote_argument(&route.to_name().to_string_lossy())
         )
     });
-    let losses = omission.into_iter().chain(describe_successor(ctx, &catalog, own.history_id())).collect();
+    let losses = omission
+        .into_iter()
+        .chain(catalog.describe_move(own.history_id()))
+        .chain(describe_successor(ctx, &catalog, own.history_id()))
+        .collect();
     Some(RestoreSource { cluster_id, time, newest, losses })
 }
 

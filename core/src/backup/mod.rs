@@ -18,6 +18,7 @@ pub(crate) mod identity;
 pub(crate) mod log;
 mod losses;
 pub(crate) mod metadata;
+mod moves;
 pub(crate) mod point_in_time;
 mod prelude;
 pub(crate) mod recorded;

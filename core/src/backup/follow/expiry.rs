@@ -37,9 +37,11 @@ fn select_expired_bases(
     (settings, protected): (&FollowSettings, &BTreeSet<String>),
     now: UtcTimestamp,
 ) -> Vec<BackupFile> {
-    let bases = catalog.list_bases(history);
+    let (bases, moved) = (catalog.list_bases(history), catalog.list_before_moves(history));
     let is_free = |base: &&BackupFile| {
-        now.0 - base.metadata.timestamp().0 > keep.0 && !protected.contains(&file_name(&base.path))
+        now.0 - base.metadata.timestamp().0 > keep.0
+            && !protected.contains(&file_name(&base.path))
+            && !moved.contains(base)
     };
     settings.keep_bases.select_expired(&bases, now).into_iter().filter(is_free).cloned().collect()
 }

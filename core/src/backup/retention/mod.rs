@@ -172,7 +172,11 @@ fn select_for_deletion(
     let among_runs = select(&|backup| is_own(backup) && !backup.metadata.is_base);
     let mut protected = catalog.list_protected(now);
     protected.extend(catalog.list_retained_bases(now));
-    protected.extend(newest.list_last_elsewhere(kept.iter()).into_iter().map(|backup| file_name(&backup.path)));
+    protected.extend(
+        super::moves::list_last_elsewhere(newest.origin(), kept.iter())
+            .into_iter()
+            .map(|backup| file_name(&backup.path)),
+    );
     let is_expired = |backup: &&BackupFile| {
         let is_free = has_backup_name(&backup.path)
             && backup.path != newest.path
