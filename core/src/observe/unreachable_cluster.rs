@@ -203,7 +203,7 @@ pub(crate) fn build_member_view(member: Member, hosts: &[HostObservation], is_tl
                 ),
             )
         }
-        None => ("unreachable", "the member does not respond, and the profile has no host for it".to_owned()),
+        None => ("unreachable", "the member does not respond".to_owned()),
     };
     let endpoint = member.client_urls.iter().find_map(|url| Endpoint::parse(url, is_tls).ok());
     let status = (member.has_started() || host.is_some()).then(|| Err(MemberFailure::without_request(code, &message)));

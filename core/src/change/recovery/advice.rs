@@ -74,10 +74,12 @@ pub(super) fn refuse_conflict(
         format!("to apply the WAL of {} to another database, stop etcd on all members, and run `cluster recover`. Otherwise ", it.name)
     });
     let is_serving = members().filter(|member| member.is_serving).count() > 1;
-    let keys = if is_serving {
+    let keys = if only_log.is_some() {
+        "`wal list DATA_DIR` shows the writes in a WAL"
+    } else if is_serving {
         "`hash --keys` lists the keys that differ"
     } else {
-        "`snapshot diff` compares two data directories"
+        "`snapshot diff` compares the data directories of two stopped members"
     };
     let remedy = format!(
         "{}choose the member whose data are kept: {}. The data that contradict them are archived, and their writes are not in the \
@@ -121,7 +123,11 @@ pub(super) fn refuse_unknown(
         };
         let message = format!("{why}, and the disks of {names} cannot be read without `hosts`");
         let steps = list_quorum_steps(diagnosis, request.source.as_deref()).join("; ");
-        return refusal(RefusalCode::NoHost, message, format!("{CONFIGURE_HOSTS}. By hand: {steps}"));
+        return refusal(
+            RefusalCode::NoHost,
+            message,
+            format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {steps}"),
+        );
     }
     let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let best = diagnosis
@@ -334,7 +340,7 @@ pub(crate) fn advise_on_member(
             format!("start it with the settings that `member add` printed, or remove it with `member remove {name}`")
         }
         _ if needs_steps_by_hand(member) => {
-            format!("{CONFIGURE_HOSTS}. By hand: {}", list_member_steps(diagnosis).join("; "))
+            format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))
         }
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",

@@ -4,7 +4,7 @@ use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberSta
 use crate::rpc::AlarmKind;
 use crate::units::quote_argument;
 
-pub(crate) const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init`, and run `cluster recover`";
+pub(crate) const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init` (except on k3s), and run `cluster recover`";
 
 /// Lists the steps that bring back a quorum, with the data of `source` if the operator has chosen one.
 pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Vec<String> {
@@ -16,8 +16,17 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
             format!("run `systemctl stop etcd` on every host, and follow `snapshot restore plan {file}`"),
         ];
     }
-    let (responding, silent): (Vec<_>, Vec<_>) = (diagnosis.members.iter().filter(|member| member.is_voter()))
-        .partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
+    // `snapshot verify` finds nothing wrong with the data of another cluster, or with outdated ones.
+    let (unusable, others): (Vec<_>, Vec<_>) =
+        diagnosis.members.iter().filter(|member| member.is_voter()).partition(|member| member.state.needs_new_data());
+    let stop = unusable.iter().map(|member| {
+        format!(
+            "on {}, run `systemctl stop etcd`, and leave that member out of all other steps, because {}",
+            member.name, member.reason
+        )
+    });
+    let (responding, silent): (Vec<&DiagnosedMember<'_>>, Vec<_>) =
+        (others.into_iter()).partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
     let save = responding.iter().map(|member| {
         let (name, file) = (quote_argument(&member.name), quote_argument(&format!("{}.db", member.name)));
         format!("here, run `snapshot save {file} --member {name}`, and leave {} running", member.name)
@@ -31,9 +40,9 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
         diagnosis.evidence.view.quorum_size()
     );
     let rebuild = "otherwise run `systemctl stop etcd` on every host, and on that with the last term and index, follow \
-                   `snapshot restore plan DATA_DIR --skip-hash-check`. That loses the last writes, which only its WAL has, and which \
+                   `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`. That loses the last writes, which only its WAL has, and which \
                    only `cluster recover` with `hosts` keeps";
-    save.chain(check).chain([start, rebuild.to_owned()]).collect()
+    stop.chain(save).chain(check).chain([start, rebuild.to_owned()]).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.

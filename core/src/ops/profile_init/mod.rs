@@ -151,7 +151,8 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
     };
     let lines =
         [written, connected.unwrap_or_else(|problem| problem)].into_iter().chain(list_advice(first, &survey, &members));
-    let summary = lines.chain(target.suggest_default(caller)).collect::<Vec<_>>().join("\n");
+    let summary =
+        lines.chain(target.suggest_default(caller).filter(|_| !draft.hosts.is_empty())).collect::<Vec<_>>().join("\n");
     let value = args.dry_run.then(|| draft.to_text());
     Ok(ProfileInitReport { summary, ok, name: target.name, file: target.file, value, members })
 }

@@ -104,7 +104,7 @@ pub(super) async fn find_backup(
         // A storage service that is down too must not keep the members from starting.
         Err(error) if named.is_none() && diagnosis.best.is_some() && ctx.check_cancelled().is_ok() => {
             ctx.warn(format!(
-                "the backups in {} are not compared with the disks: {}",
+                "the backups in {} are not compared with the disks: {}; `backup list` shows whether one is newer",
                 path.display(),
                 error.to_single_line()
             ));

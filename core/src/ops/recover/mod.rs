@@ -31,6 +31,7 @@ use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence, read_database};
+use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::rpc::AlarmKind;
 
@@ -495,7 +496,9 @@ fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<St
 }
 
 fn format_steps(steps: &[String]) -> String {
-    (1..).zip(steps).fold("By hand:".to_owned(), |text, (number, step)| format!("{text}\n{number}. {step}"))
+    (1..).zip(steps).fold("By hand (on k3s, the unit is k3s):".to_owned(), |text, (number, step)| {
+        format!("{text}\n{number}. {step}")
+    })
 }
 
 fn report_refusal(
@@ -509,9 +512,10 @@ fn report_refusal(
         lines.push(format_steps(&list_quorum_steps(diagnosis, request.source.as_deref())));
         refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
     }
-    // The operator may be able to log in where etcdsh cannot.
+    // The operator may be able to log in where etcdsh cannot. The steps suit only members that are intact or empty.
     if refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
         && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
+        && diagnosis.members.iter().all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData))
         && !diagnosis.evidence.view.has_quorum()
     {
         lines.push(format_steps(&list_quorum_steps(diagnosis, None)));

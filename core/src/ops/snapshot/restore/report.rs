@@ -213,6 +213,14 @@ impl PlannedRestore {
 
     fn list_next_steps(&self, ctx: &CallContext<'_>) -> Vec<String> {
         let mut advice = Vec::new();
+        let is_on_each_host = self.args.file.is_dir() || self.args.file.ends_with("snap/db");
+        if is_on_each_host && !self.args.hosts && self.args.data_dirs.is_none() && self.new.members.len() > 1 {
+            advice.push(
+                "all members need the data of this host, and another host may have other data at the same path: run all commands \
+                 here, or add `--data-dirs restored`, and copy the new directories to their hosts"
+                    .to_owned(),
+            );
+        }
         if self.has_made_data_dirs() {
             advice.push(
                 "copy each data directory to its member's host, and start all members. Add the other settings of the \
