@@ -466,6 +466,7 @@ async fn open_route(
             DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
         let (snapshot, mut losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep, false).await?;
         losses.extend(super::hints::describe_successor(ctx, catalog, route.history_id));
+        losses.extend(catalog.describe_move(route.history_id));
         revision = Revision(snapshot.revision);
         time = snapshot.time.filter(|_| matches!(asked, PastLimit::Revision(_))).unwrap_or(time);
         let newest = catalog

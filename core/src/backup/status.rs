@@ -108,7 +108,8 @@ pub(crate) async fn read_backup_facts(
     let valid = select_valid_backups(own, view.cluster_id, now);
     // Unsent events are no backup, but a state to restore must include them.
     if may_have_lost {
-        fullest.and_then(|id| catalog.describe_move(id)).into_iter().for_each(|message| ctx.warn(message));
+        let named: BTreeSet<_> = fullest.iter().chain(&abandoned).collect();
+        named.into_iter().filter_map(|id| catalog.describe_move(*id)).for_each(|message| ctx.warn(message));
         catalog.add_unsent(ctx, UnsentEvents::All).await;
     }
     let describe_end = |id| catalog.find_newest_of(id).map(describe_route);

@@ -68,7 +68,10 @@ pub(crate) async fn apply_rules(
     let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
     let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot.path()), live).await;
     if !lost.is_empty() {
-        ctx.warn(describe_lost_histories(&catalog, &lost));
+        // The warning of a lower revision names one history.
+        if !outcome.has_lost || lost.len() > 1 {
+            ctx.warn(describe_lost_histories(&catalog, &lost));
+        }
         outcome.has_lost = true;
         outcome.removed.retain(|backup| !backup.metadata.verified || !lost.contains(&backup.history_id()));
     }
