@@ -21,7 +21,7 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
         diagnosis.members.iter().filter(|member| member.is_voter()).partition(|member| member.state.needs_new_data());
     let stop = unusable.iter().map(|member| {
         format!(
-            "on {}, run `systemctl stop etcd`, and leave that member out of all other steps, because {}",
+            "on {}, run `systemctl stop etcd`, and neither count nor use its data, because {}; keep its directory, which may have writes of its own",
             member.name, member.reason
         )
     });
@@ -61,6 +61,11 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
         if member.state == MemberState::Unknown {
             check.extend([
                 format!("on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`"),
+                format!(
+                    "if that revision is above the one that `quorum` shows, or `keys --db DATA_DIR` has keys that the cluster has lost, \
+                     skip all other steps: stop etcd everywhere, and on {host} follow \
+                     `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`, which leaves out the quorum's own writes"
+                ),
                 format!(
                     "on {host}, unless the data is missing or corrupt, run `systemctl restart etcd`, and skip its other steps \
                      unless the log shows that it is outdated"

@@ -118,7 +118,7 @@ impl RecoveryPlan {
         self.steps.push(PlanStep { action: action.into(), reason: reason.into() });
     }
 
-    fn refused(refusal: StepRefusal) -> Self {
+    pub(crate) fn refused(refusal: StepRefusal) -> Self {
         RecoveryPlan { refusals: vec![refusal], ..RecoveryPlan::default() }
     }
 }

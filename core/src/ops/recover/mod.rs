@@ -3,6 +3,7 @@
 
 mod backups;
 mod disk_writes;
+mod endpoints;
 mod interrupted;
 mod later_writes;
 
@@ -162,7 +163,10 @@ impl RecoveryRun {
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request =
             RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
-        let recovery = plan_recovery(&diagnosis, &request);
+        let recovery = match endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await {
+            Some(refusal) => RecoveryPlan::refused(refusal),
+            None => plan_recovery(&diagnosis, &request),
+        };
         if self.plans.is_empty() && interrupted.is_none() {
             self.check_source(&diagnosis)?;
         }

@@ -437,3 +437,13 @@ fn wiped_member_that_could_not_join_has_no_data() {
     let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
     assert!(report["summary"].to_string().contains("infra3 (no_data)"), "{report:#}");
 }
+
+#[test]
+fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let profile = etcdsh_core::profile::Profile { hosts: None, cluster_id: None, ..cluster.profile() };
+    cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
+    cluster.kill(&["infra1", "infra3"]);
+    let error = cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap_err();
+    assert_eq!(error.code(), "no_host");
+}
