@@ -70,7 +70,7 @@ impl ClusterChange for UndeleteOperation {
         if [args.revision.is_some(), args.at.is_some(), args.snapshot.is_some()].iter().filter(|given| **given).count()
             > 1
         {
-            let help = "pass only one of `--revision`, `--at` and `--snapshot`";
+            let help = "omit `--revision`, or omit `--at` and `--snapshot`; only a backup location can be combined with a revision";
             return Err(BadArgument::invalid("revision", "cannot be combined with `--at` or `--snapshot`", help).into());
         }
         let (observed, _) = observe_keys(ctx, &keys).await?;

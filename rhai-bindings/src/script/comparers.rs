@@ -46,11 +46,14 @@ pub(super) fn register_comparers(engine: &mut Engine) {
         let params = ["items: array", "comparer: Fn", result];
         FuncRegistration::new(name).with_params_info(params).with_comments([help]).with_purity(result != "()")
     };
-    for name in ["sort", "sort_by"] {
+    // The reference shows one text for all forms of a function.
+    for (name, help) in
+        [("sort", format!("/// Sorts an array. {ORDER}")), ("sort_by", super::tables::SORT_HELP.to_owned())]
+    {
         let sort = |ctx: NativeCallContext<'_>, items: &mut Array, comparer: FnPtr| {
             sort_items(&ctx, items.clone(), &comparer).map(|sorted| *items = sorted)
         };
-        describe(name, "()", format!("/// Sorts an array. {ORDER}")).register_into_engine(engine, sort);
+        describe(name, "()", help).register_into_engine(engine, sort);
     }
     for name in ["order", "order_by"] {
         let order =

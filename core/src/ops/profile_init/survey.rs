@@ -102,7 +102,10 @@ impl MemberSearch<'_> {
         if self.first.starter == EtcdStarter::K3s {
             return Ok(HostFinding::Skipped);
         }
-        if let Some(etcd) = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_peer_url(etcd, member)) {
+        // A node that the user has named may have another address than the member list has for it.
+        let by_url = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_peer_url(etcd, member));
+        let mut named = self.nodes.iter().skip(1).flat_map(|node| &node.etcds);
+        if let Some(etcd) = by_url.or_else(|| named.find(|etcd| namesakes < 2 && is_member(etcd, member))) {
             return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
         }
         let user = self.ssh_user.map(|user| format!("{user}@")).unwrap_or_default();

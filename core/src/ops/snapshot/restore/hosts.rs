@@ -470,9 +470,11 @@ pub(super) enum RestoreRefusal {
          was taken"
     )]
     NotRoot { user: String },
-    #[error("{member} would get the peer URLs {new_urls}, but is configured with {host_urls} on its host")]
+    #[error("{member} would get the peer URLs {new_urls}, but the profile has {host_urls} for its host")]
     #[info(code = "invalid_argument", argument = "initial_cluster", member)]
-    #[help("pass the peer URLs that are configured on the members' hosts")]
+    #[help(
+        "pass those peer URLs. If the host has a new address, correct peer_urls and host for this member in the profile"
+    )]
     PeerUrlsDiffer { member: String, new_urls: String, host_urls: String },
     #[error("{member} has the peer URLs {snapshot_urls} in the snapshot, but {current_urls} in the current cluster")]
     #[info(code = "invalid_argument", argument = "initial_cluster", member)]
