@@ -8,15 +8,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// Reads directories until their writer has exited. Each process of a sandbox has a path below its home among its arguments. The name of a
-/// home is unique, so no other process has it.
+/// home is unique, so no other process has it. One search serves all homes, because the tests that measure time run next.
 const CLEANUP_SCRIPT: &str = r#"
 while read -r home; do set -- "$@" "$home"; done
-for home; do
-    for process in /proc/[0-9]*; do
-        if tr '\0' '\n' < "$process/cmdline" | grep -qF -- "$home/"; then kill -KILL "${process#/proc/}"; fi
-    done
-    rm -rf -- "$home"
-done
+[ $# -gt 0 ] || exit
+for id in $(printf '%s/\n' "$@" | grep -laF -f - /proc/[0-9]*/cmdline | cut -d/ -f3); do kill -KILL "$id"; done
+rm -rf -- "$@"
 "#;
 
 /// Makes sure that a directory, and all processes that were started from it, are removed when this process ends.

@@ -77,7 +77,7 @@ fn a_killed_leader_under_load_loses_no_writes() {
 }
 
 #[test]
-fn a_lost_quorum_is_detected() {
+fn a_lost_quorum_is_detected_under_load() {
     let cluster =
         TestCluster::start("3.6", SandboxOptions { tls: false, auth: true, ..SandboxOptions::default() }).unwrap();
     let (sampler, writer) = (AvailabilitySampler::start(&cluster), LoadWriter::start(&cluster, RATE));
