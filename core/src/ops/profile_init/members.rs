@@ -1,6 +1,6 @@
 //! Turns what was found of each member into its entry under `hosts` and its row in the report, and tests that entry.
 
-use super::survey::{ClusterSurvey, ExaminedEtcd, HostFinding};
+use super::survey::{ClusterSurvey, ExaminedEtcd, HostFinding, has_peer_url};
 use crate::endpoint::{Endpoint, parse_peer_urls};
 use crate::host::discovery::{EtcdStarter, FoundEtcd, list_routable};
 use crate::host::{DataOwner, MemberDriver};
@@ -107,6 +107,10 @@ fn describe_found(
         row.error = Some(format!("{problem}, as after a start without data; see `cluster recover --dry-run`"));
     } else if settings.is_some() {
         row.state = HostCheck::Verified;
+        let configured: Vec<_> = etcd.list_peer_urls().iter().map(ToString::to_string).collect();
+        row.error = list_routable(&configured).next().filter(|_| !has_peer_url(etcd, member)).map(|url| {
+            format!("its host is configured with the peer URL {url}, but the cluster and this profile have another one")
+        });
     } else if let EtcdStarter::Caller { .. } = etcd.starter {
         row.error = Some("no unit or static pod starts it; add it under `hosts` with the command driver".to_owned());
     } else if etcd.starter != EtcdStarter::K3s {

@@ -73,7 +73,7 @@ impl MemberSearch<'_> {
         };
         let mut visited: Vec<(Member, HostFinding)> = Vec::new();
         loop {
-            let findings = join_all(members.iter().map(|member| self.find_host(member, &first))).await;
+            let findings = join_all(members.iter().map(|member| self.find_host(member, &members, &first))).await;
             self.ctx.check_cancelled()?;
             for (member, finding) in members.into_iter().zip(findings) {
                 let finding = finding?;
@@ -93,19 +93,23 @@ impl MemberSearch<'_> {
         }
     }
 
-    async fn find_host(&self, member: &Member, first: &ExaminedEtcd) -> Result<HostFinding> {
+    async fn find_host(&self, member: &Member, all: &[Member], first: &ExaminedEtcd) -> Result<HostFinding> {
         // Members without --name all have the same name.
         let namesakes = first.known.iter().flat_map(|it| &it.members).filter(|it| it.name == member.name).count();
-        if has_peer_url(self.first, member) || (is_member(self.first, member) && namesakes < 2) {
+        // Another member may have got this one's old address.
+        let is_other = |etcd: &FoundEtcd| etcd.name() != member.name && all.iter().any(|it| it.name == etcd.name());
+        let has_url = |etcd: &FoundEtcd| has_peer_url(etcd, member) && !is_other(etcd);
+        let is_same = |etcd: &FoundEtcd| is_member(etcd, member) && !is_other(etcd);
+        if has_url(self.first) || (is_same(self.first) && namesakes < 2) {
             return Ok(HostFinding::Found(Box::new(first.clone())));
         }
         if self.first.starter == EtcdStarter::K3s {
             return Ok(HostFinding::Skipped);
         }
         // A node that the user has named may have another address than the member list has for it.
-        let by_url = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_peer_url(etcd, member));
+        let by_url = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_url(etcd));
         let mut named = self.nodes.iter().skip(1).flat_map(|node| &node.etcds);
-        if let Some(etcd) = by_url.or_else(|| named.find(|etcd| namesakes < 2 && is_member(etcd, member))) {
+        if let Some(etcd) = by_url.or_else(|| named.find(|etcd| namesakes < 2 && is_same(etcd))) {
             return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
         }
         let user = self.ssh_user.map(|user| format!("{user}@")).unwrap_or_default();
@@ -122,11 +126,15 @@ impl MemberSearch<'_> {
                     continue;
                 }
             };
-            let etcds = node.etcds.iter().filter(|etcd| is_member(etcd, member));
+            let etcds = node.etcds.iter().filter(|etcd| is_same(etcd));
             if let Some(etcd) = etcds.max_by_key(|etcd| (has_peer_url(etcd, member), etcd.name() == member.name)) {
                 return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
             }
             return Ok(match node.choose(None) {
+                Ok(other) if is_other(other) => HostFinding::Missing {
+                    host: Some(host),
+                    problem: format!("that host now runs {}; name all nodes in `--ssh`", escape_word(other.name())),
+                },
                 Ok(other) => HostFinding::Foreign { host, name: escape_word(other.name()) },
                 Err(DiscoveryError::Ambiguous { list, .. }) => HostFinding::Missing {
                     host: Some(host),
@@ -164,7 +172,7 @@ pub(super) async fn ask_endpoint(profile: &Profile, endpoint: &Endpoint) -> Resu
     cluster.node(endpoint)?.list_unchecked_members(cluster.call_deadline()).await
 }
 
-fn has_peer_url(etcd: &FoundEtcd, member: &Member) -> bool {
+pub(super) fn has_peer_url(etcd: &FoundEtcd, member: &Member) -> bool {
     let mut urls = member.peer_urls.iter().filter_map(|url| Endpoint::parse(url, false).ok());
     etcd.problem.is_none() && urls.any(|url| etcd.list_peer_urls().contains(&url))
 }
