@@ -81,8 +81,9 @@ pub(crate) fn find_wal(database: &Path) -> Option<PathBuf> {
 }
 
 /// The help for a WAL with entries that its database lacks.
-pub(crate) const START_ONCE_HELP: &str = "start and stop the member once to apply these requests, or start all \
-    members again. A restore from the database alone may lose them. With etcd 3.4, requests that are still reported \
+pub(crate) const START_ONCE_HELP: &str = "etcd applies these requests once the member is part of a quorum again. Copy the \
+    directory first, and never start it beside members that have lost their data. A restore from the database alone may lose \
+    the requests. With etcd 3.4, requests that are still reported \
     after a start did not change any data";
 
 /// Describes a WAL with entries that its database lacks. etcd does not immediately record an entry that changed nothing, such

@@ -37,8 +37,8 @@ impl BackupCatalog {
     pub(super) fn describe_move(&self, id: HistoryId) -> Option<String> {
         let last = *self.list_before_moves(id).first()?;
         Some(format!(
-            "all client URLs in these backups have changed at some time after {}. If the cluster has moved, ignore this, and delete that \
-             file once `backup list` shows no restorable_revision for it. Otherwise the later states are of a copy of the cluster: \
+            "all client URLs in these backups have changed at some time after {}. If the cluster has moved, ignore this. \
+             Otherwise the later states are of a copy of the cluster: \
              choose a time before that copy started with `--at`, or that file if there is no change log",
             quote_argument(&last.path.to_string_lossy())
         ))

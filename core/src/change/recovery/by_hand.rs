@@ -62,9 +62,8 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
             check.extend([
                 format!("on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`"),
                 format!(
-                    "if that revision is above the one that `quorum` shows, or `keys --db DATA_DIR` has keys that the cluster has lost, \
-                     skip all other steps: stop etcd everywhere, and on {host} follow \
-                     `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`, which leaves out the quorum's own writes"
+                    "if that revision is above the one that `quorum` shows, or the other members may have lost their data, stop here: \
+                     neither start nor replace {host}, and copy its directory. Only `cluster recover` with `hosts` compares the disks"
                 ),
                 format!(
                     "on {host}, unless the data is missing or corrupt, run `systemctl restart etcd`, and skip its other steps \
@@ -72,7 +71,7 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
                 ),
             ]);
         }
-        stop.push(format!("on {host}, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`"));
+        stop.push(format!("on {host}, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`; keep that, as it may have writes of its own"));
         remove.push(format!("here, run `member remove {}`", quote_argument(host)));
         join.push(format!("here, run `member add {name} --peer-urls {urls}`"));
         join.push(format!("on {host}, start etcd with the settings that this prints"));
