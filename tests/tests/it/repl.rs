@@ -175,7 +175,7 @@ fn tab_completes_operations_members_and_options() {
 }
 
 #[test]
-fn frozen_cluster_does_not_block_typing() {
+fn frozen_cluster_does_not_block_typing_by_the_clock() {
     let shell = ClusterShell::start(1);
     let member = shell.cluster.sandbox.member("infra1").unwrap();
     shared_runner().block_on(member.pause()).unwrap();
@@ -228,7 +228,7 @@ fn history_is_private_and_has_no_secrets() {
 }
 
 #[test]
-fn ctrl_c_clears_the_line_and_stops_a_running_call() {
+fn ctrl_c_clears_the_line_and_stops_a_running_call_by_the_clock() {
     let mut shell = ClusterShell::start(1);
     shell.terminal.type_in("etcd.nonsense(");
     shell.terminal.wait_for_text("etcd.nonsense(");

@@ -118,7 +118,7 @@ fn tab_completes_keys_users_roles_and_fields() {
 }
 
 #[test]
-fn every_marks_changes_and_a_hanging_member_is_named() {
+fn every_marks_changes_and_a_hanging_member_is_named_by_the_clock() {
     let shell = ClusterShell::start(3);
     assert!(shell.run(".every 1s defrag").contains("cannot repeat"));
     shell.terminal.type_in(".clear\r.every 200ms health --columns name,verdict\r");

@@ -95,7 +95,7 @@ fn long_results_open_in_the_pager() {
 }
 
 #[test]
-fn prompt_does_not_wait_for_the_cluster() {
+fn prompt_does_not_wait_for_the_cluster_by_the_clock() {
     let shell = ClusterShell::start(1);
     let member = shell.cluster.sandbox.member("infra1").unwrap();
     shared_runner().block_on(member.pause()).unwrap();

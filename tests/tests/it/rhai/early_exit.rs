@@ -24,7 +24,7 @@ fn send_signal(child: &Child, signal: rustix::process::Signal) {
 }
 
 #[test]
-fn signals_end_a_script_within_a_second() {
+fn signals_end_a_script_within_a_second_by_the_clock() {
     use rustix::process::Signal;
     let cluster = start_cluster(1);
     let member = cluster.sandbox.member("infra1").unwrap();
