@@ -71,8 +71,13 @@ impl BackupHistory<'_> {
     }
 
     pub(super) fn find_origin(&self) -> ClusterOrigin {
-        let of_log = || self.log.map(|log| log.manifest.origin.clone());
-        self.find_lineage().map(|lineage| lineage.origin.clone()).or_else(of_log).unwrap_or_default()
+        let of_snapshot = self.find_lineage().map(|lineage| &lineage.origin);
+        // The cluster may have moved since its last snapshot.
+        let has_moved = |log: &ChangeLog, from: &ClusterOrigin| {
+            !log.manifest.origin.shares_urls(from) && log.manifest.find_last_time() == self.find_last_time()
+        };
+        let log = self.log.filter(|log| of_snapshot.is_none_or(|origin| has_moved(log, origin)));
+        log.map(|log| &log.manifest.origin).or(of_snapshot).cloned().unwrap_or_default()
     }
 
     pub(super) fn list_restore_sources(&self) -> Vec<HistoryId> {

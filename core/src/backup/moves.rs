@@ -29,9 +29,7 @@ impl BackupCatalog {
         let Some(history) = self.list_histories().into_iter().find(|history| history.id == id) else {
             return Vec::new();
         };
-        let log = history.log.filter(|log| log.manifest.find_last_time() == history.find_last_time());
-        let current = log.map_or_else(|| history.find_origin(), |log| log.manifest.origin.clone());
-        list_last_elsewhere(current, history.backups.into_iter())
+        list_last_elsewhere(history.find_origin(), history.backups.into_iter())
     }
 
     pub(super) fn describe_move(&self, id: HistoryId) -> Option<String> {
