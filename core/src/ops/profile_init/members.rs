@@ -109,7 +109,8 @@ fn describe_found(
         row.state = HostCheck::Verified;
         let configured: Vec<_> = etcd.list_peer_urls().iter().map(ToString::to_string).collect();
         row.error = list_routable(&configured).next().filter(|_| !has_peer_url(etcd, member)).map(|url| {
-            format!("its host is configured with the peer URL {url}, but the cluster and this profile have another one")
+            let stored = escape_word(&member.peer_urls.join(","));
+            format!("its host is configured with the peer URL {url}, but the cluster and this profile have {stored}")
         });
     } else if let EtcdStarter::Caller { .. } = etcd.starter {
         row.error = Some("no unit or static pod starts it; add it under `hosts` with the command driver".to_owned());
@@ -139,11 +140,22 @@ fn list_settings(etcd: &FoundEtcd, member: &Member, host: Option<&str>, needs_su
 }
 
 /// Tries the driver that the profile now has for a member.
-pub(super) async fn test_host(ctx: &CallContext<'_>, profile: &Profile, row: &mut InitMemberRow) -> Result<()> {
+pub(super) async fn test_host(
+    ctx: &CallContext<'_>,
+    profile: &Profile,
+    survey: &ClusterSurvey,
+    row: &mut InitMemberRow,
+) -> Result<()> {
     let driver = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &row.name)?;
     let Some(driver) = driver.filter(|_| row.state == HostCheck::Verified) else { return Ok(()) };
     match driver.check_profile_dirs(ctx).await.and(driver.inspect_member(ctx).await).map(|view| view.data) {
-        Ok(DataOwner::Member { .. }) => {}
+        Ok(DataOwner::Member { member, .. }) => {
+            let owner = survey.members.iter().map(|(it, _)| it).find(|it| it.id == member && it.has_started());
+            if let Some(other) = owner.map(|it| escape_word(&it.name)).filter(|name| *name != row.name) {
+                row.state = HostCheck::Failed;
+                row.error = Some(format!("its host has the data of {other}; check etcd's name and peer URL there"));
+            }
+        }
         Ok(DataOwner::None) => row.error = Some("the member has no data".to_owned()),
         Ok(DataOwner::Unknown(why)) => row.error = Some(format!("its data cannot be read: {why}")),
         Err(error) => {

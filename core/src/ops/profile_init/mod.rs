@@ -114,7 +114,7 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
     let mut draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, hosts };
 
     let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
-    try_join_all(members.iter_mut().map(|row| test_host(ctx, &profile, row))).await?;
+    try_join_all(members.iter_mut().map(|row| test_host(ctx, &profile, &survey, row))).await?;
     if !args.ssh.is_empty() {
         profile.tls = connection.tls;
     }

@@ -71,9 +71,10 @@ impl MemberSearch<'_> {
             Some(known) if known.members.len() > 1 => known.members.clone(),
             _ => self.first.list_initial_members(),
         };
+        let mut listed = members.clone();
         let mut visited: Vec<(Member, HostFinding)> = Vec::new();
         loop {
-            let findings = join_all(members.iter().map(|member| self.find_host(member, &members, &first))).await;
+            let findings = join_all(members.iter().map(|member| self.find_host(member, &listed, &first))).await;
             self.ctx.check_cancelled()?;
             for (member, finding) in members.into_iter().zip(findings) {
                 let finding = finding?;
@@ -83,13 +84,16 @@ impl MemberSearch<'_> {
                 visited.push((member, finding));
             }
             let (cluster_id, mut best) = choose_members(&first, &examined);
-            let find_visit = |member: &Member| visited.iter().find(|(known, _)| known.peer_urls == member.peer_urls);
+            let find_visit = |member: &Member| {
+                visited.iter().find(|(known, _)| known.peer_urls == member.peer_urls && known.name == member.name)
+            };
             members = best.iter().filter(|member| find_visit(member).is_none()).cloned().collect();
             if members.is_empty() {
                 best.sort_by(Member::compare_by_name);
                 let members = best.iter().filter_map(|it| Some((it.clone(), find_visit(it)?.1.clone()))).collect();
                 return Ok(ClusterSurvey { cluster_id, members });
             }
+            listed = best;
         }
     }
 
