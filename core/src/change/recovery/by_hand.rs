@@ -58,6 +58,9 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
         let (host, urls) = (&member.name, quote_argument(&member.peer_urls.join(",")));
         let has_started = member.view.as_ref().is_some_and(|view| view.member.has_started());
         let name = if has_started { quote_argument(host) } else { "NAME".to_owned() };
+        if member.state == MemberState::Diverged {
+            check.push(format!("here, run `hash --keys`, and stop if only {host} has keys that you need: the others may have lost their data"));
+        }
         if member.state == MemberState::Unknown {
             check.extend([
                 format!("on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`"),

@@ -269,8 +269,9 @@ impl<'e> ClusterDiagnosis<'e> {
         let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
         source.into_iter().for_each(|source| diagnosis.follow_source(source));
+        let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
-        diagnosis.conflict = diagnosis.find_difference().or_else(|| diagnosis.choose_best());
+        diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
         if source.is_none() {
             diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_other_cluster());
         }
@@ -314,6 +315,19 @@ impl<'e> ClusterDiagnosis<'e> {
                 member.copy = None;
             }
         }
+    }
+
+    /// Finds members that serve together although they have committed different entries. Wiped members can form a quorum with the same
+    /// IDs and terms, which the last copy of the old data then joins. A majority proves nothing there.
+    fn find_mixed_histories(&self) -> Option<DataConflict> {
+        let serving = || self.list_valid().filter(|(member, _)| member.is_serving);
+        let is_mixed = serving().any(|(one, own)| {
+            serving()
+                .any(|(other, copy)| self.evidence.is_same(one.at, other.at) == Some(false) && own.contradicts(copy))
+        });
+        let problem = "members serve together, but have different histories".to_owned();
+        let members = serving().map(|(member, _)| member.at).collect();
+        is_mixed.then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members))
     }
 
     /// Finds the members that differ from a majority of the voters, which agree with each other.

@@ -1,9 +1,10 @@
-//! Without hosts, only the endpoints can show that a member has started a cluster of its own.
+//! What the endpoints alone show of a cluster whose profile has no hosts.
 
 use futures_util::future::join_all;
 
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::ClusterEvidence;
+use crate::observe::unreachable_cluster::is_no_response;
 use crate::ops::prelude::*;
 
 /// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it.
@@ -26,4 +27,11 @@ pub(super) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
     let remedy = "if those hosts are members, stop this one, check their disks with `snapshot verify DATA_DIR`, and start those that are \
                   usable; with `hosts` from `profile init`, `cluster recover` does that. Otherwise remove them from `endpoints`";
     (unknown.len() > 1).then(|| refusal(RefusalCode::NoHost, message, remedy))
+}
+
+/// Says what to do if no member is known at all.
+pub(super) fn explain_silence(error: Error) -> Error {
+    let help = "before you start any member, check each disk with `snapshot verify DATA_DIR`, and never start one on an empty data \
+                directory; with `hosts` from `profile init`, `cluster recover` does that";
+    if is_no_response(&error) { error.with_help(help) } else { error }.mark_not_sent()
 }

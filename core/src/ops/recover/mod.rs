@@ -136,7 +136,7 @@ impl RecoveryRun {
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
         let gathered =
-            gather_evidence(outer, self.args.source.as_deref(), pinned).await.map_err(Error::mark_not_sent)?;
+            gather_evidence(outer, self.args.source.as_deref(), pinned).await.map_err(endpoints::explain_silence)?;
         let (connected, view) = (outer.with_cluster(Arc::clone(&gathered.cluster)), &gathered.evidence.view);
         let interrupted = interrupted::find_run(outer, &gathered.evidence)?;
         let resumed = interrupted
