@@ -63,12 +63,12 @@ reset)
         systemctl disable --now $unit || true
     done
     rm -rf {$units,/run/systemd/system}/{etcd,etcd2,kubelet,k3s}.service* /var/lib/etcd/* /var/lib/rancher /etc/kubernetes \
-        /root/.config/etcdsh /root/.local/state/etcdsh/members /backup
+        ~/.config/etcdsh ~/.local/state/etcdsh/members /backup
     systemctl daemon-reload
     systemctl reset-failed
-    install -D -m 600 "$kit/key" /root/.ssh/id_ed25519
-    echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/root/.ssh/known_hosts
-    echo 'KexAlgorithms curve25519-sha256' >/root/.ssh/config
+    install -D -m 600 "$kit/key" ~/.ssh/id_ed25519
+    echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >~/.ssh/known_hosts
+    echo 'KexAlgorithms curve25519-sha256' >~/.ssh/config
     ln -sf "$kit/etcdsh" /usr/local/bin/etcd /usr/bin
     install -D -m 644 "$kit/config.toml" /etc/etcdsh/config.toml
     ;;

@@ -9,7 +9,7 @@ use etcdsh_tests::pages::work_tree_root;
 use etcdsh_tests::{ProgramOutput, find_program, get_column, wait_until, wait_until_within};
 use serde_json::Value as Json;
 
-const CONFIG: &str = "/root/.config/etcdsh/config.toml";
+const CONFIG: &str = "~/.config/etcdsh/config.toml";
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 const AS_USER: &str = "runuser -u ops -- env -C / HOME=/home/ops";
 
@@ -92,7 +92,7 @@ impl EtcdNodes {
 
     /// Wipes the second and third member, and recovers on a machine without a profile.
     fn check_recovery(&self, machine: usize, unit: &str, restart: bool) {
-        self.0.run_shell(1, &format!("rm -r {CONFIG} /root/.local/state/etcdsh/members"));
+        self.0.run_shell(1, &format!("rm -r {CONFIG} ~/.local/state/etcdsh/members"));
         for wiped in [2, 3] {
             self.0.run_shell(wiped, &format!("systemctl stop {unit}; rm -r /var/lib/etcd/*"));
         }
