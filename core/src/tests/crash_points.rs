@@ -1,5 +1,5 @@
 //! Changes that crash at every point, on a cluster without servers. They are resumed with their journal, or repeated without it, and have to
-//! end like an uninterrupted run. `tests/tests/it/crash_points.rs` does this at a few points on real clusters.
+//! end like an uninterrupted run. `tests/tests/it/changes/crash_points.rs` does this at a few points on real clusters.
 
 pub(super) mod cases;
 mod model_cluster;

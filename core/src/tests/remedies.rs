@@ -26,7 +26,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 7] = [
         "data_differs histories_differ writes_missing member_unknown no_copy",
     ),
     (
-        "they belong to restores, which tests/it/restore_safety.rs has",
+        "they belong to restores, which tests/it/restore/safety.rs has",
         "member_answers cluster_serves other_cluster newer_data",
     ),
     (
@@ -34,7 +34,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 7] = [
         "disk_full unit_changed host_unreachable host_failed host_not_found host_start_configuration host_data_dir host_copy host_triggered",
     ),
     (
-        "they come from findings, which tests/it/remedies.rs has",
+        "they come from findings, which tests/it/diagnosis/remedies.rs has",
         "peer_url_unreachable peer_cert_expired cert_name_mismatch force_new_cluster member_not_reached peer_scheme_differs \
          upgrade_blocked peer_link_down",
     ),

@@ -29,7 +29,7 @@ use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_on_versions, select_
 use rstest::rstest;
 use serde_json::json;
 
-use crate::procedure_faults::{call_with_events, run_on_other_thread};
+use crate::changes::procedure_faults::{call_with_events, run_on_other_thread};
 use blocking_host::BlockingHost;
 use kubelet::{KubeletHost, etcd_manifest};
 use systemd_unit::SystemdUnit;

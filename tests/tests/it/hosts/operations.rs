@@ -11,10 +11,10 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::crash_points::procedures::check_old_key;
+use crate::changes::crash_points::procedures::check_old_key;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
-use crate::procedure_faults::run_on_other_thread;
+use crate::changes::procedure_faults::run_on_other_thread;
 
 /// The timeout of a whole procedure. Many clusters may run on two cores.
 const PROCEDURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);

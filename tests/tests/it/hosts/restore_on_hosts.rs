@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
 use super::systemd_unit::write_program;
-use crate::offline::write_test_data;
+use crate::files::offline::write_test_data;
 use etcdsh_tests::failures::find_value;
 
 #[test]
@@ -219,7 +219,7 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
 #[test]
 fn a_point_in_time_restore_is_resumed_with_the_same_target() {
     let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Unit);
-    let user = crate::past::PastUser { cluster: &fleet.cluster, variables: Vec::new() };
+    let user = crate::backup::point_in_time::PastUser { cluster: &fleet.cluster, variables: Vec::new() };
     let follower = user.follow("backups", "");
     fleet.cluster.run_etcdctl(&["put", "key", "good"]);
     let at = user.wait_for_revision("backups", user.read_revision());

@@ -7,7 +7,7 @@ use etcdsh_tests::{TestCluster, wait_until_within};
 use vt100::{Color, Screen};
 
 use super::add_etcdsh_to_path;
-use crate::terminal::TestTerminal;
+use crate::fixtures::terminal::TestTerminal;
 
 const PICTURE: &str = "docs/getting-started/recovery.svg";
 const ROWS: u16 = 100;

@@ -1,0 +1,19 @@
+//! Changes of members and of their databases, with faults, crashes and load.
+
+pub(crate) mod crash_points;
+mod cut_links;
+mod downgrade;
+mod interrupted;
+pub(crate) mod lost_answers;
+mod members;
+mod operators;
+mod procedure_edge_cases;
+pub(crate) mod procedure_faults;
+mod procedures;
+mod restart_after_reboot;
+mod server_rules;
+mod slow_disk;
+mod space;
+mod under_load;
+mod write_calls;
+mod wrong_cluster;

@@ -1,0 +1,9 @@
+//! Settings, TLS, logins and failing connections.
+
+mod auth;
+mod faults;
+mod long_lived_clients;
+mod multi_cluster;
+mod remembered_members;
+mod settings;
+mod tls;

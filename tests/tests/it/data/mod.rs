@@ -1,0 +1,11 @@
+//! Keys, leases, users and Kubernetes objects.
+
+mod access;
+pub(crate) mod edits;
+mod history;
+mod key_primitives;
+pub(crate) mod keys;
+pub(crate) mod kube;
+mod kube_contracts;
+pub(crate) mod rights;
+mod watch;

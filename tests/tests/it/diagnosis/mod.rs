@@ -1,0 +1,12 @@
+//! Commands that report on the state of a cluster.
+
+mod can;
+pub(crate) mod doctor;
+pub(crate) mod doctor_faults;
+mod hash;
+mod read_operations;
+mod releases;
+pub(crate) mod remedies;
+mod report_page;
+mod unexpected_members;
+mod upgrade_check;

@@ -1,0 +1,12 @@
+//! The plugin in the real Nushell.
+
+mod answers;
+pub(crate) mod complete;
+mod errors;
+mod install;
+mod interrupt;
+mod pipelines;
+mod probe;
+mod settings;
+mod tables;
+mod versions;

@@ -1,0 +1,80 @@
+//! Tables in the real Nushell at 80, 100 and 120 columns.
+
+use etcdsh_tests::TestCluster;
+
+use crate::fixtures::terminal::TestTerminal;
+
+/// The ways in which Nushell draws a result: by default it expands nested values from 100 columns on.
+const STYLES: [&str; 3] = ["table --width 80", "table --width 120", "table --expand --width 120"];
+
+/// Returns the lines of a drawn table that have cells, without the header.
+fn list_row_lines(table: &str) -> Vec<&str> {
+    table.lines().filter(|line| line.starts_with('│')).skip(1).collect()
+}
+
+fn has_narrow_column(table: &str) -> bool {
+    let is_letter = |cell: &str| cell.len() == 3 && cell.trim().chars().any(char::is_alphabetic);
+    table.lines().any(|line| line.split('│').any(is_letter))
+}
+
+/// Returns how a result is drawn in each style.
+fn draw_result(cluster: &TestCluster, command: &str) -> Vec<String> {
+    let tables: Vec<_> = STYLES.iter().map(|style| format!("($it | {style} | ansi strip)")).collect();
+    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; let it = {command}; [{}] | to json --raw", tables.join(" "));
+    serde_json::from_value(cluster.run_nu(&script).parse_json()).unwrap()
+}
+
+fn check_one_line_a_row(cluster: &TestCluster, command: &str, rows: usize, words: &[&str]) {
+    for table in draw_result(cluster, command) {
+        let lines = list_row_lines(&table);
+        assert_eq!(lines.len(), rows, "{command}:\n{table}");
+        let has_words = |line: &&str| words.iter().all(|word| line.contains(word));
+        assert!(lines.iter().any(has_words), "{command} lacks a line with {words:?}:\n{table}");
+    }
+}
+
+#[test]
+fn tables_say_who_and_what_is_wrong_in_one_line() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    check_one_line_a_row(&cluster, "etcd health", 3, &["infra1", "healthy"]);
+    check_one_line_a_row(&cluster, "etcd status", 3, &["infra1"]);
+    cluster.kill(&["infra3"]);
+    cluster.wait_for_leader();
+    check_one_line_a_row(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
+    check_one_line_a_row(&cluster, "etcd status", 3, &["infra3", "refused"]);
+    check_one_line_a_row(&cluster, "etcd member list", 3, &["infra3", "false"]);
+
+    // Records name the member and the cause also where their lists are folded, and no column is a letter wide.
+    for (command, word) in
+        [("quorum", "infra3"), ("can restart infra1", "infra3"), ("hash", "infra3"), ("doctor", "infra3")]
+    {
+        for table in draw_result(&cluster, &format!("etcd {command}")) {
+            assert!(table.contains(word), "{command} lacks {word}:\n{table}");
+            assert!(!has_narrow_column(&table), "{command}:\n{table}");
+        }
+    }
+
+    // In a terminal, the order is chosen for its width.
+    for (width, style) in [(80, "table"), (120, "table --expand")] {
+        let draw = |command: &str| {
+            let script = format!("etcd {command} --profile sandbox | {style} | print; print 'the end'");
+            TestTerminal::start(&cluster.nu_command("nu_plugin_etcd", &script), 40, width).wait_for_text("the end")
+        };
+        let health = draw("health");
+        assert!(list_row_lines(&health).len() == 3 && health.contains("refused"), "{health}");
+        let can = draw("can restart infra1");
+        assert!(can.contains("allowed") && can.contains("infra3") && !has_narrow_column(&can), "{can}");
+    }
+    let draw = |command: &str| {
+        let script = format!("etcd {command} --profile sandbox | table --expand | print; print 'the end'");
+        TestTerminal::start(&cluster.nu_command("nu_plugin_etcd", &script), 100, 100).wait_for_text("the end")
+    };
+    let doctor = draw("doctor");
+    assert!(
+        ["infra3: the member is down", "member_unhealthy", "recover"].iter().all(|words| doctor.contains(words)),
+        "{doctor}"
+    );
+    let put = draw("put a b");
+    let last_field = put.lines().rfind(|line| line.starts_with('│') && !line.starts_with("│  ")).unwrap();
+    assert!(last_field.starts_with("│ summary") && !put.contains("step 1") && !has_narrow_column(&put), "{put}");
+}

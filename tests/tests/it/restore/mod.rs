@@ -1,0 +1,8 @@
+//! Restores of members and of whole clusters.
+
+mod commands;
+mod data_dirs;
+mod endpoints;
+mod plan;
+mod safety;
+mod snapshot_restore;

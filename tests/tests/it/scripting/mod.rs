@@ -1,0 +1,5 @@
+//! The Rhai runtime, recordings and the runbook scripts.
+
+mod replay;
+mod rhai;
+mod scripts;
