@@ -198,7 +198,9 @@ fn list_own_backups<'c>(
     let has_origin =
         |backup: &&BackupFile| backup.metadata.lineage.as_ref().is_none_or(|it| it.origin.shares_urls(&origin));
     let mut histories: BTreeSet<HistoryId> = of_cluster().filter(has_origin).map(BackupFile::history_id).collect();
-    histories.extend(log.map(|log| log.manifest.history_id));
+    // Only the change log knows of a move since the last snapshot.
+    let moved = catalog.list_histories().into_iter().filter(|history| history.find_origin().shares_urls(&origin));
+    histories.extend(moved.map(|history| history.id).chain(log.map(|log| log.manifest.history_id)));
     of_cluster().filter(|backup| histories.contains(&backup.history_id())).collect()
 }
 

@@ -589,3 +589,47 @@ fn twin_with_the_same_first_writes_keeps_its_last_backup() {
     host.save_backup("");
     check_choices(&host.location, [&of_first, &of_twin]);
 }
+
+/// Records a write at the first URL of a member, and one at a new URL. Returns the host, which has the new one, and the last state.
+fn follow_across_a_move(member: &mut SingleMember) -> (BackupHost, ObservedState) {
+    let record = |member: &SingleMember, key, ready| {
+        let host = BackupHost::for_dir(member);
+        let process = host.spawn_follow("");
+        process.wait_for(ready, 1);
+        let state = member.put(key, "1");
+        host.wait_until_stored(&state);
+        process.stop();
+        (host, state)
+    };
+    member.put("/seed", "1");
+    record(member, "/before", BASE_SAVED);
+    member.config.client_url = format!("http://127.0.0.1:{}", find_free_port());
+    member.restart_after(|_| {});
+    record(member, "/after", "following m1")
+}
+
+#[test]
+fn cluster_that_has_moved_keeps_its_history_through_a_compaction() {
+    let mut member = SingleMember::start();
+    let (host, _) = follow_across_a_move(&mut member);
+    let [.., state] = ["/seed", "/before", "/after"].map(|key| member.put(key, "2"));
+    member.compact();
+    host.save_backup("");
+    assert_eq!(parse_keys(&host.run(&format!("keys --db {} -o json", host.location))), state.keys);
+}
+
+#[test]
+fn loss_between_a_move_and_the_next_snapshot_is_an_error() {
+    let mut member = SingleMember::start();
+    let (host, state) = follow_across_a_move(&mut member);
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    let check = || {
+        let finding = host.find_finding("revision_lost").unwrap();
+        assert_eq!(finding["severity"], "error", "{finding}");
+        let name = finding["evidence"]["backup"].as_str().unwrap();
+        assert_eq!(parse_keys(&host.run(&format!("keys --db {name} -o json"))), state.keys);
+    };
+    check();
+    assert_eq!(host.run("backup run").status.code(), Some(3));
+    check();
+}
