@@ -171,7 +171,7 @@ pub(crate) struct DataMayDiffer {
 #[error("{member} has a {} alarm", alarm.word().to_uppercase())]
 #[info(code = "member_alarmed")]
 #[help(if let AlarmKind::NoSpace = alarm, "the member's database exceeds its quota; free space with `space recover`")]
-#[help("`hash` shows which members differ; replace them with `member replace MEMBER`")]
+#[help("`hash` shows which members differ; `cluster recover --dry-run` shows the repair")]
 pub(crate) struct MemberHasAlarm {
     pub(crate) member: String,
     pub(crate) alarm: AlarmKind,

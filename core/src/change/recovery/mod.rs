@@ -3,6 +3,7 @@
 
 mod advice;
 pub(crate) mod by_hand;
+pub(crate) mod endpoints;
 #[cfg(test)]
 mod model;
 pub(crate) mod planner;

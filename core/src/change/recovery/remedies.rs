@@ -6,6 +6,7 @@ use std::pin::pin;
 use futures_util::future::{Either, select};
 
 use super::advice::{advise_on_member, describe_plan, refuse_conflict, suggest_repair};
+use super::endpoints::refuse_lone_cluster;
 use super::planner::{RecoveryRequest, plan_recovery};
 use crate::context::CallContext;
 use crate::error::Result;
@@ -114,10 +115,14 @@ pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView)
 }
 
 async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
-    Some(advise_on_cluster(ctx, &gather_quickly(ctx, view).await?))
+    let evidence = gather_quickly(ctx, view).await?;
+    if let Some(lone) = refuse_lone_cluster(ctx.require_cluster().ok()?, &evidence).await {
+        ctx.warn(format!("{}; run `cluster recover --dry-run`", lone.message));
+    }
+    Some(advise_on_cluster(ctx, &evidence))
 }
 
-/// Refuses to archive the data of a member that does not serve, if its disk has writes that the quorum lacks.
+/// Refuses to archive the data of a member that may have writes that the quorum lacks.
 ///
 /// # Errors
 /// The call was interrupted.
@@ -127,15 +132,21 @@ pub(crate) async fn refuse_last_copy(
     name: &str,
 ) -> Result<Option<StepRefusal>> {
     let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
-    if is_serving || !view.accepts_writes() || matches!(view.host_data(name), None | Some(DataOwner::None)) {
+    let differs = view.inputs.comparison.as_ref().is_some_and(|it| it.is_undecided || !it.differing.is_empty());
+    if is_serving && !differs || !view.accepts_writes() || matches!(view.host_data(name), None | Some(DataOwner::None))
+    {
         return Ok(None);
     }
     let Ok(evidence) = gather_about(ctx, view).await else { return ctx.check_cancelled().map(|()| None) };
     let (diagnosis, at) = (ClusterDiagnosis::new(&evidence, None, &[]), evidence.find(name));
-    let conflict = diagnosis
-        .conflict
-        .as_ref()
-        .filter(|it| it.code == RefusalCode::WritesMissing && at.is_some_and(|at| it.members.contains(&at)));
+    let conflict = diagnosis.conflict.as_ref().filter(|it| match it.code {
+        RefusalCode::WritesMissing => at.is_some_and(|at| it.members.contains(&at)),
+        // Until one history is chosen, nothing shows which copies can be spared. `data_in_use` protects the data of another cluster.
+        RefusalCode::HistoriesDiffer => {
+            it.members.iter().all(|at| diagnosis.get(Some(*at)).is_some_and(|it| it.is_serving))
+        }
+        _ => false,
+    });
     Ok(conflict.map(|conflict| refuse_conflict(&diagnosis, conflict, &RecoveryRequest::default())))
 }
 

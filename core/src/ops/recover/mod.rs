@@ -3,7 +3,6 @@
 
 mod backups;
 mod disk_writes;
-mod endpoints;
 mod interrupted;
 mod later_writes;
 
@@ -21,6 +20,7 @@ use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::advise_on_member;
 use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
+use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;

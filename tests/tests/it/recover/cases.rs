@@ -1,7 +1,10 @@
 //! Single situations that the matrix does not have.
 
+use std::cell::RefCell;
+
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -446,4 +449,54 @@ fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
     cluster.kill(&["infra1", "infra3"]);
     let error = cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap_err();
     assert_eq!(error.code(), "no_host");
+    let warnings = RefCell::new(Vec::new());
+    let collect = |event: &OperationEvent| {
+        if let OperationEvent::Warning { message } = event {
+            warnings.borrow_mut().push(message.clone());
+        }
+    };
+    cluster.caller.call_for_value_with_events(&profile, "health", json_to_record(json!({})), &collect).unwrap();
+    assert!(warnings.borrow().concat().contains("`cluster recover --dry-run`"), "{warnings:?}");
+}
+
+/// Lets infra1 and infra2 start again empty, and infra3 join them with its old data. Raft allows that only if both histories have the
+/// same terms; returns none if an election has prevented that.
+fn join_two_histories() -> Option<TestCluster> {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let write = |member: &str, prefix: &str, count: usize| {
+        let put = |number| cluster.run_etcdctl_on(member, &["put", &format!("{prefix}{number}"), "v", "-w", "json"]);
+        (0..count)
+            .map(put)
+            .all(|it| serde_json::from_str::<Json>(&it).unwrap()["header"]["raft_term"] == 2)
+            .then_some(())
+    };
+    let start = |member: &str| drop(cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })));
+    write("infra3", "/old/", 3)?;
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    for member in ["infra1", "infra2"] {
+        std::fs::remove_dir_all(cluster.member(member).data_dir().join("member")).unwrap();
+        start(member);
+    }
+    write("infra1", "/new/", 12)?;
+    start("infra3");
+    assert!(cluster.run_etcdctl_on("infra3", &["get", "/old/0"]).contains("/old/0"));
+    Some(cluster)
+}
+
+#[test]
+fn last_copy_that_has_joined_an_empty_quorum_is_not_outvoted() {
+    let cluster = (0..10).find_map(|_| join_two_histories()).unwrap();
+    let by_hand = etcdsh_core::profile::Profile { hosts: None, ..cluster.profile() };
+    let steps = cluster.call_with_profile(&by_hand, "cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(read_summary(&steps).contains("`hash --keys`"), "{steps:#}");
+    for (name, args) in [("member replace", json!({ "member": "infra3" })), ("cluster recover", json!({}))] {
+        let refusal = cluster.call(name, args).unwrap_err();
+        assert!(
+            refusal.code() == "histories_differ" && refusal.help().unwrap().contains("--source infra3"),
+            "{refusal:?}"
+        );
+    }
+    let args = json!({ "source": "infra3", "allow": ["cluster_serves"] });
+    assert_eq!(cluster.call("cluster recover", args).unwrap()["ok"], true);
+    assert!(cluster.run_etcdctl_on("infra1", &["get", "/old/0"]).contains("/old/0"));
 }

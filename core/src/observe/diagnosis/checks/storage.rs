@@ -54,7 +54,7 @@ fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 }
 
 const REPLACE_MINORITY: &str =
-    "run `cluster recover`, which finds the member that differs from the majority by its hash, and replaces it";
+    "run `cluster recover`, which compares the members, and replaces the one that differs or asks whose data to keep";
 
 fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;

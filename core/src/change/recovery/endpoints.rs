@@ -2,15 +2,16 @@
 
 use futures_util::future::join_all;
 
+use crate::error::Error;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::ClusterEvidence;
 use crate::observe::unreachable_cluster::is_no_response;
-use crate::ops::prelude::*;
+use crate::rpc::Cluster;
 
 /// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it.
-pub(super) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<StepRefusal> {
+pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<StepRefusal> {
     let (view, endpoints) = (&evidence.view, &cluster.profile().endpoints);
-    if evidence.members.iter().any(|member| member.has_host) || view.members.len() != 1 {
+    if evidence.members.iter().any(|member| member.has_host) || view.members.len() != 1 || endpoints.len() < 2 {
         return None;
     }
     let others = endpoints.iter().filter(|url| view.members.iter().all(|member| member.endpoint.as_ref() != Some(url)));
@@ -30,7 +31,7 @@ pub(super) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
 }
 
 /// Says what to do if no member is known at all.
-pub(super) fn explain_silence(error: Error) -> Error {
+pub(crate) fn explain_silence(error: Error) -> Error {
     let help = "before you start any member, check each disk with `snapshot verify DATA_DIR`, and never start one on an empty data \
                 directory; with `hosts` from `profile init`, `cluster recover` does that";
     if is_no_response(&error) { error.with_help(help) } else { error }.mark_not_sent()
