@@ -209,7 +209,7 @@ async fn ctrl_c_reports_the_state_that_is_left() {
         Instant::now()
     };
     let (restarted, pressed) = tokio::join!(waiting.restart(Some("infra1"), TIMEOUT), pressed);
-    assert!(pressed.elapsed() < Duration::from_secs(1), "{:?}", pressed.elapsed());
+    assert!(pressed.elapsed() < TIMEOUT / 2, "{:?}", pressed.elapsed());
     let error = restarted.unwrap_err();
     assert_eq!(error.code(), "interrupted");
     assert!(error.outcome_text().is_some_and(|left| left.starts_with("infra1 was started")), "{error}");

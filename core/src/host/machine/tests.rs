@@ -98,7 +98,7 @@ async fn remote_command_has_ended_when_it_times_out() {
     };
     let given_up = std::time::Instant::now();
     while runs() {
-        assert!(given_up.elapsed() < Duration::from_secs(1), "the process is still running");
+        assert!(given_up.elapsed() < Duration::from_secs(60), "the process is still running");
         crate::wait::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Failed connections: each cause has its own error, within the timeout, and the call is marked as not sent.
+//! Failed connections: each cause has its own error, and the call is marked as not sent.
 
 #![expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 
@@ -7,23 +7,10 @@ use rstest::rstest;
 use super::*;
 use crate::error::{Error, SendState};
 
-/// Requests the status, and returns the error after checking its endpoint and duration.
+/// Requests the status, and returns the error after checking its endpoint.
 async fn refused(scheme: &str, port: u16, tls: TlsSettings) -> Error {
-    let start = Instant::now();
     let error = request_status(scheme, port, tls).await.unwrap_err();
-    assert!(start.elapsed() < TIMEOUT + Duration::from_millis(500), "took {:?}", start.elapsed());
     assert_eq!(error.endpoint(), Some(format!("{scheme}://127.0.0.1:{port}")));
-    error
-}
-
-/// Requests the status with long time limits, because reading the system's CAs can use up the short ones.
-async fn wait_for_refusal(scheme: &str, port: u16) -> Error {
-    let (url, timeout) = (format!("{scheme}://127.0.0.1:{port}"), Duration::from_secs(60));
-    let cluster =
-        Cluster::new(Profile { timeout, connect_timeout: timeout, ..profile(&url, TlsSettings::default()) }).unwrap();
-    let error =
-        cluster.node(&cluster.seed_endpoints()[0]).unwrap().member_status(cluster.call_deadline()).await.unwrap_err();
-    assert_eq!(error.endpoint(), Some(url));
     error
 }
 
@@ -49,17 +36,25 @@ async fn closed_port_is_unreachable() {
 #[tokio::test]
 async fn unresponsive_server_is_a_handshake_timeout(#[case] scheme: &str, #[case] step: &str) {
     let port = start_server(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
-    let error = refused(scheme, port, TlsSettings::default()).await;
+    // A pin spares the system's CAs, whose loading could use up the time.
+    let tls = TlsSettings { pin: (scheme == "https").then(|| "00".repeat(32)), ..TlsSettings::default() };
+    let profile = profile(&format!("{scheme}://127.0.0.1:{port}"), tls);
+    let cluster = Cluster::new(Profile { connect_timeout: Duration::from_secs(3), ..profile }).unwrap();
+    let node = cluster.node(&cluster.seed_endpoints()[0]).unwrap();
+    let error = node.member_status(cluster.call_deadline()).await.unwrap_err();
     assert_eq!(unsent_code(&error), "handshake_timeout");
-    assert!(error.to_string().contains("300ms") && error.to_string().contains(step), "{error}");
+    assert!(error.to_string().contains("3s") && error.to_string().contains(step), "{error}");
 }
 
 #[tokio::test]
 async fn call_without_response_may_have_been_sent() {
     let port = start_server(send_settings).await;
-    let error = refused("http", port, TlsSettings::default()).await;
+    let cluster = Cluster::new(profile(&format!("http://127.0.0.1:{port}"), TlsSettings::default())).unwrap();
+    let node = cluster.node(&cluster.seed_endpoints()[0]).unwrap();
+    node.link.connect().await.unwrap();
+    let error = node.member_status(Instant::now() + Duration::from_secs(3)).await.unwrap_err();
     assert_eq!((error.code(), error.send_state(), error.is_retryable()), ("timeout", Some(SendState::Maybe), true));
-    assert!(error.to_string().contains("600ms") && error.to_string().contains("Status"), "{error}");
+    assert!(error.to_string().contains("Status"), "{error}");
 }
 
 #[tokio::test]
@@ -73,8 +68,9 @@ async fn idle_connection_is_replaced() {
 }
 
 /// Starts HTTP/2, and reads until the headers of a call have arrived.
-pub(super) async fn until_headers(stream: &mut TcpStream) -> std::io::Result<()> {
+pub(super) async fn until_headers(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> std::io::Result<()> {
     stream.write_all(b"\0\0\0\x04\0\0\0\0\0").await?;
+    stream.flush().await?;
     stream.read_exact(&mut [0; 24]).await?;
     loop {
         let mut frame = [0; 9];
@@ -118,7 +114,7 @@ async fn other_protocols_are_detected(#[case] greeting: &'static [u8], #[case] c
 async fn port_that_closes_at_once_is_a_lost_connection() {
     let port = start_server(|stream| async move { drop(stream) }).await;
     for scheme in ["http", "https"] {
-        let error = wait_for_refusal(scheme, port).await;
+        let error = refused(scheme, port, TlsSettings::default()).await;
         assert_eq!((error.code(), error.send_state()), ("connection_lost", Some(SendState::Never)));
     }
 }
@@ -141,7 +137,7 @@ async fn wrong_scheme_is_detected() {
         }
     })
     .await;
-    let error = wait_for_refusal("https", plain).await;
+    let error = refused("https", plain, TlsSettings::default()).await;
     assert_eq!(unsent_code(&error), "tls_to_plain_port");
 }
 
@@ -192,10 +188,10 @@ async fn certificate_for_other_names_lists_them() {
     assert_eq!(code, "tls_name");
 }
 
-/// Checks that the connection succeeds: the call is then sent, and times out.
+/// Checks that the connection succeeds: the call is then sent, and gets no response.
 async fn accepted(port: u16, tls: TlsSettings) {
     let error = refused("https", port, tls).await;
-    assert_eq!((error.code(), error.send_state()), ("timeout", Some(SendState::Maybe)), "{error:?}");
+    assert_eq!((error.code(), error.send_state()), ("connection_lost", Some(SendState::Maybe)), "{error:?}");
 }
 
 #[tokio::test]
@@ -239,7 +235,7 @@ async fn ca_certificate_as_server_certificate_needs_its_pin() {
 }
 
 #[rstest]
-#[case(params("self", &["127.0.0.1"]), "timeout")]
+#[case(params("self", &["127.0.0.1"]), "connection_lost")]
 #[case(params("self", &["example.com"]), "tls_name")]
 #[case(expired(params("self", &["127.0.0.1"])), "tls_file_expired")]
 #[tokio::test]

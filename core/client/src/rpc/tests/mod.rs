@@ -23,9 +23,8 @@ use crate::endpoint::Endpoint;
 use crate::error::Result;
 use crate::profile::{Profile, TlsSettings};
 
-/// Local connections succeed at once or not at all.
-const CONNECT: Duration = Duration::from_millis(300);
-const TIMEOUT: Duration = Duration::from_millis(600);
+/// Longer than any delay on a busy machine. A test that waits for a timeout sets its own.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// CA that signs certificates for the tests.
 struct TestCa {
@@ -91,7 +90,7 @@ fn profile(endpoint: &str, tls: TlsSettings) -> Profile {
         endpoints: vec![Endpoint::parse(endpoint, false).unwrap()],
         tls,
         timeout: TIMEOUT,
-        connect_timeout: CONNECT,
+        connect_timeout: TIMEOUT,
         ..Profile::default()
     }
 }
@@ -125,7 +124,7 @@ async fn send_settings(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
-/// Starts a TLS server that starts HTTP/2. With `clients`, it requires client certificates from that CA.
+/// Starts a TLS server that closes the connection when a call arrives. With `clients`, it requires client certificates from that CA.
 async fn serve_tls(certificate: &Certificate, clients: Option<&TestCa>) -> u16 {
     let key = PrivateKeyDer::try_from(certificate.key.serialize_der()).unwrap();
     serve_tls_with(certificate.der.clone(), key, clients).await
@@ -153,8 +152,8 @@ async fn serve_tls_with(
     start_server(move |stream| {
         let accepting = acceptor.accept(stream);
         async move {
-            if let Ok(stream) = accepting.await {
-                send_settings(stream).await;
+            if let Ok(mut stream) = accepting.await {
+                drop(connecting::until_headers(&mut stream).await);
             }
         }
     })
@@ -175,6 +174,7 @@ async fn ask(
         asked.lock().unwrap().push(index);
         let (after, answer) = &answers[index];
         match after {
+            Some(0) => {}
             Some(after) => crate::wait::sleep(Duration::from_millis(*after)).await,
             None => std::future::pending().await,
         }

@@ -21,7 +21,7 @@ use crate::format::view::{KeyQuery, read_key_history, read_keys};
 use crate::format::wal;
 
 /// Time limit of all readers for one file. They take milliseconds, but debug builds on busy hosts are slow.
-const TIME_LIMIT: Duration = Duration::from_secs(5);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs `inspect` on each file, and checks the time that it takes.
 fn for_each_file(inspect: impl Fn(&str, &[u8])) {

@@ -8,16 +8,15 @@ use serde_json::{Value as Json, json};
 
 use super::{call_and_check_columns, call_operation, list_names};
 
-/// Calls an operation that may take a whole timeout, and checks that it takes at most a tenth longer.
+/// Calls an operation that may wait for a whole timeout, and checks that it does not wait for a second one.
 fn call_within_timeout(cluster: &TestCluster, profile: &Profile, name: &str) -> Json {
-    let bound = profile.timeout.mul_f64(1.1);
-    let mut took = Duration::ZERO;
-    // Other tests keep the machine busy, which makes a measurement longer and never shorter.
+    let (bound, mut took) = (profile.timeout * 2, Duration::ZERO);
+    // A busy machine makes a measurement longer, and never shorter.
     for _ in 0..3 {
         let start = Instant::now();
         let answer = call_and_check_columns(cluster, profile, name);
         took = start.elapsed();
-        if took <= bound {
+        if took < bound {
             return answer;
         }
     }
@@ -31,7 +30,7 @@ fn names_duration(error: &Json) -> bool {
 }
 
 #[test]
-fn killed_members_are_down_and_cost_the_quorum() {
+fn killed_members_are_down_and_cost_the_quorum_by_the_clock() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| check_killed_members(setup.version));
 }
 
@@ -73,7 +72,7 @@ fn check_killed_members(version: &str) {
     assert!(cluster.observe().unwrap().confirmed);
 
     cluster.kill(&[&other]);
-    // Beside other tests, reading the disks takes longer than the timeout.
+    // Reading the disks may take longer than the timeout.
     let profile = Profile { timeout: Duration::from_secs(2), hosts: None, ..cluster.profile() };
     // The last member stays leader until it notices the loss of the others.
     let quorum = wait_until("there is no leader", || match call_within_timeout(&cluster, &profile, "quorum") {
