@@ -23,6 +23,7 @@ pub mod proxy;
 mod restored_cluster;
 mod rpc_calls;
 pub mod s3;
+mod skip;
 mod tables;
 mod upgradable;
 mod versions;
@@ -37,6 +38,7 @@ pub use programs::{
 };
 pub use restored_cluster::{MemberConfig, RestoredCluster, single_member_restore};
 pub use rpc_calls::record_rpc_calls;
+pub use skip::{can_mount_or_skip, probe_or_skip, report_skip};
 pub use tables::{get_column, get_row};
 pub use upgradable::UpgradableCluster;
 pub use versions::{VersionSetup, is_full_run, run_on_versions, select_versions};

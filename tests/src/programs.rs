@@ -1,8 +1,9 @@
 //! Finds the real programs. `cargo xtask setup` installs them. If one is missing, the test fails and names that command.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use crate::skip::report_skip;
 
 /// The minor versions of etcd that are tested.
 pub const ETCD_VERSIONS: &[&str] = &["3.4", "3.5", "3.6", "3.7"];
@@ -31,8 +32,7 @@ fn cache_dir() -> PathBuf {
 
 /// Returns the programs of the newest installed patch release of a minor version, for example `3.6`.
 ///
-/// 3.4 comes from Debian and is not available on every machine. If setup has noted that, the result is none, and a message on stderr says
-/// that the version was not tested. With `CI` set, it is an error.
+/// 3.4 comes from Debian and is not available on every machine. If setup has noted that, the result is none, and a skip is reported.
 pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
     let directory = cache_dir().join("etcd");
     let names = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -49,16 +49,15 @@ pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
         entry.file_name().into_string().is_ok_and(|name| name.starts_with(minor) && name.ends_with(".missing"))
     };
     let is_unavailable = std::fs::read_dir(&directory).into_iter().flatten().flatten().any(is_note);
-    assert!(is_unavailable && std::env::var("CI").is_err(), "etcd {minor} is missing: run `cargo xtask setup`");
-    eprintln!("NOT TESTED: etcd {minor} is not available on this machine");
+    assert!(is_unavailable, "etcd {minor} is missing: run `cargo xtask setup`");
+    report_skip(&format!("etcd {minor} is not available on this machine"));
     None
 }
 
-/// Returns the system that test machines boot. If setup has noted that they cannot run here, a message on stderr says so.
+/// Returns the system that test machines boot. If setup has noted that they cannot run here, a skip is reported.
 pub(crate) fn find_debian() -> Option<PathBuf> {
     if let Ok(reason) = std::fs::read_to_string(cache_dir().join("debian-12.missing")) {
-        // The test runner hides what `eprintln!` prints in a test that passes.
-        let _ = writeln!(std::io::stderr(), "NOT TESTED: {reason}");
+        report_skip(&reason);
         return None;
     }
     let directory = cache_dir().join("debian-12");

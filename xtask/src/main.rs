@@ -13,6 +13,7 @@ mod program_runner;
 mod settings;
 mod setup;
 mod test;
+mod test_summary;
 mod test_watchdog;
 mod tour;
 mod version;
@@ -34,8 +35,10 @@ cargo xtask package [--test] [--quick] [--programs DIR]
 cargo xtask setup [--for try|test|full]
                                      install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
-cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, and run all tests with ARGS;
-                                     with --full, long tests run on every etcd version and crash at every point
+cargo xtask test [--full] [--part NAME | ARGS]
+                                     set up, check formatting and lints, build, and run all tests with ARGS;
+                                     with --full, long tests run on every etcd version and crash at every point;
+                                     the parts are checks, backup, changes, hosts, recover, other and timed
 cargo xtask bench [--quick] [--check]
                                      set up, build for release, and compare time and memory with etcdctl and etcdutl;
                                      with --check, a missed bound is an error
@@ -44,7 +47,7 @@ cargo xtask kube-schema VERSION      add a Kubernetes release, such as 1.37.3, t
 environment:
   ETCDSH_CACHE      cache directory; default $XDG_CACHE_HOME/etcdsh or ~/.cache/etcdsh
   ETCDSH_ETCD_DIR   directories with etcd, etcdctl and etcdutl, or with one such directory per version; separated by colons
-  CI=true           fail if an etcd version cannot be installed";
+  CI=true           fail if a test would be skipped";
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();

@@ -9,81 +9,148 @@ use crate::package;
 use crate::process;
 use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, format_elapsed};
+use crate::test_summary::summarize_run;
 use crate::test_watchdog::run_tests;
 use crate::workspace::cargo_command;
 
-/// Arguments of cargo for each stage. Everything is built before the tests, because lints fail faster and the tests
-/// start the binaries. Building the binaries alone would rebuild dependencies with other features. The test target `it`
-/// needs etcd, so cargo builds and runs it only when it is named. Its tests that write continuously and measure time
-/// run last, one at a time.
-const STAGES: [&[&str]; 6] = [
-    &["fmt", "--all", "--check"],
-    &["build", "--workspace", "--all-targets"],
-    &["build", "--workspace", "--test", "it"],
-    &["test", "--workspace"],
-    &["test", "--workspace", "--test", "it"],
-    &["test", "--workspace", "--test", "it", UNDER_LOAD],
-];
-
-/// Part of the names of the tests that write constantly.
-const UNDER_LOAD: &str = "under_load";
-/// Part of the names of other tests that measure the time, and so run with those.
-const BY_THE_CLOCK: &str = "by_the_clock";
+/// The part without servers.
+const CHECKS: &str = "checks";
+/// The largest groups of `tests/tests/it`, each of which is a part.
+const GROUPS: [&str; 4] = ["backup", "changes", "hosts", "recover"];
+const OTHER_GROUPS: &str = "other";
+/// The part whose tests run last, one at a time, and the words in their names.
+const TIMED: &str = "timed";
+const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
 
 /// The time without the end of any test after which the remaining ones count as hanging.
 const LONGEST_SILENCE: Duration = Duration::from_secs(600);
 
-/// Runs the stages until one fails. The tests get `args`; `--full` before them runs long tests on every version.
-pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
-    let started = Instant::now();
-    let (is_full, args) = match args.split_first() {
-        Some((first, rest)) if first == "--full" => (true, rest),
-        _ => (false, args),
-    };
-    eprintln!("==> setup");
-    setup::run(settings, if is_full { SetupScope::Full } else { SetupScope::Test })?;
-    for stage in STAGES {
-        let is_under_load = stage.ends_with(&[UNDER_LOAD]);
-        // If the user passed arguments, they select the tests.
-        if is_under_load && !args.is_empty() {
-            continue;
-        }
-        let mut cargo = cargo_command(settings, stage);
-        lint_while_compiling(settings, &mut cargo)?;
-        if stage.starts_with(&["test"]) {
-            let one = OsString::from("1");
-            cargo.args(args).env("RUST_TEST_THREADS", if is_under_load { &one } else { &settings.test_threads });
-        }
-        if stage.starts_with(&["test"]) && stage.contains(&"it") {
-            cargo.args((!args.iter().any(|arg| arg == "--")).then_some("--"));
-            if is_full {
-                cargo.arg("--include-ignored").env("ETCDSH_FULL_TEST", "1");
+/// Lets the test harness accept `--report-time`. If cargo itself got the variable, it would rebuild dependencies.
+const TIMING_RUNNER: &str = "target.'cfg(all())'.runner=['env','RUSTC_BOOTSTRAP=1']";
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct TestOptions<'a> {
+    is_full: bool,
+    part: Option<&'static str>,
+    /// For `cargo test`. They select the tests.
+    args: &'a [OsString],
+}
+
+impl<'a> TestOptions<'a> {
+    fn parse(args: &'a [OsString]) -> Result<Self> {
+        let parts = [&[CHECKS][..], &GROUPS, &[OTHER_GROUPS, TIMED]].concat();
+        let invalid = || Error::usage_error(&format!("`--part` takes one of {}, and no test names", parts.join(", ")));
+        match args {
+            [first, rest @ ..] if first == "--full" => Ok(TestOptions { is_full: true, ..Self::parse(rest)? }),
+            [first, rest @ ..] if first == "--part" => {
+                let (name, rest) = rest.split_first().ok_or_else(invalid)?;
+                let others = Self::parse(rest)?;
+                let part = parts.iter().find(|part| name == **part && others.args.is_empty() && others.part.is_none());
+                Ok(TestOptions { part: Some(part.ok_or_else(invalid)?), ..others })
             }
-            if args.is_empty() && !is_under_load {
-                cargo.args(["--skip", UNDER_LOAD, "--skip", BY_THE_CLOCK]);
-            }
-            cargo.args(is_under_load.then_some(BY_THE_CLOCK));
-        }
-        let line = process::command_line(&cargo);
-        eprintln!("\n==> {line}");
-        let started = Instant::now();
-        let result = match stage {
-            ["test", ..] if !is_full && args.is_empty() => run_tests(&mut cargo, LONGEST_SILENCE),
-            _ => process::run(&mut cargo),
-        };
-        eprintln!("<== {line}: {}", format_elapsed(started));
-        result?;
-        if stage == ["test", "--workspace"] && args.is_empty() {
-            eprintln!("\n==> contents of the packages");
-            package::check_with_debug_programs(settings)?;
+            _ => Ok(TestOptions { args, ..TestOptions::default() }),
         }
     }
-    eprintln!("\nall checks passed in {}", format_elapsed(started));
+
+    fn includes(&self, part: &str) -> bool {
+        self.part.is_none_or(|chosen| chosen == part)
+    }
+
+    /// Returns the filters for the tests with servers that run in parallel; none if the part has no such test.
+    fn list_parallel_filters(&self) -> Option<Vec<String>> {
+        let groups = match self.part {
+            _ if !self.args.is_empty() => return Some(Vec::new()),
+            None => Vec::new(),
+            Some(CHECKS | TIMED) => return None,
+            Some(OTHER_GROUPS) => GROUPS.map(|group| format!("--skip={group}::")).into(),
+            Some(group) => vec![format!("{group}::")],
+        };
+        Some(groups.into_iter().chain(TIMED_NAMES.map(|name| format!("--skip={name}"))).collect())
+    }
+}
+
+pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
+    let (started, options) = (Instant::now(), TestOptions::parse(args)?);
+    eprintln!("==> setup");
+    setup::run(settings, if options.is_full { SetupScope::Full } else { SetupScope::Test })?;
+    let mut run = TestRun { settings, options, output: String::new() };
+    let result = run.run_stages();
+    eprintln!("\n{}", summarize_run(&run.output));
     // Repeats the message of the setup, because it has scrolled away.
     setup::etcd::report_unavailable(settings);
-    setup::machines::report_unavailable(settings);
     setup::packagers::report_unavailable(settings);
-    Ok(())
+    result.inspect(|()| eprintln!("all checks passed in {}", format_elapsed(started)))
+}
+
+struct TestRun<'a> {
+    settings: &'a TaskSettings,
+    options: TestOptions<'a>,
+    /// What the test harness has printed so far.
+    output: String,
+}
+
+impl TestRun<'_> {
+    /// Everything is built before the tests, because lints fail faster and the tests start the binaries. Building the binaries alone would
+    /// rebuild dependencies with other features. The test target `it` needs etcd, so cargo builds and runs it only when it is named.
+    fn run_stages(&mut self) -> Result<()> {
+        let (settings, has_checks, args) = (self.settings, self.options.includes(CHECKS), self.options.args);
+        if has_checks {
+            run_stage(&mut self.cargo(&["fmt", "--all", "--check"])?, process::run)?;
+        }
+        for targets in ["--all-targets", "--test=it"] {
+            run_stage(&mut self.cargo(&["build", "--workspace", targets])?, process::run)?;
+        }
+        if has_checks {
+            self.run_tests(self.cargo(&["test", "--workspace"])?.args(args))?;
+        }
+        if has_checks && args.is_empty() {
+            eprintln!("\n==> contents of the packages");
+            package::check_with_debug_programs(settings)?;
+            // It checks all dependencies again, which takes minutes.
+            if self.options.is_full {
+                let mut doc = cargo_command(settings, &["doc", "--workspace", "--no-deps"]);
+                run_stage(doc.env("RUSTDOCFLAGS", "-D warnings"), process::run)?;
+            }
+        }
+        if let Some(filters) = self.options.list_parallel_filters() {
+            self.run_tests(self.integration_command()?.args(filters))?;
+        }
+        if self.options.includes(TIMED) && args.is_empty() {
+            self.run_tests(self.integration_command()?.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1"))?;
+        }
+        Ok(())
+    }
+
+    fn cargo(&self, args: &[&str]) -> Result<Command> {
+        let mut cargo = cargo_command(self.settings, args);
+        cargo.env("RUST_TEST_THREADS", &self.settings.test_threads);
+        lint_while_compiling(self.settings, &mut cargo).map(|()| cargo)
+    }
+
+    fn integration_command(&self) -> Result<Command> {
+        let mut cargo = self.cargo(&["test", "--config", TIMING_RUNNER, "--workspace", "--test", "it"])?;
+        let args = self.options.args;
+        cargo.args(args).args((!args.iter().any(|arg| arg == "--")).then_some("--"));
+        cargo.args(["-Zunstable-options", "--report-time"]);
+        if self.options.is_full {
+            cargo.arg("--include-ignored").env("ETCDSH_FULL_TEST", "1");
+        }
+        Ok(cargo)
+    }
+
+    fn run_tests(&mut self, cargo: &mut Command) -> Result<()> {
+        let may_be_long = self.options.is_full || !self.options.args.is_empty();
+        let limit = if may_be_long { Duration::MAX } else { LONGEST_SILENCE };
+        run_stage(cargo, |cargo| run_tests(cargo, limit, &mut self.output))
+    }
+}
+
+fn run_stage(cargo: &mut Command, run: impl FnOnce(&mut Command) -> Result<()>) -> Result<()> {
+    let (line, started) = (process::command_line(cargo), Instant::now());
+    eprintln!("\n==> {line}");
+    let result = run(cargo);
+    eprintln!("<== {line}: {}", format_elapsed(started));
+    result
 }
 
 /// Lets clippy compile the workspace, with each warning as an error. `cargo clippy` would check all dependencies a second time, which takes
@@ -97,4 +164,32 @@ fn lint_while_compiling(settings: &TaskSettings, cargo: &mut Command) -> Result<
     cargo.env("RUSTC_WORKSPACE_WRAPPER", driver);
     cargo.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list_filters(line: &str) -> Result<Option<Vec<String>>> {
+        let args: Vec<_> = line.split_whitespace().map(OsString::from).collect();
+        TestOptions::parse(&args).map(|options| options.list_parallel_filters())
+    }
+
+    #[test]
+    fn each_group_is_in_one_part() {
+        let others = list_filters("--full --part other").unwrap().unwrap();
+        for group in GROUPS {
+            assert!(std::path::Path::new("../tests/tests/it").join(group).is_dir(), "{group}");
+            let own = list_filters(&format!("--part {group} --full")).unwrap().unwrap().remove(0);
+            assert!(others.contains(&format!("--skip={own}")), "{own} {others:?}");
+        }
+        assert_eq!(list_filters("--part timed").unwrap(), None);
+    }
+
+    #[test]
+    fn invalid_parts_are_refused() {
+        for line in ["--part", "--part backups", "--part backup name", "--part backup --part hosts"] {
+            assert!(list_filters(line).unwrap_err().message.contains("checks, backup"), "{line}");
+        }
+    }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 use crate::process::{check_status, start_error};
 
-/// Runs `cargo test`, and passes on its output. It fails if there is none for too long.
-pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration) -> Result<()> {
+/// Runs `cargo test`, and passes on its output, which is also added to `log`. It fails if there is none for too long.
+pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration, log: &mut String) -> Result<()> {
     let mut child = cargo.stdout(Stdio::piped()).spawn().map_err(|error| start_error(cargo, &error))?;
     let ((sender, chunks), pipe) = (mpsc::channel(), child.stdout.take());
     std::thread::spawn(move || {
@@ -20,42 +20,31 @@ pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration) -> Resul
         Some(())
     });
     let mut output = Vec::new();
-    loop {
+    let end = loop {
         match chunks.recv_timeout(longest_silence) {
             Ok(chunk) => {
                 let _ = io::stdout().write_all(&chunk).and_then(|()| io::stdout().flush());
                 output.extend(chunk);
             }
-            Err(RecvTimeoutError::Disconnected) => {
-                let status = child.wait().map_err(|error| start_error(cargo, &error))?;
-                if !status.success() {
-                    eprintln!("\n{}", summarize_panics(&String::from_utf8_lossy(&output)));
-                }
-                return check_status(cargo, status);
-            }
-            Err(RecvTimeoutError::Timeout) => break,
+            Err(end) => break end,
         }
+    };
+    let output = String::from_utf8_lossy(&output);
+    log.push_str(&output);
+    if end == RecvTimeoutError::Disconnected {
+        let status = child.wait().map_err(|error| start_error(cargo, &error))?;
+        return check_status(cargo, status);
     }
     let id = child.id().to_string();
     eprintln!("\n{}", list_descendants(&id));
     // cargo would leave the test binary running.
     let _ = Command::new("pkill").args(["-KILL", "-P", &id]).status();
     let _ = child.kill().and_then(|()| child.wait());
-    let output = String::from_utf8_lossy(&output);
-    let failed = output.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+    let failed = output.lines().filter_map(|line| Some(line.strip_prefix("test ")?.split_once(" ... FAILED")?.0));
     let (unfinished, failed) = (list_unfinished(&output).join(", "), failed.collect::<Vec<_>>().join(", "));
     Err(Error::new(format!(
         "no test has ended for {longest_silence:?}\nstill running: {unfinished}\nfailed before: {failed}"
     )))
-}
-
-/// Repeats the beginning of each panic. The logs that a failed test prints would push it out of the end of a CI log.
-fn summarize_panics(output: &str) -> String {
-    let summarize = |panic: &str| {
-        let message = panic.split("\n\n").next().unwrap_or(panic).split_whitespace().collect::<Vec<_>>().join(" ");
-        format!("failed at {}\n", message.chars().take(700).collect::<String>())
-    };
-    output.split(" panicked at ").skip(1).map(summarize).collect()
 }
 
 fn list_unfinished(output: &str) -> Vec<&str> {
@@ -89,14 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn panics_are_repeated_without_the_logs() {
-        let output = "log\nthread 'a' panicked at a.rs:1:2:\n[\n    1,\n]\n\nlog\nthread 'b' panicked at b.rs:3:4:\nno";
-        assert_eq!(summarize_panics(output), "failed at a.rs:1:2: [ 1, ]\nfailed at b.rs:3:4: no\n");
-    }
-
-    #[test]
     fn hanging_tests_are_named() {
-        let run = |script: &str, limit| run_tests(Command::new("sh").args(["-c", script]), Duration::from_secs(limit));
+        let run = |script: &str, limit| {
+            run_tests(Command::new("sh").args(["-c", script]), Duration::from_secs(limit), &mut String::new())
+        };
         assert_eq!(run("exit 7", 600).unwrap_err().code, 7);
         assert!(run("exec sleep 600", 1).unwrap_err().message.starts_with("no test has ended for 1s"));
         let output = "test a has been running for over 60 seconds\ntest b has been running for over 60 seconds\ntest a ... ok\ntest c ... ";

@@ -53,7 +53,7 @@ pub(crate) fn build_debian(
 }
 
 /// Prints a message if the tests that need test hosts cannot run.
-pub(crate) fn report_unavailable(settings: &TaskSettings) {
+fn report_unavailable(settings: &TaskSettings) {
     if let Some(reason) = find_missing_prerequisite(settings) {
         print_progress("test hosts", &format!("NOT TESTED: {reason}"));
     }

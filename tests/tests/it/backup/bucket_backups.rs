@@ -305,8 +305,7 @@ fn doctor_hints_recordings_and_scripts_support_object_storage() {
 
 #[test]
 fn a_full_state_directory_is_explained() {
-    if run_command(Command::new("unshare").args(["-rm", "sh", "-c", "mount -t tmpfs none /mnt"]), "").is_err() {
-        eprintln!("NOT TESTED: a full disk, because `unshare` does not work here");
+    if !etcdsh_tests::can_mount_or_skip() {
         return;
     }
     let setup = BucketSetup::start();

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{
-    CrashOutcome, ETCD_VERSIONS, TestCluster, find_etcd, json_to_record, run_command, run_on_versions, wait_until,
-};
+use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, TestCluster, find_etcd, json_to_record, run_on_versions, wait_until};
 use serde_json::{Value as Json, json};
 
 use crate::files::offline::{save_snapshot, start_with_data};
@@ -348,10 +346,7 @@ fn a_drill_removes_what_a_killed_one_left() {
 #[test]
 fn a_drill_on_a_full_disk_leaves_nothing() {
     let mount = "mount -t tmpfs -o size=1m none";
-    if run_command(std::process::Command::new("unshare").args(["-rm", "sh", "-c", &format!("{mount} /mnt")]), "")
-        .is_err()
-    {
-        eprintln!("NOT TESTED: a full disk, because `unshare` does not work here");
+    if !etcdsh_tests::can_mount_or_skip() {
         return;
     }
     let cluster = start_plain_member("3.6");

@@ -356,10 +356,7 @@ fn without_a_quorum_a_named_member_is_backed_up() {
 
 #[test]
 fn a_full_disk_leaves_no_partial_backup() {
-    if run_command(Command::new("unshare").args(["-rm", "sh", "-c", "mount -t tmpfs -o size=64k none /mnt"]), "")
-        .is_err()
-    {
-        eprintln!("NOT TESTED: a full disk, because `unshare` does not work here");
+    if !etcdsh_tests::can_mount_or_skip() {
         return;
     }
     let cluster = start_plain_member("3.6");

@@ -1,7 +1,7 @@
 //! `snapshot save` on disks that are full or fail.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use etcdsh_tests::fake_etcd::wire::SnapshotMessage;
@@ -50,16 +50,6 @@ fn etcdsh_command(server: &FakeEtcd) -> Vec<String> {
     words.into()
 }
 
-/// Checks that a program of this host works. Otherwise the part of the test that needs it is skipped.
-fn is_supported(what: &str, probe: &[&str]) -> bool {
-    let done = Command::new(probe[0]).args(&probe[1..]).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    let can = done.is_ok_and(|status| status.success());
-    if !can {
-        eprintln!("NOT TESTED: {what}, because `{}` does not work here", probe.join(" "));
-    }
-    can
-}
-
 fn create_output_dir(caller: &TestCaller) -> std::path::PathBuf {
     let out = caller.home().join("out");
     std::fs::create_dir(&out).unwrap();
@@ -69,7 +59,7 @@ fn create_output_dir(caller: &TestCaller) -> std::path::PathBuf {
 #[test]
 fn a_full_disk_leaves_no_file() {
     // The file system is mounted in a namespace that ends with the process.
-    if !is_supported("a full disk", &["unshare", "-rm", "sh", "-c", "mount -t tmpfs -o size=64k none /mnt"]) {
+    if !etcdsh_tests::can_mount_or_skip() {
         return;
     }
     let caller = TestCaller::new();
@@ -112,7 +102,7 @@ fn a_file_size_limit_leaves_no_file() {
 
 #[test]
 fn failed_flushes_and_renames_are_errors() {
-    if !is_supported("a failing fsync", &["strace", "-o", "/dev/null", "true"]) {
+    if !etcdsh_tests::probe_or_skip("strace -o /dev/null true") {
         return;
     }
     let caller = TestCaller::new();

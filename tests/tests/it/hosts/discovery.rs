@@ -26,7 +26,7 @@ impl EtcdNodes {
             std::fs::copy(&file, kit.join(file.file_name().unwrap())).unwrap();
         }
         if machines.try_shell(1, "/usr/local/kit/etcdsh --version").stderr.contains("GLIBC") {
-            eprintln!("NOT TESTED: discovery, because this build needs a newer glibc than the test machines have");
+            etcdsh_tests::report_skip("this build needs a newer glibc than the test machines have");
             return None;
         }
         let names = ["10.99.0.1", "10.99.0.2", "10.99.0.3", "fd99::1", "fd99::2", "fd99::3", "127.0.0.1", "::1"];

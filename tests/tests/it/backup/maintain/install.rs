@@ -22,7 +22,7 @@ fn machine_runs_the_installed_units() {
     std::fs::copy(find_program("etcdsh"), machines.home.path().join("machines/programs/usr/local/bin/etcdsh")).unwrap();
     let version = machines.try_shell(1, "etcdsh --version");
     if version.stderr.contains("GLIBC") {
-        return eprintln!("NOT TESTED: the units, because this build needs a newer glibc than the test machines have");
+        return etcdsh_tests::report_skip("this build needs a newer glibc than the test machines have");
     }
     machines
         .run_shell(1, &format!("mkdir /etc/etcdsh /srv/metrics; echo '{MACHINE_PROFILE}' > /etc/etcdsh/config.toml"));

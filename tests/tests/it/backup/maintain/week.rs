@@ -177,7 +177,7 @@ fn list_news(report: &Json) -> Vec<String> {
 fn week_reports_each_problem_once_and_loses_no_backup() {
     let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
     let Some(machine) = SmallMachine::start(&cluster) else {
-        return eprintln!("NOT TESTED: a week of maintain, because `unshare -rm` does not work here");
+        return etcdsh_tests::report_skip("`unshare -rm` does not work here");
     };
     let (mut state, mut last_of_day, mut drills, mut defrags) = (WeekState::default(), BTreeMap::new(), Vec::new(), 0);
     let mut written = 0;
