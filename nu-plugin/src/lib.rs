@@ -46,7 +46,7 @@ use crate::wire::NushellVersion;
 /// Runs the plugin until Nushell stops it. `--version` prints the version and exits.
 pub fn run_plugin(catalogue: &'static [CatalogueEntry]) -> ExitCode {
     if std::env::args().nth(1).is_some_and(|argument| argument == "--version") {
-        println!("nu_plugin_etcd {}", env!("CARGO_PKG_VERSION"));
+        println!("nu_plugin_etcd {}", env!("VERSION_WITH_COMMIT"));
         return ExitCode::SUCCESS;
     }
     log::start_logging();

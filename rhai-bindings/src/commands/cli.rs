@@ -21,7 +21,7 @@ use crate::script::webhook::WebhookUrl;
 /// Run an operation, such as `etcdsh health` or `etcdsh member replace infra2 --dry-run`. Without a command, start the
 /// interactive shell, or run the Rhai script on standard input.
 #[derive(Debug, Parser)]
-#[command(name = "etcdsh", version)]
+#[command(name = "etcdsh", version = env!("VERSION_WITH_COMMIT"))]
 pub struct CliArgs {
     /// Connection flags.
     #[command(flatten)]

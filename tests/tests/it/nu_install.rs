@@ -24,10 +24,16 @@ fn plugin_add_registers_the_commands() {
 }
 
 #[test]
-fn version_option_prints_the_version() {
-    let output = ProgramOutput::run(TestHome::new().command(find_program("nu_plugin_etcd")).arg("--version"));
-    assert_eq!(output.stdout, format!("nu_plugin_etcd {}\n", env!("CARGO_PKG_VERSION")));
-    assert!(output.status.success());
+fn version_option_prints_the_version_and_the_commit() {
+    let has_commit = etcdsh_tests::pages::work_tree_root().join(".git").exists();
+    let [cli, plugin] = ["etcdsh", "nu_plugin_etcd"].map(|name| {
+        let output = ProgramOutput::run(TestHome::new().command(find_program(name)).arg("--version"));
+        assert!(output.status.success(), "{output:?}");
+        let start = format!("{name} {}", env!("CARGO_PKG_VERSION"));
+        output.stdout.strip_prefix(start.as_str()).unwrap().to_owned()
+    });
+    assert_eq!(cli, plugin);
+    assert!((cli.starts_with(" (") && cli.ends_with(")\n")) || (!has_commit && cli == "\n"), "{cli:?}");
 }
 
 #[test]
