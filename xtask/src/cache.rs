@@ -7,9 +7,11 @@
 //! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
 //! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
 //! versitygw/1.8.0/versitygw
+//! cargo-deny/0.19.0/cargo-deny
 //! tools/{versitygw,age,age-keygen,promtool}
 //! packagers/, image-base/, python/      the tools that make packages, and the libraries of the image
 //! debian-11/                            the system in which packages are tested
+//! lintian/                              Debian 12 with lintian
 //! ```
 
 use std::fs::{self, File, TryLockError};

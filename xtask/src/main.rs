@@ -3,6 +3,7 @@
 mod bench;
 mod cache;
 mod cluster;
+mod dependencies;
 mod error;
 mod install;
 mod interrupts;
@@ -29,7 +30,7 @@ const USAGE: &str = "\
 cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and put them into DIR/bin (default: ~/.cargo/bin)
 cargo xtask package [--test] [--quick] [--programs DIR]
                                      build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
-                                     with --test, install, use and remove each in Debian 11, which needs root;
+                                     with --test, run lintian, and install, use and remove each in Debian 11, which needs root;
                                      with --quick, use fast compression; with --programs, package the binaries in DIR without building
 cargo xtask setup [--for try|test|full]
                                      install nu, etcd and tools into the cache (default: all that `test` needs)
@@ -39,6 +40,9 @@ cargo xtask test [--full] [ARGS]     set up, check formatting and lints, build, 
 cargo xtask bench [--quick] [--check]
                                      set up, build for release, and compare time and memory with etcdctl and etcdutl;
                                      with --check, a missed bound is an error
+cargo xtask dependencies [--advisories]
+                                     check the licenses, sources and duplicate versions of crates against deny.toml;
+                                     with --advisories, download the RustSec database and check against that instead
 cargo xtask kube-schema VERSION      add a Kubernetes release, such as 1.37.3, to the schema with which objects are decoded
 
 environment:
@@ -62,7 +66,10 @@ fn run_task(args: &[OsString]) -> Result<()> {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     match words.as_slice() {
         ["help" | "--help" | "-h"]
-        | ["install" | "package" | "setup" | "try" | "test" | "bench" | "kube-schema", "--help" | "-h"] => {
+        | [
+            "install" | "package" | "setup" | "try" | "test" | "bench" | "dependencies" | "kube-schema",
+            "--help" | "-h",
+        ] => {
             println!("{USAGE}");
             Ok(())
         }
@@ -72,6 +79,8 @@ fn run_task(args: &[OsString]) -> Result<()> {
         ["install"] => install::run(&TaskSettings::from_env()?, None),
         ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),
         ["package", options @ ..] => package::run(&TaskSettings::from_env()?, options),
+        ["dependencies"] => dependencies::check(&TaskSettings::from_env()?),
+        ["dependencies", "--advisories"] => dependencies::check_advisories(&TaskSettings::from_env()?),
         ["try"] => tour::run(&TaskSettings::from_env()?),
         ["bench", options @ ..] => bench::run(&TaskSettings::from_env()?, options),
         ["kube-schema", release] => kube_schema::run(&TaskSettings::from_env()?, release),

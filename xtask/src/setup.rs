@@ -1,5 +1,6 @@
 //! `cargo xtask setup`: installs the programs that the tour and the tests need into the cache.
 
+pub(crate) mod cargo_deny;
 mod debian;
 pub(crate) mod etcd;
 mod go;
@@ -51,6 +52,7 @@ fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, is_full: bool
                 nu::install_others(settings, cache, is_full),
                 packagers::install_for_tests(settings, cache),
                 machines::install(settings, cache),
+                cargo_deny::install(settings, cache).map(drop),
             ])
         });
         let mut steps =
