@@ -10,7 +10,7 @@ for link in /etc/systemd/system/*.wants/etcdsh-*; do
     # `maintain --install` may have written the unit for a binary at another path.
     grep -Eqs '^ExecStart="?/usr/bin/etcdsh[" ]' "${unit%.*}.service" || continue
     if [ -d /run/systemd/system ]; then
-        systemctl stop "${link##*/}" || true
+        @SYSTEMCTL@ stop "${link##*/}" || true
     fi
     rm -f "$link"
 done

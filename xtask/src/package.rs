@@ -5,6 +5,7 @@ mod files;
 mod formats;
 mod image;
 mod links;
+mod lintian;
 mod programs;
 mod trial;
 
@@ -80,13 +81,14 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
     // Check all prerequisites before the long build.
     let cpu = find_cpu()?;
     let tools = packagers::prepare(settings)?;
-    let old_system = is_test.then(|| trial::prepare(settings)).transpose()?;
+    let test_systems = if is_test { Some((trial::prepare(settings)?, lintian::prepare(settings)?)) } else { None };
     let programs = match directory {
         Some(directory) => BuiltPrograms::find_in(Path::new(directory))?,
         None => programs::build_portable(settings, cpu)?,
     };
     let job = make_packages(settings, tools, &programs, is_quick, workspace::find_target_dir()?.join("package"))?;
-    if let Some(old_system) = old_system {
+    if let Some((old_system, lintian_system)) = test_systems {
+        lintian::check_deb(&job, &lintian_system)?;
         trial::try_packages(&job, programs, &old_system)?;
     }
     remove_if_exists(&job.scratch)?;

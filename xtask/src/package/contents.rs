@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::files::{CONFIG_FILE, UNIT_DIR, list_files};
-use super::formats::{DEB_CHANGELOG, PackageFormat};
+use super::formats::{DEB_CHANGELOG, LINTIAN_OVERRIDES, PackageFormat};
 use super::links::check_links;
 use super::{PackageJob, VERSION, image, read_text, write_file};
 use crate::error::{Error, Result};
@@ -83,7 +83,7 @@ fn is_part_of_format(format: PackageFormat, path: &str) -> bool {
     match format {
         PackageFormat::Wheel => path.contains(".dist-info/"),
         PackageFormat::Image => path.starts_with("etc/") || path.contains(".so.") || path.ends_with("/copyright"),
-        PackageFormat::Deb => path.starts_with(DEB_CHANGELOG),
+        PackageFormat::Deb => path.starts_with(DEB_CHANGELOG) || path == LINTIAN_OVERRIDES,
         PackageFormat::Archive | PackageFormat::Rpm => false,
     }
 }

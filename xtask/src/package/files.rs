@@ -16,7 +16,7 @@ pub(super) const UNIT_DIR: &str = "usr/lib/systemd/system";
 pub(super) const ZSH_DIR: &str = "usr/share/zsh/site-functions";
 
 /// Files and directories of the checkout, and their paths in a system.
-const FROM_CHECKOUT: [(&str, &str); 11] = [
+const FROM_CHECKOUT: [(&str, &str); 12] = [
     ("packaging/config.toml", CONFIG_FILE),
     ("packaging/systemd", UNIT_DIR),
     ("packaging/prometheus", "usr/share/etcdsh/prometheus"),
@@ -25,6 +25,7 @@ const FROM_CHECKOUT: [(&str, &str); 11] = [
     ("docs", "usr/share/etcdsh/docs"),
     ("README.md", "usr/share/etcdsh/README.md"),
     ("CHANGELOG.md", "usr/share/etcdsh/CHANGELOG.md"),
+    ("SECURITY.md", "usr/share/etcdsh/SECURITY.md"),
     // The manual links to these two.
     ("ARCHITECTURE.md", "usr/share/etcdsh/ARCHITECTURE.md"),
     ("CONTRIBUTING.md", "usr/share/etcdsh/CONTRIBUTING.md"),
@@ -48,9 +49,9 @@ pub(super) struct PackedFile {
 }
 
 impl PackedFile {
-    /// Returns true for the binaries and the runbook scripts.
+    /// Returns true for the binaries and for scripts with an interpreter line.
     pub(super) fn is_program(&self) -> bool {
-        self.path.starts_with("usr/bin/") || [".nu", ".rhai"].iter().any(|end| self.path.ends_with(end))
+        self.path.starts_with("usr/bin/") || fs::read(&self.source).is_ok_and(|content| content.starts_with(b"#!"))
     }
 }
 

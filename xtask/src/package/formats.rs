@@ -12,6 +12,7 @@ use crate::process;
 
 /// The changelog that Debian's policy requires, before it is compressed.
 pub(super) const DEB_CHANGELOG: &str = "usr/share/doc/etcdsh/changelog.Debian";
+pub(super) const LINTIAN_OVERRIDES: &str = "usr/share/lintian/overrides/etcdsh";
 
 /// Directories that other rpm packages own, some with other modes.
 const RPM_SYSTEM_DIRS: [&str; 10] = [
@@ -120,13 +121,15 @@ fn write_archive(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()
 
 fn write_deb(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()> {
     write_deb_changelog(job, tree)?;
+    write_file(&tree.join(LINTIAN_OVERRIDES), job.fill_template("deb/lintian-overrides")?)?;
     let (meta, names) = (tree.join("DEBIAN"), list_files(tree)?);
     let size = names.iter().map(|name| Ok(read_size(&tree.join(name))?.div_ceil(1024))).sum::<Result<u64>>()?;
     write_file(&meta.join("control"), job.fill_template("deb/control")?.replace("@KILOBYTES@", &size.to_string()))?;
     write_file(&meta.join("conffiles"), format!("/{CONFIG_FILE}\n"))?;
     write_file(&meta.join("md5sums"), process::read_output(Command::new("md5sum").args(names).current_dir(tree))?)?;
     for (name, template) in [("postinst", "after-installation.sh"), ("prerm", "before-removal.sh")] {
-        write_file(&meta.join(name), job.fill_template(template)?)?;
+        // Debian's wrapper obeys the administrator's policy-rc.d.
+        write_file(&meta.join(name), job.fill_template(template)?.replace("@SYSTEMCTL@", "deb-systemd-invoke"))?;
         set_mode(&meta.join(name), 0o755)?;
     }
     normalize_tree(tree, job.time)?;
@@ -159,7 +162,7 @@ fn write_rpm(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
     let mut text = job.fill_template("rpm/etcdsh.spec")?.replace("@FILES@", &list);
     for (name, script) in [("@AFTER_INSTALLATION@", "after-installation.sh"), ("@BEFORE_REMOVAL@", "before-removal.sh")]
     {
-        text = text.replace(name, &job.fill_template(script)?.replace('%', "%%"));
+        text = text.replace(name, &job.fill_template(script)?.replace("@SYSTEMCTL@", "systemctl").replace('%', "%%"));
     }
     let top = job.create_scratch_dir("rpm")?;
     let spec = top.join("etcdsh.spec");
@@ -210,9 +213,9 @@ mod tests {
         }"#;
         let run = |systemctl: &str| {
             let script = format!("{systemctl}\n{}", include_str!("../../../packaging/after-installation.sh"));
-            process::read_output(Command::new("sh").args(["-c", &script])).unwrap()
+            process::read_output(Command::new("sh").args(["-c", &script.replace("@SYSTEMCTL@", "systemctl")])).unwrap()
         };
-        assert_eq!(run(systemctl).trim(), r"try-restart etcdsh-follow@a\x20b.service");
+        assert_eq!(run(systemctl).trim(), "daemon-reload\ntry-restart etcdsh-follow@a\\x20b.service");
         assert_eq!(run("systemctl() { return 1; }"), "");
     }
 }
