@@ -96,6 +96,7 @@ impl TestRun<'_> {
         let (settings, has_checks, args) = (self.settings, self.options.includes(CHECKS), self.options.args);
         if has_checks {
             run_stage(&mut self.cargo(&["fmt", "--all", "--check"])?, process::run)?;
+            crate::dependencies::check(settings)?;
         }
         for targets in ["--all-targets", "--test=it"] {
             run_stage(&mut self.cargo(&["build", "--workspace", targets])?, process::run)?;
