@@ -7,7 +7,7 @@ use crate::file_source;
 use crate::format::check::check_file;
 
 /// The errors of reading a corrupt snapshot.
-pub(super) const SNAPSHOT_CORRUPTION_CODES: &[&str] = &[
+pub(crate) const SNAPSHOT_CORRUPTION_CODES: &[&str] = &[
     codes::SNAPSHOT_CORRUPT,
     codes::CORRUPT,
     codes::ARCHIVE_DAMAGED,

@@ -5,12 +5,14 @@ use futures_util::future::join_all;
 
 use super::catalog::{BackupCatalog, UnsentEvents};
 use super::identity::HistoryId;
+use super::log::RecoveryRoute;
 use super::metadata::{has_backup_name, metadata_path};
 use super::prelude::*;
 use crate::caller_dirs::CallerDirs;
 use crate::change::actions::save_snapshot::list_saved_snapshots;
 use crate::format::changes::PastLimit;
 use crate::line_file::LineFile;
+use crate::observe::revision_samples::find_time_of;
 
 /// The time for which a hint waits for a bucket.
 const HINT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,33 +53,57 @@ pub(super) fn record_location(dirs: &CallerDirs, cluster: ClusterId, location: &
     }
 }
 
-/// Returns the name of the newest known state of a cluster.
-pub(crate) async fn suggest_backup(ctx: &CallContext<'_>, cluster: ClusterId) -> Option<PathBuf> {
-    suggest_backup_before(ctx, cluster, UtcTimestamp(i64::MAX)).await
+/// The backups that may have what a compaction has removed.
+#[derive(Debug, Default)]
+pub(crate) struct EarlierBackups {
+    /// The name of a snapshot or of a point in time.
+    pub(crate) state: Option<PathBuf>,
+    /// A location whose change log has older events.
+    pub(crate) log: Option<BackupLocation>,
 }
 
-/// Returns the name of the newest known state of a cluster from before a time, or else of the oldest one.
-pub(crate) async fn suggest_backup_before(
+impl EarlierBackups {
+    /// Returns the state as an argument, or a placeholder.
+    pub(crate) fn quote_state(&self) -> String {
+        self.state.as_ref().map_or_else(|| "FILE".to_owned(), |path| quote_argument(&path.to_string_lossy()))
+    }
+}
+
+/// Finds the backups of a cluster up to a revision. Their state is the newest one from before `since`, or else the oldest one.
+pub(crate) async fn find_earlier_backups(
     ctx: &CallContext<'_>,
     cluster: ClusterId,
-    time: UtcTimestamp,
-) -> Option<PathBuf> {
-    let locations = read_locations(ctx.caller_dirs(), cluster);
+    last: Revision,
+    since: Option<UtcTimestamp>,
+) -> EarlierBackups {
+    let mut locations = read_locations(ctx.caller_dirs(), cluster);
+    let of_profile = ctx.require_settings().ok().and_then(|it| it.backups.as_ref()).map(BackupLocation::parse);
+    locations.extend(of_profile.filter(|location| !locations.contains(location)));
     let mut catalogs =
         join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
     for catalog in catalogs.iter_mut().flatten() {
         catalog.add_unsent(ctx, UnsentEvents::Overdue).await;
     }
-    let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
-    for history in
-        catalogs.iter().flatten().flat_map(BackupCatalog::list_histories).filter(|it| it.cluster_id == cluster)
-    {
-        states.extend(history.backups.iter().map(|backup| (backup.metadata.timestamp().0, backup.path.clone())));
-        let Some(log) = history.log else { continue };
-        let routes = log.list_last_routes().into_iter().chain(log.find_route(PastLimit::Time(time), None));
-        states.extend(routes.map(|route| (route.time.0, route.to_name())));
+    let (mut states, mut logs) = (list_saved_snapshots(&ctx.caller_dirs().state, cluster), Vec::new());
+    // Only the names of these are read, and those have no revision.
+    let limit = find_time_of(ctx.caller_dirs(), cluster, Revision(last.0.saturating_add(1)));
+    states.retain(|(time, _)| limit.is_none_or(|limit| *time <= limit.0));
+    for catalog in catalogs.iter().flatten() {
+        for history in catalog.list_histories().into_iter().filter(|it| it.cluster_id == cluster) {
+            let mut routes: Vec<_> = history.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
+            if let Some(log) = history.log {
+                routes.extend(log.list_last_routes());
+                routes.extend(since.and_then(|time| log.find_route(PastLimit::Time(time), None)));
+                let older = log.list_whole_routes().into_iter().filter(|route| route.base.revision <= last);
+                logs.extend(older.map(|route| (route.time, &catalog.location)));
+            }
+            states.extend(routes.iter().filter(|it| it.revision <= last).map(|it| (it.time.0, it.to_name())));
+        }
     }
-    select_backup(states, time)
+    EarlierBackups {
+        state: select_backup(states, since.unwrap_or(UtcTimestamp(i64::MAX))),
+        log: logs.into_iter().max_by_key(|(time, _)| *time).map(|(_, location)| location.clone()),
+    }
 }
 
 fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<PathBuf> {

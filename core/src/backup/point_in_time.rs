@@ -177,12 +177,14 @@ pub(crate) async fn open_points_in_time(
             Some(pinned) => split_point_in_time(&pinned).unwrap_or((pinned, PastLimit::End)),
             None => named.unwrap_or((path, given.unwrap_or(PastLimit::End))),
         };
-        let name = match open_path(ctx, &path, limit, has_own_revision && given.is_some()).await? {
+        // `undelete` reads only the last revision of its snapshot.
+        let takes_later = has_own_revision && given.is_some() && argument == "db";
+        let name = match open_path(ctx, &path, limit, takes_later).await? {
             Some(name) => name,
             None if resumed.is_some() && at == chosen => path,
             None => continue,
         };
-        if given.is_some() && !(has_own_revision && split_point_in_time(&name).is_none()) {
+        if given.is_some() && !(takes_later && split_point_in_time(&name).is_none()) {
             args.remove(AT);
             args.remove(REVISION);
         }
@@ -479,6 +481,7 @@ async fn open_route(
     let (name, time) = (name.display(), format_with_local_time(time.0));
     ctx.inform(match asked {
         PastLimit::Time(_) => format!("reading revision {revision} from {}", catalog.location),
+        PastLimit::Revision(asked) if asked < revision.0 => format!("reading revision {asked} from {name}"),
         PastLimit::Revision(_) => format!("reading {name}: revision {revision}, recorded at {time}"),
         PastLimit::End => format!("reading {name}: revision {revision}, as of {time}"),
     });

@@ -5,11 +5,11 @@ mod segments;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use self::segments::{HistoryOutput, StoredHistory, list_location_routes};
+use self::segments::{HistoryOutput, StoredHistory, add_skip_advice, list_location_routes};
 use super::keys::check_limit;
 use super::prelude::*;
 use crate::args::{Kind, Typed};
-use crate::backup::hints::suggest_backup_before;
+use crate::backup::hints::{EarlierBackups, find_earlier_backups};
 use crate::backup::point_in_time::{
     find_profile_log, is_location, read_catalog_of, refuse_parent_location, warn_not_read,
 };
@@ -27,7 +27,7 @@ use crate::observe::keys::{ChangeSink, KeyScan};
 use crate::observe::revision_samples::{find_time_of, list_revision_times, resolve_time};
 use crate::rpc::{KeyChange, WatchEvent, WatchScope};
 use crate::stream::PageSender;
-use crate::units::{format_minutes, quote_argument};
+use crate::units::format_minutes;
 use crate::wait::MAX_PAUSE;
 
 /// Approximate size in bytes of a page of rows from a file.
@@ -259,7 +259,7 @@ impl Operation for HistoryOperation {
             }
         } else if let Some((catalog, history)) = find_profile_log(ctx).await {
             let routes = catalog.find_log(history).map(|log| log.list_whole_routes()).unwrap_or_default();
-            match StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await {
+            match StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await.map_err(add_skip_advice) {
                 Ok(stored) => return merge_histories(ctx, stored, filter, newest).await,
                 Err(error) if filter.find_limit().is_some() => return Err(error),
                 Err(error) => warn_not_read(ctx, &catalog.location, &error.to_single_line()),
@@ -286,7 +286,7 @@ async fn read_location(
     }
     let routes = list_location_routes(ctx, &catalog, base.as_deref(), &filter)?;
     if !routes.is_empty() {
-        let stored = StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await?;
+        let stored = StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await.map_err(add_skip_advice)?;
         return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
     }
     if let Some(argument) = filter.find_limit() {
@@ -587,26 +587,28 @@ async fn warn_compacted(
     compacted: Revision,
 ) -> OperationEvent {
     let time = find_time_of(ctx.caller_dirs(), view.cluster_id, compacted);
-    let before = filter.since.or(time).unwrap_or(UtcTimestamp::now());
-    let backup = suggest_backup_before(ctx, view.cluster_id, before).await;
-    OperationEvent::Warning { message: describe_compacted(&filter.keys, compacted, time, backup.as_deref()) }
+    let backups = find_earlier_backups(ctx, view.cluster_id, Revision(compacted.0 - 1), filter.since).await;
+    OperationEvent::Warning { message: describe_compacted(&filter.keys, compacted, time, &backups) }
 }
 
 fn describe_compacted(
     keys: &KeySelection,
     compacted: Revision,
     time: Option<UtcTimestamp>,
-    backup: Option<&Path>,
+    backups: &EarlierBackups,
 ) -> String {
     let time = time.map(|time| format!(" ({})", format_minutes(time.0))).unwrap_or_default();
-    let file = backup.map_or_else(|| "FILE".to_owned(), |path| quote_argument(&path.to_string_lossy()));
+    let from_log = backups.log.as_ref().map(|location| {
+        format!(" `history {} --db {}` reads the change log.", keys.to_arguments(), location.to_argument())
+    });
+    let (file, from_log) = (backups.quote_state(), from_log.unwrap_or_default());
     let prefix = match keys {
         KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
         _ => keys.clone(),
     };
     format!(
-        "the result is complete only from revision {compacted}{time}, because older events have been compacted. To \
-         find deleted keys, compare the cluster with a backup: `snapshot diff keys {file} --live {}`",
+        "the result is complete only from revision {compacted}{time}, because older events have been compacted.{from_log} To \
+         find deleted keys, compare the cluster with a backup from before their deletion: `snapshot diff keys {file} --live {}`",
         prefix.to_arguments()
     )
 }
@@ -888,9 +890,10 @@ mod tests {
     #[test]
     fn compacted_history_names_the_backup_to_compare_with() {
         let keys = KeySelection::Prefix(KeyBytes(b"/app/".to_vec()));
-        let known = describe_compacted(&keys, Revision(70), Some(UtcTimestamp(0)), Some("/b/a.db".as_ref()));
+        let backups = EarlierBackups { state: Some("/b/a.db".into()), log: None };
+        let known = describe_compacted(&keys, Revision(70), Some(UtcTimestamp(0)), &backups);
         assert_eq!(extract_data(&known), "00:00 1970-01-01 70 `snapshot diff keys /b/a.db --live --prefix /app/`");
-        let unknown = describe_compacted(&keys, Revision(70), None, None);
+        let unknown = describe_compacted(&keys, Revision(70), None, &EarlierBackups::default());
         assert_eq!(extract_data(&unknown), "70 `snapshot diff keys FILE --live --prefix /app/`");
     }
 }

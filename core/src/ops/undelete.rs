@@ -1,6 +1,6 @@
 //! The operation `undelete`.
 
-use crate::backup::hints::{find_backup, suggest_backup};
+use crate::backup::hints::{EarlierBackups, find_backup, find_earlier_backups};
 use crate::backup::point_in_time::describe_point_in_time;
 use crate::change::actions::RestoreKeys;
 use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
@@ -88,7 +88,9 @@ impl ClusterChange for UndeleteOperation {
         let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
         let missing = count_missing_keys(ctx, &keys, &choose_source(&args)?, NAMED_KEYS, check).await;
         if missing.as_ref().is_err_and(|error| error.code() == codes::COMPACTED) {
-            return Err(HistoryCompacted { keys, backup: suggest_backup(ctx, view.cluster_id).await }.into());
+            let last = args.revision.map_or(observed.revision, Revision);
+            let backups = find_earlier_backups(ctx, view.cluster_id, last, None).await;
+            return Err(HistoryCompacted { keys, backups }.into());
         }
         let missing = missing.map_err(crate::rpc::name_revision_argument)?;
         if missing.count == 0 && observed.count == 0 {
@@ -177,8 +179,8 @@ async fn find_last_deletion(
     // The state before a deletion at the compacted revision is gone.
     let readable = deletions.revisions.filter(|(_, last)| compacted.is_none_or(|compacted| *last > compacted));
     let Some((first, last)) = readable else {
-        let (keys, backup) = (keys.clone(), suggest_backup(ctx, view.cluster_id).await);
-        return Err(NoDeletionFound { keys, compacted, backup }.into());
+        let backups = find_earlier_backups(ctx, view.cluster_id, Revision(oldest.0 - 1), None).await;
+        return Err(NoDeletionFound { keys: keys.clone(), compacted, backups }.into());
     };
     if first < last && matches!(keys, KeySelection::Prefix(_)) {
         let oldest = first.0.max(compacted.map_or(1, |compacted| compacted.0 + 1)) - 1;
@@ -204,12 +206,12 @@ async fn warn_of_other_cluster(ctx: &CallContext<'_>, view: &ClusterView, file: 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the history contains no deletion of {}{}", keys.label(), self.describe_start())]
 #[info(code = "nothing_deleted", sent = SendState::Never)]
-#[help(if compacted.is_some(), suggest_snapshot(keys, backup.as_deref()))]
+#[help(if compacted.is_some(), suggest_snapshot(keys, backups))]
 #[help("check the key name; `history KEY` shows all events of a key")]
 struct NoDeletionFound {
     keys: KeySelection,
     compacted: Option<Revision>,
-    backup: Option<PathBuf>,
+    backups: EarlierBackups,
 }
 
 impl NoDeletionFound {
@@ -219,11 +221,17 @@ impl NoDeletionFound {
 }
 
 /// Returns the command that restores keys from a backup.
-fn suggest_snapshot(keys: &KeySelection, backup: Option<&Path>) -> String {
-    let file = backup.map_or_else(|| "FILE".to_owned(), |path| crate::units::quote_argument(&path.to_string_lossy()));
-    let (earlier, keys) = (suggest_earlier_state(keys), keys.to_arguments());
+fn suggest_snapshot(keys: &KeySelection, backups: &EarlierBackups) -> String {
+    let (keys, file) = (keys.to_arguments(), backups.quote_state());
+    let from_snapshot = format!(
+        "restore from a snapshot that was saved before the deletion: `undelete {keys} --snapshot {file}`. That has the values of \
+         its own time; `backup list` shows the other snapshots"
+    );
+    let Some(location) = &backups.log else { return from_snapshot };
+    let location = location.to_argument();
     format!(
-        "restore from a snapshot that was saved before the deletion: `undelete {keys} --snapshot {file}`. {earlier}"
+        "find the deletion with `history {keys} --deleted --db {location}`, and pass the revision before it to \
+         `undelete {keys} --snapshot {location} --revision REVISION`. If the change log lacks it, {from_snapshot}"
     )
 }
 
@@ -238,10 +246,10 @@ fn suggest_earlier_state(keys: &KeySelection) -> String {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the old values of {} have been compacted", keys.label())]
 #[info(code = "compacted", argument = "revision", sent = SendState::Never)]
-#[help(suggest_snapshot(keys, backup.as_deref()))]
+#[help(suggest_snapshot(keys, backups))]
 struct HistoryCompacted {
     keys: KeySelection,
-    backup: Option<PathBuf>,
+    backups: EarlierBackups,
 }
 
 #[cfg(test)]
@@ -272,17 +280,19 @@ mod tests {
     fn compacted_history_leads_to_a_snapshot() {
         let keys = KeySelection::Prefix(KeyBytes(b"/a b/".to_vec()));
         let errors: [Error; 3] = [
-            NoDeletionFound { keys: keys.clone(), compacted: None, backup: None }.into(),
-            NoDeletionFound { keys: keys.clone(), compacted: Some(Revision(5)), backup: None }.into(),
-            HistoryCompacted { keys, backup: Some("/backups/a.db".into()) }.into(),
+            NoDeletionFound { keys: keys.clone(), compacted: None, backups: EarlierBackups::default() }.into(),
+            NoDeletionFound { keys: keys.clone(), compacted: Some(Revision(5)), backups: EarlierBackups::default() }
+                .into(),
+            HistoryCompacted { keys, backups: EarlierBackups { state: Some("/backups/a.db".into()), log: None } }
+                .into(),
         ];
         insta::assert_snapshot!(summarize_errors(errors), @"
         nothing_deleted: /a b/*
           help: `history KEY`
         nothing_deleted: /a 5 b/*
-          help: `--revision` `backup list` `history --prefix '/a b/' --deleted` `undelete --prefix '/a b/' --snapshot FILE`
+          help: `backup list` `undelete --prefix '/a b/' --snapshot FILE`
         compacted (revision): /a b/*
-          help: `--revision` `backup list` `history --prefix '/a b/' --deleted` `undelete --prefix '/a b/' --snapshot /backups/a.db`
+          help: `backup list` `undelete --prefix '/a b/' --snapshot /backups/a.db`
         ");
     }
 }

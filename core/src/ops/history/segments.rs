@@ -9,8 +9,10 @@ use tokio::sync::mpsc;
 
 use super::{EventFilter, HistoryRow, HistorySender, KeyChangeKind, PAGE_BYTES, RowBuffer};
 use crate::backup::catalog::BackupCatalog;
+use crate::backup::check::SNAPSHOT_CORRUPTION_CODES;
 use crate::backup::log::segment::FetchedSegments;
 use crate::backup::log::{ChangeLog, RecoveryRoute};
+use crate::codes;
 use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::SegmentFile;
@@ -160,7 +162,7 @@ impl StoredHistory {
                 merged.add_row(row).await?;
             }
         }
-        reading.await.map_err(Error::internal)??;
+        reading.await.map_err(Error::internal)?.map_err(add_skip_advice)?;
         while let Some(row) = merged.take_live_if(|_| true).await? {
             merged.add_row(row).await?;
         }
@@ -232,6 +234,15 @@ impl HistorySpan {
             }
         }
         Ok(())
+    }
+}
+
+/// A history reads all files of its period, so one that is corrupt or has an earlier key would hide all later events.
+pub(super) fn add_skip_advice(error: Error) -> Error {
+    let of_segments = [codes::SEGMENT_DAMAGED, codes::IDENTITY_WRONG, codes::OBJECT_ARCHIVED];
+    match of_segments.iter().chain(SNAPSHOT_CORRUPTION_CODES).any(|code| *code == error.code()) {
+        true => error.with_help("to read only the files after this one, pass a later time as `--since`"),
+        false => error,
     }
 }
 

@@ -35,7 +35,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return };
     // Another host may have saved a backup since the failure.
     if let Some(time) = status.last_failure.filter(|time| valid.first().is_none_or(|newest| newest.time < *time)) {
-        let message = format!("the last backup to {location} failed, at {}", format_minutes(time.0));
+        let message = format!("the last backup to {location} or its copy failed, at {}", format_minutes(time.0));
         let remedy = format!("run {} to see the cause", format_command("backup run", location, status));
         found.push(ClusterFinding::new(Warning, FindingCode::LAST_BACKUP_FAILED, message, remedy));
     }
@@ -76,7 +76,7 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if let BackupFacts::Unreadable(why) = &facts.backups {
         let message = format!("cannot read the backup location: {why}");
         let remedy =
-            "check that the disk is mounted and the backup location is readable, or correct `backups` in the profile";
+            "check that the location is mounted or reachable, and readable, or correct `backups` in the profile";
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_FOLDER_MISSING, message, remedy));
     }
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return };

@@ -186,3 +186,36 @@ fn three_commands_restore_the_state_before_a_bad_delete_from_an_empty_home() {
     assert!(operator.paste(suggested).stderr.contains("--identity"));
     operator.paste(&find_printed(&operator.paste(&plan), "command: "));
 }
+
+#[test]
+fn advice_after_a_compacted_deletion_leads_to_the_keys() {
+    let member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    let list_advice = || -> Vec<String> {
+        let error = host.expect_error("undelete /k", "nothing_deleted").stderr;
+        error.split('`').filter(|part| part.starts_with("etcdsh ")).map(str::to_owned).collect()
+    };
+    let delete = || {
+        member.run_etcdctl("del /k");
+        member.put("/other", "1")
+    };
+    let saved = member.put("/k", "saved");
+    host.save_backup("");
+    delete();
+    host.save_backup("");
+    member.compact();
+    host.run_json(&format!("undelete /k --snapshot {} --revision {} --dry-run", host.location, saved.revision));
+    host.paste(&list_advice()[0]);
+    assert_eq!(member.read_state().keys["/k"].0, "saved");
+
+    let process = host.start_follow("");
+    member.put("/k", "logged");
+    host.wait_until_stored(&delete());
+    process.stop();
+    member.compact();
+    let advice = list_advice();
+    let rows = host.paste(&format!("{} -o json", advice[0])).parse_json();
+    let deleted = get_column(&rows, "revision").pop().unwrap().as_i64().unwrap();
+    host.paste(&advice[1].replace("REVISION", &(deleted - 1).to_string()));
+    assert_eq!(member.read_state().keys["/k"].0, "logged");
+}
