@@ -32,6 +32,7 @@ pub struct NewFile {
     force: bool,
     done: bool,
     size: u64,
+    crc: u32,
     /// The digest of all bytes but the tail, which may be the trailer.
     data: Digest,
     tail: Vec<u8>,
@@ -48,6 +49,8 @@ pub struct SavedFileInfo {
     pub sha256: String,
     /// SHA-256 of the data, in hex; the file has it at its end.
     pub data_sha256: String,
+    /// CRC-32C of the whole file. It shows at little cost whether the file still has the bytes that were written.
+    pub crc: u32,
 }
 
 impl NewFile {
@@ -113,6 +116,7 @@ impl NewFile {
             force,
             done: false,
             size: 0,
+            crc: 0,
             data: Digest::new(&SHA256),
             tail: Vec::with_capacity(TRAILER_LEN),
             held: None,
@@ -163,6 +167,7 @@ impl NewFile {
             let (doing, path) = if self.has_part_file() { ("write", &self.part) } else { ("write to", &self.path) };
             self.file.write_all(bytes).map_err(|source| FileWriteError::from_io(doing, path, source))?;
         }
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.tail.extend_from_slice(bytes);
         let sure = self.tail.len().saturating_sub(TRAILER_LEN);
         self.data.update(self.tail.get(..sure).unwrap_or_default());
@@ -192,7 +197,12 @@ impl NewFile {
         }
         self.data.update(&self.tail);
         let whole = self.data.clone().finish();
-        Ok(SavedFileInfo { size: self.size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()) })
+        Ok(SavedFileInfo {
+            size: self.size,
+            sha256: to_hex(whole.as_ref()),
+            data_sha256: to_hex(data.as_ref()),
+            crc: self.crc,
+        })
     }
 
     /// Syncs the file to disk, and gives it its name.

@@ -67,12 +67,9 @@ async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &Back
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
     };
-    let matches_metadata = |stats: &crate::format::snapshot_stats::SnapshotStats| {
-        (stats.hash, stats.keys) == (metadata.hash, metadata.total_keys)
-    };
-    let wrong = match &checked.stats {
+    let wrong = match (checked.stats.hash, checked.stats.keys) {
         _ if !checked.is_valid() => Some("it is corrupt; run `snapshot verify` for details"),
-        Some(stats) if matches_metadata(stats) => None,
+        found if found == (metadata.hash, metadata.total_keys) => None,
         _ => Some("it is valid, but does not match its metadata file"),
     };
     Ok(wrong.map(str::to_owned))

@@ -20,11 +20,11 @@ use super::prelude::*;
 use super::upload::{GrowingFile, send_chunks};
 use crate::caller_dirs::CallerDirs;
 use crate::change::actions::save_snapshot::save_from_member;
-use crate::file::{FileWriteError, NewFile, io_error_code, random_suffix};
+use crate::file::{FileWriteError, NewFile, SavedFileInfo, io_error_code, random_suffix};
 use crate::file_source;
 use crate::format::archive::DatabaseFile;
 use crate::format::bolt::BoltFile;
-use crate::format::check::check_file;
+use crate::format::check::{check_file, check_saved_file};
 use crate::format::encryption::{Recipients, is_key};
 use crate::format::history_digest::HistoryDigest;
 use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
@@ -110,19 +110,6 @@ fn fits_in_memory(size: i64) -> bool {
     available.is_some_and(|kilobytes| size <= limits.fold(kilobytes.saturating_mul(1024), i64::min) / 4)
 }
 
-/// Reads a snapshot beside an upload or a watch, which need memory too.
-pub(super) async fn read_in_little_memory<T: Send + 'static>(
-    ctx: &CallContext<'_>,
-    path: &Path,
-    work: impl FnOnce(&BoltFile) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let work = |image: &BoltFile| {
-        image.read_control().save_memory();
-        work(image)
-    };
-    file_source::create_from_file(ctx, "folder", path, work).await
-}
-
 /// A local file with the metadata that describes it.
 pub(crate) struct CheckedSnapshot {
     pub(crate) metadata: BackupMetadata,
@@ -140,6 +127,7 @@ impl CheckedSnapshot {
     pub(super) async fn check(
         ctx: &CallContext<'_>,
         path: &Path,
+        written: Option<SavedFileInfo>,
         origin: BackupMetadata,
         finder: &HistoryFinder<'_>,
     ) -> Result<Self> {
@@ -149,23 +137,22 @@ impl CheckedSnapshot {
             let revision = file_source::read_file(ctx, "folder", path, read).await.map_or(origin.revision, Revision);
             finder.identify_snapshot(ctx, path, (origin.timestamp(), revision)).await
         };
-        let check = read_in_little_memory(ctx, path, |image| Ok(check_file(image)?));
+        let check = file_source::read_file(ctx, "folder", path, move |image| match &written {
+            Some(written) => check_saved_file(image, written),
+            None => check_file(image),
+        });
         let (checked, history, lineage) = join3(check, read_history(ctx, path), identify).await;
         let (checked, size) =
             (checked?, path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len());
-        let (revision, hash, total_keys) = match &checked.stats {
-            // The rows of the last deletions may be compacted. A revision that is too low would look like lost data.
-            Some(stats) => (Revision(checked.span.newest_revision()), stats.hash, stats.keys),
-            None => (origin.revision, 0, 0),
-        };
-        let verified = checked.is_valid() && checked.stats.is_some();
+        let verified = checked.is_valid();
         let metadata = BackupMetadata {
             version: escape_word(checked.records.applied.detect_storage_version()),
-            revision,
+            // The rows of the last deletions may be compacted. A revision that is too low would look like lost data.
+            revision: Revision(checked.span.newest_revision()),
             raft_index: checked.records.applied.consistent_index,
             size: ByteSize::new(size).0,
-            hash,
-            total_keys,
+            hash: checked.stats.hash,
+            total_keys: checked.stats.keys,
             verified,
             sha256: checked.file_sha256,
             plain_sha256: None,
@@ -264,8 +251,8 @@ impl<'t> BackupTarget<'t> {
         let pending = lock.start_backup(Utc::now())?;
         let origin =
             async { self.receive_snapshot(ctx, source, NewFile::create(pending.snapshot_path(), false)?).await };
-        let origin = origin.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
-        let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), origin, finder).await?;
+        let (origin, written) = origin.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
+        let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), Some(written), origin, finder).await?;
         let backup = pending.commit(lock, snapshot.metadata.clone())?;
         let path = backup.path.clone();
         Ok((backup, CheckedSnapshot { path, ..snapshot }))
@@ -283,10 +270,10 @@ impl<'t> BackupTarget<'t> {
         let (path, (finished, is_finished)) = (work.data_path().to_owned(), std::sync::mpsc::channel());
         let save = async {
             let new = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
-            let origin =
+            let (origin, written) =
                 self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
             let _ = finished.send(());
-            match CheckedSnapshot::check(ctx, &path, origin, finder).await?.metadata {
+            match CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?.metadata {
                 metadata if metadata.verified => Ok(metadata),
                 metadata => Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into()),
             }
@@ -302,12 +289,12 @@ impl<'t> BackupTarget<'t> {
         ctx: &CallContext<'_>,
         (view, member): SnapshotSource<'_>,
         file: NewFile,
-    ) -> Result<BackupMetadata> {
+    ) -> Result<(BackupMetadata, SavedFileInfo)> {
         let started = UtcTimestamp::now();
-        let saved = save_from_member(ctx, view, file, member).await?;
+        let (saved, written) = save_from_member(ctx, view, file, member).await?;
         let etcd =
             view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
-        Ok(BackupMetadata {
+        let origin = BackupMetadata {
             member_id: saved.member_id,
             member: saved.member,
             etcd: escape_word(&etcd.unwrap_or_default()),
@@ -316,7 +303,8 @@ impl<'t> BackupTarget<'t> {
             is_base: self.job == BackupJob::ChangeLog,
             // The snapshot may have writes from after the request. A restore to a point in time must not include later data.
             ..BackupMetadata::for_planned_backup(view.cluster_id, Utc::now())
-        })
+        };
+        Ok((origin, written))
     }
 
     /// Adds a local file as a backup. One that is encrypted already stays as it is.

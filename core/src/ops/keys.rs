@@ -140,8 +140,8 @@ impl Operation for KeysOperation {
         details: "Keys are returned in order as they are read, so memory use stays low for any number of keys.\n\n\
                   All keys are read at the same revision as the first page. If that revision is compacted during a \
                   long read, the command fails.\n\n\
-                  With `--db`, the keys must be sorted first, which takes one pass over the file for about every \
-                  400,000 keys.",
+                  With `--db`, the keys must be sorted first. Several hundred thousand keys or more are sorted in \
+                  an encrypted temporary file in TMPDIR.",
         search: &["etcdctl", "range", "scan", "prefix", "dump", "list"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],

@@ -67,7 +67,8 @@ impl Operation for UsageOperation {
                   On a running cluster, the command reads all keys and values at one revision, and shows the growth \
                   since an earlier run, whose sizes are saved on this host. The columns for older revisions are \
                   filled only with `--db`, because a running cluster does not return those revisions.\n\n\
-                  The command uses about one kilobyte of memory per prefix, for at most 100,000 prefixes.",
+                  The command uses about one kilobyte of memory per prefix, for at most 100,000 prefixes. A file needs up to \
+                  24 more bytes per key.",
         multi_cluster: on_multiple_clusters(ClusterPace::Limited, &[]),
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,

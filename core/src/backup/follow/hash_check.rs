@@ -4,7 +4,7 @@ use crate::backup::check::SNAPSHOT_CORRUPTION_CODES;
 use crate::backup::identity::build_probe;
 use crate::backup::log::RecoveryRoute;
 use crate::backup::prelude::*;
-use crate::backup::target::read_in_little_memory;
+use crate::file_source::create_from_file;
 use crate::format::bolt::BoltFile;
 use crate::format::changes::PastStore;
 use crate::observe::{ObserveDepth, observe_members};
@@ -56,7 +56,7 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
         let (segments, until) = (route.fetch_segments(ctx).await?, route.limit);
         let compute =
             move |base: &BoltFile| PastStore { base, segments: &segments.files, until }.compute_hashkv(compacted);
-        let own = read_in_little_memory(ctx, &route.base_path, compute).await?;
+        let own = create_from_file(ctx, "folder", &route.base_path, compute).await?;
         match (own.compacted == compacted, own.hash == live) {
             (true, true) => return Ok(HashOutcome::Equal),
             (true, false) => outcome = HashOutcome::Different,

@@ -154,7 +154,7 @@ pub(crate) async fn save_snapshot(
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(|source| FileWriteError::from_io("create", directory, source))?;
     }
-    save_to_file(ctx, NewFile::create(path, false)?, path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await
+    Ok(save_to_file(ctx, NewFile::create(path, false)?, path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await?.0)
 }
 
 /// Saves a snapshot to a new file, from a specific member or the best one.
@@ -166,7 +166,7 @@ pub(crate) async fn save_from_member(
     view: &ClusterView,
     file: NewFile,
     wanted: Option<&MemberRef>,
-) -> Result<SavedSnapshot> {
+) -> Result<(SavedSnapshot, SavedFileInfo)> {
     let (start, path) = (Instant::now(), file.path().to_owned());
     let chosen = choose_member(view, wanted, None)?;
     save_to_file(ctx, file, &path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await
@@ -186,25 +186,26 @@ pub(crate) async fn save_to_file(
     (source, revision): (&MemberView, Revision),
     idle: ElapsedTime,
     start: Instant,
-) -> Result<SavedSnapshot> {
+) -> Result<(SavedSnapshot, SavedFileInfo)> {
     let cluster = ctx.require_cluster()?;
     let endpoint =
         source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
     let node = cluster.node(endpoint)?;
     let (finished, version) = copy_stream(ctx, &node, file, cluster.call_deadline(), idle.to_duration()).await?;
     let etcd = source.known_status().map(|status| escape_word(&status.version)).unwrap_or_default();
-    Ok(SavedSnapshot {
+    let saved = SavedSnapshot {
         path: path.to_string_lossy().into_owned(),
         size: ByteSize::new(finished.size),
         sha256: finished.sha256.clone(),
-        file_sha256: finished.sha256,
-        data_sha256: finished.data_sha256,
+        file_sha256: finished.sha256.clone(),
+        data_sha256: finished.data_sha256.clone(),
         revision,
         member_id: source.member.id,
         member: source.member.display_name(),
         version: if version.is_empty() { etcd } else { escape_word(&version) },
         took: start.elapsed().into(),
-    })
+    };
+    Ok((saved, finished))
 }
 
 /// Chooses the member to read from: a healthy voter without a CORRUPT alarm, with the newest revision. The leader is the last choice,

@@ -572,7 +572,7 @@ pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<
         compacted: checked.span.compacted_revision().map(crate::id::Revision),
         applied: records.applied.consistent_index.unwrap_or(0),
         term: records.applied.term.filter(|term| *term > 0),
-        keys: checked.stats.map(|stats| stats.keys),
+        keys: Some(checked.stats.keys),
         is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
         version: records.cluster_version.as_deref().and_then(Version::parse),
         members: records.members,

@@ -16,10 +16,10 @@ use crate::codes;
 use crate::error::CallInterrupted;
 use crate::format::archive::DatabaseFile;
 use crate::format::changes::SegmentFile;
-use crate::format::mvcc::{MvccRevision, RowKey, StoredKeyValue};
+use crate::format::mvcc::{MvccRevision, RowKey};
 use crate::format::read_ahead::ReadControl;
 use crate::format::store::open_store;
-use crate::format::view::{read_key_history, select_keys};
+use crate::format::view::{KeyView, read_key_history};
 use crate::ops::prelude::*;
 use crate::stream::PageSender;
 use crate::units::format_seconds;
@@ -203,11 +203,12 @@ impl HistorySpan {
         let Some(base) = self.base.clone() else { return Ok(()) };
         let image = open_store(base, Arc::clone(control))?;
         if !matches!(keys, KeySelection::Key(_)) {
-            let select = |pair: &StoredKeyValue<'_>| {
-                let change = RowKey { rev: MvccRevision { main: pair.modified, sub: 0 }, is_tombstone: false };
-                keys.contains(pair.key).then(|| HistoryRow { value: None, ..HistoryRow::from_file(change, pair) })
-            };
-            select_keys(&image, None, select)?.into_values().for_each(add);
+            for item in KeyView::new(&image, keys.to_query(Revision(0), false).to_file_query(None))?.into_keys() {
+                let item = item?;
+                if keys.contains(&item.key) {
+                    add(HistoryRow { value: None, ..HistoryRow::from_put(item.into()) });
+                }
+            }
             return Ok(());
         }
         Ok(read_key_history(&image, keys.first_key(), |change, pair| {

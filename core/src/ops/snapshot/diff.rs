@@ -101,8 +101,8 @@ impl Operation for SnapshotDiff {
         summary: "Compare two snapshots, or a snapshot with the cluster.",
         details: "Counts the differences by key prefix. For two files, the result also includes the first revision \
                   at which their histories differ. To list the keys, run `snapshot diff keys`.\n\n\
-                  Memory use grows by 8 bytes for each key that differs, and does not depend on the size of the \
-                  files.",
+                  Memory use does not depend on the size of the files. If many keys differ, they are sorted in \
+                  an encrypted temporary file in TMPDIR.",
         search: &["compare", "changes", "divergence", "backup"],
         target: OperationTarget::ClusterIf(&["live"]),
         read_at: &["a", "b"],

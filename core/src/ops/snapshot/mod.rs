@@ -64,7 +64,7 @@ impl Operation for SnapshotSave {
             ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
         }
         let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
-        save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await
+        Ok(save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await?.0)
     }
 }
 

@@ -165,7 +165,7 @@ impl Operation for SnapshotVerify {
             let mut findings = convert_findings(std::mem::take(&mut checked.findings), &checked);
             findings.extend(record_findings);
             let is_valid = findings.iter().all(|finding| finding.severity != VerifySeverity::Error);
-            if is_valid && checked.stats.as_ref().is_some_and(|stats| stats.leased > 0) {
+            if is_valid && checked.stats.leased > 0 {
                 findings.extend(find_missing_leases(read_leases(image, |_| true)?.orphaned_keys));
             }
             match directory {
@@ -181,7 +181,6 @@ impl Operation for SnapshotVerify {
         })
         .await?;
         let is_corrupt = findings.iter().any(|finding| finding.severity == VerifySeverity::Error);
-        let is_corrupt = is_corrupt || checked.stats.is_none();
         let own = VerifiedFile { span: &checked.span, records: &checked.records };
         if let Some(other) = &against {
             findings.push(match is_corrupt {
@@ -232,14 +231,14 @@ fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: 
         ok: matches!(verdict, SnapshotVerdict::Sound | SnapshotVerdict::Usable) && !has_failed_comparison,
         verdict,
         path: file.to_string_lossy().into_owned(),
-        size: stats.as_ref().map(|stats| ByteSize::new(stats.size)),
-        hash: stats.as_ref().map(|stats| stats.hash),
-        revision: stats.as_ref().map(|stats| Revision(stats.revision)),
+        size: Some(ByteSize::new(stats.size)),
+        hash: Some(stats.hash),
+        revision: Some(Revision(stats.revision)),
         compact_revision: span.compacted_revision().map(Revision),
-        total_keys: stats.as_ref().and_then(|stats| stats.keys.try_into().ok()),
+        total_keys: stats.keys.try_into().ok(),
         file_sha256,
-        data_sha256: stats.as_ref().map(|stats| stats.sha256.clone()),
-        sha256: stats.map(|stats| stats.sha256),
+        data_sha256: Some(stats.sha256.clone()),
+        sha256: Some(stats.sha256),
         version: escape_word(records.applied.detect_storage_version()),
         members: members.map(Member::display_name).collect(),
         findings,

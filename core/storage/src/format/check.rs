@@ -1,13 +1,14 @@
 //! All checks of a single file: the structure of its pages, the order and content of its rows and records, and its SHA-256. The check
 //! continues after each finding, unless the file cannot be read any further.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
 
 use super::bolt::{
     BoltError, BoltFile, BoltRow, DatabaseVisitor, PageSet, TreeShape, check_freelist, survey_database, visit_free_rows,
 };
-use super::mvcc::{FingerprintSet, RevisionGaps, RowError, RowKey, StoreRevisionRange};
-use super::read_ahead::{digest_during, finish_digest, hash_to_end};
+use super::mvcc::{RevisionGaps, RowError, RowKey, StoreRevisionRange};
+use super::read_ahead::{ReadGate, compute_crc_during, digest_during, finish_digest, hash_to_end};
 use super::schema::ClusterRecords;
 use super::snapshot_stats::{RowCheckLevel, SnapshotStats, StatsCollector};
 use super::storage_error::{FileLocation, Result, StorageError};
@@ -15,7 +16,7 @@ use super::store::check_store;
 use super::trailer;
 use super::view::{KeyQuery, KeyView};
 use crate::error::ErrorInfo;
-use crate::file::to_hex;
+use crate::file::{SavedFileInfo, to_hex};
 
 /// Number of findings of one kind that are reported. A badly corrupt file has millions of the same kind.
 const MAX_FINDINGS_PER_KIND: u64 = 16;
@@ -40,10 +41,10 @@ pub struct FileFinding {
     pub problem: StorageError,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct FileCheckReport {
-    /// Statistics of the file. If rows are missing, they cover the remaining rows. `None` if those cannot be counted.
-    pub stats: Option<SnapshotStats>,
+    /// Statistics of the file. If rows are missing, they cover the remaining rows.
+    pub stats: SnapshotStats,
     /// SHA-256 of the whole file, in hex.
     pub file_sha256: String,
     /// Readable records of the file.
@@ -73,15 +74,42 @@ impl FileCheckReport {
 /// The file cannot be read to its end, or it changes during the check. Everything else is a finding.
 pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
     let length = trailer::hashed_length(image);
-    let (sum, checked) = digest_during(image, length, |gate| -> Result<(FileChecker, PageSet)> {
-        let mut checker = FileChecker::new(image);
-        let used = survey_database(image, Some(gate), &mut checker)?;
-        check_freelist(image, &used, |problem| checker.handle_error(problem))?;
-        Ok((checker, used))
-    });
-    let (sum, (mut checker, used)) = (sum?, checked?);
+    let (sum, checked) = digest_during(image, length, |gate| check_pages(image, gate));
+    let (sum, checked) = (sum?, checked?);
     let file_sha256 = to_hex(&hash_to_end(image, sum.clone(), length)?);
-    let sum = finish_digest(sum);
+    build_report(image, checked, finish_digest(sum), file_sha256)
+}
+
+/// Like [`check_file`], for a snapshot whose SHA-256 was verified while this process wrote it. All bytes are read back, but they are
+/// hashed again only if their CRC shows that the disk returns other ones.
+///
+/// # Errors
+/// As for [`check_file`].
+pub fn check_saved_file(image: &BoltFile, saved: &SavedFileInfo) -> Result<FileCheckReport> {
+    let (crc, checked) = compute_crc_during(image, |gate| check_pages(image, gate));
+    if (crc?, image.file_length()) != (saved.crc, saved.size) {
+        drop(checked);
+        return check_file(image);
+    }
+    let mut sum = [0; 32];
+    image.read_at(&mut sum, trailer::locate_hash(image)?)?;
+    build_report(image, checked?, sum, saved.sha256.clone())
+}
+
+fn check_pages(image: &BoltFile, gate: &ReadGate) -> Result<(FileChecker, PageSet)> {
+    let mut checker = FileChecker::new(image);
+    let used = survey_database(image, Some(gate), &mut checker)?;
+    check_freelist(image, &used, |problem| checker.handle_error(problem))?;
+    Ok((checker, used))
+}
+
+/// Adds the checks that need all rows, or the SHA-256 of the data.
+fn build_report(
+    image: &BoltFile,
+    (mut checker, used): (FileChecker, PageSet),
+    sum: [u8; 32],
+    file_sha256: String,
+) -> Result<FileCheckReport> {
     match checker.tally.check_complete(image, &used) {
         Err(problem) if problem.stops_reading() => return Err(problem),
         Err(problem) => checker.handle_error(problem)?,
@@ -94,27 +122,10 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
     }
     let FileChecker { tally, findings, counts, buckets } = checker;
     let beyond_limit = counts.into_iter().map(|(kind, count)| (kind, count.saturating_sub(MAX_FINDINGS_PER_KIND)));
-    let mut checked = FileCheckReport {
-        stats: None,
-        file_sha256,
-        records: ClusterRecords::default(),
-        span: StoreRevisionRange::default(),
-        findings,
-        unlisted: beyond_limit.filter(|(_, count)| *count > 0).collect(),
-        buckets,
-        used_pages: used.count(),
-    };
-    match tally.finish(image, &sum) {
-        Ok((stats, records, span)) => {
-            (checked.stats, checked.records, checked.span) = (Some(stats), records, span);
-        }
-        // Keys were to be counted in several reads, and a corrupt page prevents that. The page is already among the
-        // findings.
-        Err(problem) if !checked.is_valid() && !problem.stops_reading() => {}
-        Err(problem) => return Err(problem),
-    }
+    let (stats, records, span) = tally.finish(image, &sum);
     image.check_unchanged_content()?;
-    Ok(checked)
+    let unlisted = beyond_limit.filter(|(_, count)| *count > 0).collect();
+    Ok(FileCheckReport { stats, file_sha256, records, span, findings, unlisted, buckets, used_pages: used.count() })
 }
 
 /// Collects the findings of a survey.
@@ -176,8 +187,8 @@ impl DatabaseVisitor for FileChecker {
 // refers to it. The few remaining rows can then look like a compacted store, but its free pages still mention the other keys. A
 // defragmentation that was killed leaves a file whose pages are in order, but which lacks the buckets after `key`.
 
-/// Memory for the keys to search for. A sample of a few thousand keys detects a loss as reliably as all keys would.
-const SEARCHED_KEYS_BYTES: usize = 64 << 10;
+/// Number of keys to search for. A sample of a few thousand keys detects a loss as reliably as all keys would.
+const MAX_SEARCHED_KEYS: usize = 7 << 10;
 /// Memory for the keys that are found.
 const FOUND_KEYS_BYTES: usize = 4 << 20;
 
@@ -198,13 +209,14 @@ pub(super) fn check_no_missing_keys(image: &BoltFile, used: &PageSet, gaps: Revi
     if newest > compacted && image.find_bucket(b"meta")?.is_none() {
         return Err(StorageError::new(image.file_location(), RowError::IncompleteCopy));
     }
-    let mut keys = FingerprintSet::new(SEARCHED_KEYS_BYTES);
+    let (hasher, mut keys) = (RandomState::new(), HashSet::new());
     visit_free_rows(image, used, |key, value| {
         let change = RowKey::parse(key).ok().filter(|change| change.rev.main > newest);
         if let Some(Ok(pair)) = change.map(|change| change.parse_value(value))
             && (1..=compacted).contains(&pair.created)
+            && keys.len() < MAX_SEARCHED_KEYS
         {
-            keys.insert(pair.key);
+            keys.insert(hasher.hash_one(pair.key));
         }
         change.is_some()
     })?;
@@ -213,7 +225,8 @@ pub(super) fn check_no_missing_keys(image: &BoltFile, used: &PageSet, gaps: Revi
     }
     let wanted = KeyQuery { revision: Some(compacted), keys_only: true, ..KeyQuery::default() };
     let mut missing = keys.len();
-    for item in KeyView::with_filter(image, wanted, Some(&keys), FOUND_KEYS_BYTES)?.into_keys() {
+    let is_searched = |key: &[u8]| keys.contains(&hasher.hash_one(key));
+    for item in KeyView::with_filter(image, wanted, Some(&is_searched), FOUND_KEYS_BYTES)?.into_keys() {
         item?;
         missing = missing.saturating_sub(1);
     }
@@ -229,10 +242,11 @@ mod tests {
     use std::sync::Arc;
 
     use crate::error::ErrorInfo;
-    use crate::fixtures::{row_key, row_value, write_temp_database};
+    use crate::file::NewFile;
+    use crate::fixtures::{ModelStore, NumberGenerator, row_key, row_value, write_temp_database};
     use crate::format::bolt::BoltFile;
     use crate::format::bolt::fixture::{self, PAGE};
-    use crate::format::check::{FileCheckReport, check_file};
+    use crate::format::check::{FileCheckReport, check_file, check_saved_file};
     use crate::format::mvcc::{RowError as Row, StoredKeyValue};
     use crate::format::read_ahead::ReadControl;
     use crate::format::snapshot_stats::read_snapshot_stats;
@@ -241,6 +255,25 @@ mod tests {
 
     fn check_bytes(bytes: &[u8]) -> FileCheckReport {
         check_file(&BoltFile::open(&write_temp_database(bytes).path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn saved_file_gets_the_same_report_also_if_the_disk_changes_it() {
+        let bytes = fixture::with_hash(ModelStore::random(&mut NumberGenerator::new(7), 30, 60).to_file());
+        let file = write_temp_database(&[]);
+        let mut new = NewFile::create(&file.path, true).unwrap();
+        bytes.chunks(1000).for_each(|chunk| new.write(chunk).unwrap());
+        let saved = new.finish_snapshot(bytes.len() as u64).unwrap();
+        assert_eq!(saved.crc, crc32c::crc32c(&bytes));
+        let value = bytes.windows(4).position(|part| part == b"vvvv").unwrap();
+        for changed in [None, Some(PAGE - 1), Some(value), Some(bytes.len() - 1)] {
+            let before = file.replace_bytes(changed.map(|at| (at, !bytes[at])).as_slice());
+            let image = BoltFile::open(&file.path).unwrap();
+            let report = check_saved_file(&image, &saved).unwrap();
+            assert_eq!(report.is_valid(), changed.is_none());
+            assert_eq!(format!("{report:?}"), format!("{:?}", check_file(&image).unwrap()));
+            file.replace_bytes(&before);
+        }
     }
 
     #[test]

@@ -2,20 +2,20 @@
 //!
 //! For two files, the rows are compared first, by revision, in one read of both. This shows where the histories diverge,
 //! and which keys have a row that the other store lacks. Usually these are few. Only they are then read from both stores in the order of
-//! keys ([`KeyView`]), and compared ([`KeyComparer`]). If there are too many, as with unrelated stores, all keys are compared. The keys of
-//! a cluster already arrive in order, so only the second part is needed.
+//! keys ([`KeyView`]), and compared ([`KeyComparer`]). The keys of a cluster already arrive in order, so only the second part is needed.
 //!
-//! Memory: 8 bytes for each key that may differ, up to 8 MB; 20 MB for the keys of each store, a page of 4 MB and a value; and for each of
-//! at most 100,000 prefixes its name and about 200 bytes.
+//! Memory: up to 4 MB for the keys that may differ; 12 MB for the keys of each store, a page and a value; and for each of at most 100,000
+//! prefixes its name and about 200 bytes.
 
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Ordering;
+use std::hash::{BuildHasher, RandomState};
 use std::iter::Peekable;
 
 use super::bolt::BoltFile;
-use super::mvcc::{FingerprintSet, KeyStore, MvccRevision, StoreRevisionRange, StoreRow, StoreRows};
+use super::mvcc::{KeyStore, MvccRevision, StoreRevisionRange, StoreRow, StoreRows};
 use super::prefix::{KeyGrouping, PrefixGroups};
 use super::read_ahead::{ReadGate, run_with_read_ahead};
 use super::snapshot_stats::read_compactions;
@@ -23,9 +23,9 @@ use super::storage_error::{Result, StorageError};
 use super::view::{KeyQuery, KeyView, StoredKey};
 
 /// Memory for the keys that may differ.
-const CANDIDATE_BYTES: usize = 8 << 20;
+const CANDIDATE_BYTES: usize = 4 << 20;
 /// Memory for the keys of one store.
-const KEY_BYTES: usize = 16 << 20;
+const KEY_BYTES: usize = 10 << 20;
 
 /// Options of a comparison.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,7 +78,7 @@ fn compare_stores_with(
         ComparedStore::open_at_revision(a, options.revision_a)?,
         ComparedStore::open_at_revision(b, options.revision_b)?,
     ];
-    let candidates = FingerprintSet::new(room);
+    let candidates = CandidateKeys::new(room);
     let joined = run_with_read_ahead(a, |first| {
         run_with_read_ahead(b, |second| compare_rows(&mut sides, [first, second], &options.prefix, candidates))
     });
@@ -90,10 +90,11 @@ fn compare_stores_with(
         }
     }
     let mut summary = DifferenceCounter::new(options.grouping.clone());
-    if candidates.as_ref().is_none_or(|candidates| !candidates.is_empty()) {
+    if !candidates.is_empty {
+        let may_differ = |key: &[u8]| candidates.may_contain(key);
         let [first, second] = sides.each_ref().map(|side| {
             let wanted = KeyQuery { revision: side.revision, ..KeyQuery::with_prefix(&options.prefix) };
-            KeyView::with_filter(side.image, wanted, candidates.as_ref(), budget)
+            KeyView::with_filter(side.image, wanted, Some(&may_differ), budget)
         });
         let mut merge = KeyComparer::new(first?.into_keys());
         let mut emit = |difference: KeyDifference| {
@@ -245,23 +246,17 @@ pub struct UnmatchedRows {
     pub compacted: u64,
 }
 
-/// Compares all rows of two stores. Returns the keys that may differ, or `None` if there are too many to keep.
+/// Compares all rows of two stores. Returns the keys that may differ.
 fn compare_rows(
     sides: &mut [ComparedStore<'_>; 2],
     gates: [&ReadGate; 2],
     prefix: &[u8],
-    candidates: FingerprintSet,
-) -> Result<(HistoryComparison, Option<FingerprintSet>)> {
+    candidates: CandidateKeys,
+) -> Result<(HistoryComparison, CandidateKeys)> {
     let [a, b] = sides;
     let compacted = [a.span.compacted_revision(), b.span.compacted_revision()];
     let finished = [a.span.finished, b.span.finished];
-    let mut joint = RowComparer {
-        history: HistoryComparison::default(),
-        compacted,
-        finished,
-        prefix,
-        candidates: Some(candidates),
-    };
+    let mut joint = RowComparer { history: HistoryComparison::default(), compacted, finished, prefix, candidates };
     let (mut store_a, mut store_b) = (KeyStore::open(a.image)?, KeyStore::open(b.image)?);
     let (mut rows_a, mut rows_b) = (store_a.iter_rows(Some(gates[0])), store_b.iter_rows(Some(gates[1])));
     let (upto_a, upto_b) = (a.revision.unwrap_or(i64::MAX), b.revision.unwrap_or(i64::MAX));
@@ -322,7 +317,7 @@ struct RowComparer<'p> {
     compacted: [Option<i64>; 2],
     finished: [Option<i64>; 2],
     prefix: &'p [u8],
-    candidates: Option<FingerprintSet>,
+    candidates: CandidateKeys,
 }
 
 impl RowComparer<'_> {
@@ -374,12 +369,39 @@ impl RowComparer<'_> {
 
     fn add_candidate(&mut self, row: &StoreRow<'_>) -> Result<()> {
         let key = row.parse_value()?.key;
-        let belongs = !key.is_empty() && key.starts_with(self.prefix);
-        let has_room = !belongs || self.candidates.as_mut().is_none_or(|candidates| candidates.insert(key));
-        if !has_room {
-            self.candidates = None;
+        if !key.is_empty() && key.starts_with(self.prefix) {
+            self.candidates.add_key(key);
         }
         Ok(())
+    }
+}
+
+/// The keys that may differ, as a Bloom filter with one bit for each. A surplus key is only compared needlessly.
+struct CandidateKeys {
+    hasher: RandomState,
+    bits: Vec<u8>,
+    is_empty: bool,
+}
+
+impl CandidateKeys {
+    fn new(bytes: usize) -> Self {
+        CandidateKeys { hasher: RandomState::new(), bits: vec![0; bytes.max(1)], is_empty: true }
+    }
+
+    fn locate_bit(&self, key: &[u8]) -> (usize, u8) {
+        let hash = self.hasher.hash_one(key);
+        (usize::try_from(hash / 8 % self.bits.len() as u64).unwrap_or(0), 1 << (hash % 8))
+    }
+
+    fn add_key(&mut self, key: &[u8]) {
+        let (at, mask) = self.locate_bit(key);
+        self.bits.get_mut(at).into_iter().for_each(|byte| *byte |= mask);
+        self.is_empty = false;
+    }
+
+    fn may_contain(&self, key: &[u8]) -> bool {
+        let (at, mask) = self.locate_bit(key);
+        self.bits.get(at).is_some_and(|byte| byte & mask != 0)
     }
 }
 

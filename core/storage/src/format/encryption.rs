@@ -281,11 +281,13 @@ mod tests {
     use age::secrecy::ExposeSecret;
 
     use super::*;
+    use crate::fixtures::{ModelStore, NumberGenerator};
     use crate::format::archive::DatabaseFile;
     use crate::format::bolt::fixture;
     use crate::format::read_ahead::ReadControl;
     use crate::format::snapshot_stats::read_snapshot_stats;
     use crate::format::store::open_store;
+    use crate::format::view::{KeyQuery, KeyView};
 
     fn create_keys(directory: &Path, name: &str) -> (Recipients, Identities) {
         let (key, path) = (age::x25519::Identity::generate(), directory.join(name));
@@ -332,6 +334,18 @@ mod tests {
         let mut armor = age::armor::ArmoredWriter::wrap_output(Vec::new(), age::armor::Format::AsciiArmor).unwrap();
         armor.write_all(&encrypted).unwrap();
         assert_eq!(read(home, &armor.finish().unwrap(), &own), expected);
+    }
+
+    #[test]
+    fn keys_are_sorted_with_and_without_their_values() {
+        let home = tempfile::tempdir().unwrap();
+        let (path, (recipients, own)) = (home.path().join("backup.db.age"), create_keys(home.path(), "own"));
+        let model = ModelStore::random(&mut NumberGenerator::new(0xA6E), 200, 150);
+        std::fs::write(&path, encrypt(&recipients, &model.to_file())).unwrap();
+        let file = DatabaseFile::from(&path).unwrap_content(&own, home.path(), &ReadControl::default()).unwrap();
+        let image = open_store(file, Arc::default()).unwrap();
+        let view = KeyView::with_filter(&image, KeyQuery::default(), None, 2000).unwrap();
+        assert!(view.into_keys().map(|item| item.unwrap()).eq(model.keys_at(i64::MAX).into_values()));
     }
 
     #[test]

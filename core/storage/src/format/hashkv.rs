@@ -11,7 +11,7 @@
 //! previous compaction, whose rows are gone from the file. Source: etcd's `server/storage/mvcc/hash.go`; rule 2 since 3.4.34 and 3.5.16.
 
 use super::bolt::BoltFile;
-use super::mvcc::{self, BoundedKeyMap, RowError, RowKey, StoredKeyValue, for_each_row};
+use super::mvcc::{self, KeyMap, RowError, RowKey, StoredKeyValue, for_each_row};
 use super::read_ahead::{ReadGate, run_with_read_ahead};
 use super::snapshot_stats::read_compactions;
 use super::storage_error::{Result, StorageError};
@@ -72,8 +72,7 @@ pub(super) fn hash_rows<E: From<StorageError>>(
         _ => {}
     }
     let upto = revision.unwrap_or(i64::MAX);
-    let keys = || BoundedKeyMap::for_file(image);
-    let kept = compacted.map(|compacted| RetainedRows::find_newest_rows(walk, upto, compacted, keys())).transpose()?;
+    let kept = compacted.map(|compacted| RetainedRows::find_newest_rows(image, walk, upto, compacted)).transpose()?;
     let mut hash = HashKvHasher { crc: crc32c::crc32c(mvcc::KEY_BUCKET), upto, kept: kept.as_ref(), ordinal: 0 };
     walk(&mut |key, value, change, _| {
         span.add_row(change.rev);
@@ -99,19 +98,25 @@ pub(super) struct RetainedRows {
 }
 
 impl RetainedRows {
-    /// Finds the newest row of each key that exists at a revision. This takes a bit for each row up to the compacted revision, and bounded
-    /// memory for the keys: the file is read once for every two million of them.
+    /// Finds the newest row of each key that exists at a revision.
     pub(super) fn find_newest_rows<E>(
+        image: &BoltFile,
         walk: RowWalker<'_, E>,
         upto: i64,
         compacted: i64,
-        mut keys: BoundedKeyMap<u64>,
     ) -> Result<Self, E> {
-        let mut kept = RetainedRows { compacted, rows: Vec::new(), any_lives: false };
-        kept.mark_rows(walk, upto, &mut keys)?;
-        while keys.select_next_partition() {
-            kept.mark_rows(walk, upto, &mut keys)?;
-        }
+        let (mut keys, mut ordinal) = (KeyMap::for_file(image), 0);
+        walk(&mut |_, _, change, pair| {
+            if change.rev.main > upto {
+                return false;
+            }
+            let mark = if change.rev.main <= compacted { ordinal } else { ABOVE_COMPACTED };
+            ordinal += 1;
+            keys.set_value(pair.key, (!change.is_tombstone).then_some(mark));
+            true
+        })?;
+        let mut kept = RetainedRows { compacted, rows: Vec::new(), any_lives: keys.count_keys() > 0 };
+        keys.iter_values().filter(|ordinal| *ordinal != ABOVE_COMPACTED).for_each(|ordinal| kept.insert(ordinal));
         Ok(kept)
     }
 
@@ -123,24 +128,6 @@ impl RetainedRows {
     pub(super) fn survives(&self, ordinal: u64, change: RowKey) -> bool {
         let main = change.rev.main;
         main > self.compacted || self.contains(ordinal) || main == self.compacted && change.is_tombstone
-    }
-
-    fn mark_rows<E>(&mut self, walk: RowWalker<'_, E>, upto: i64, keys: &mut BoundedKeyMap<u64>) -> Result<(), E> {
-        let mut ordinal = 0;
-        walk(&mut |_, _, change, pair| {
-            let main = change.rev.main;
-            let mark = if main <= self.compacted { ordinal } else { ABOVE_COMPACTED };
-            ordinal += 1;
-            match change.is_tombstone {
-                _ if main > upto => return false,
-                true => keys.remove(pair.key),
-                false => keys.insert(pair.key, mark),
-            }
-            true
-        })?;
-        self.any_lives |= keys.count_keys() > 0;
-        keys.iter_values().filter(|ordinal| *ordinal != ABOVE_COMPACTED).for_each(|ordinal| self.insert(ordinal));
-        Ok(())
     }
 
     fn insert(&mut self, ordinal: u64) {
@@ -250,24 +237,6 @@ mod tests {
                     assert_eq!(compacted, FileHashKv { newest: compacted.newest, ..uncompacted }, "{at} {revision}");
                 }
             }
-        }
-    }
-
-    #[test]
-    fn store_with_many_keys_is_read_several_times() {
-        let key = |number: i64| -> &'static str { format!("k{number}").leak() };
-        let first = (0..40).map(|number| (2 + number, 0, key(number), 1));
-        let again = (0..20).map(|number| (42 + number, 0, key(number * 2), if number % 3 == 0 { 0 } else { 2 }));
-        let file = write_temp_database(&build_store(&first.chain(again).collect::<Vec<_>>(), None));
-        let image = BoltFile::open(&file.path).unwrap();
-        for at in [2, 30, 45, 61] {
-            let find = |keys| {
-                RetainedRows::find_newest_rows(&mut walk_file(&image), 61, at, keys)
-                    .map(|kept| (kept.rows, kept.any_lives))
-                    .unwrap()
-            };
-            // One table has room for six keys, the other for all.
-            assert_eq!(find(BoundedKeyMap::with_room(0, 128)), find(BoundedKeyMap::with_room(0, 1 << 20)), "{at}");
         }
     }
 

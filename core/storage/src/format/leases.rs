@@ -1,16 +1,15 @@
 //! Leases of a store, with the number of existing keys that are attached to each.
 //!
-//! Memory: 32 bytes for each lease, for up to a million leases at a time. The file is read again for each further million.
-//! [`BoundedKeyMap`] takes the memory for the keys that have a lease.
+//! Memory: up to 24 bytes for each key that has a lease.
 
 use super::bolt::{BoltFile, PageSet, TreeWalk};
-use super::mvcc::{BoundedKeyMap, for_each_row};
-use super::read_ahead::{ReadGate, run_with_read_ahead};
+use super::mvcc::{KeyMap, for_each_row};
+use super::read_ahead::run_with_read_ahead;
 use super::schema::LeaseRecord;
 use super::storage_error::{Result, StorageError};
 
-/// Number of leases that are held in memory at a time.
-const MAX_LEASES_IN_MEMORY: usize = 1 << 20;
+/// Number of leases that are passed on at a time.
+const LEASES_PER_BATCH: usize = 1 << 12;
 
 /// A lease with the number of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,89 +36,58 @@ pub struct LeaseTotals {
 /// # Errors
 /// The file is corrupt, or it changed while it was read.
 pub fn read_leases(image: &BoltFile, take: impl FnMut(Vec<LeaseKeyCount>) -> bool) -> Result<LeaseTotals> {
-    read_leases_with(image, MAX_LEASES_IN_MEMORY, || BoundedKeyMap::for_file(image), take)
+    read_leases_with(image, LEASES_PER_BATCH, take)
 }
 
 fn read_leases_with(
     image: &BoltFile,
     most: usize,
-    keys: impl Fn() -> BoundedKeyMap<i64>,
     mut take: impl FnMut(Vec<LeaseKeyCount>) -> bool,
 ) -> Result<LeaseTotals> {
-    let mut all = LeaseTotals::default();
-    let mut from = Some(0);
-    while let Some(first) = from {
-        let (mut part, next) = read_lease_batch(image, first, most)?;
-        let leased_keys = count_lease_keys(image, &mut part, keys(), first == 0)?;
-        image.check_unchanged()?;
-        all.leases += part.len() as u64;
-        all.keys += part.iter().map(|usage| usage.keys).sum::<u64>();
-        if next.is_none() {
-            all.orphaned_keys = leased_keys.saturating_sub(all.keys);
+    // A corrupt record is reported before the first batch.
+    for_each_lease(image, |_| Ok(true))?;
+    let mut keys = KeyMap::for_file(image);
+    run_with_read_ahead(image, |gate| {
+        for_each_row(image, Some(gate), |_, change, pair| {
+            // The file sorts IDs as unsigned numbers.
+            keys.set_value(pair.key, (!change.is_tombstone && pair.lease != 0).then_some(pair.lease.cast_unsigned()));
+            true
+        })
+    })?;
+    let leased_keys = keys.count_keys();
+    let mut ids = keys.into_sorted_values().peekable();
+    let (mut totals, mut batch) = (LeaseTotals::default(), Vec::new());
+    let mut send = |batch: Vec<_>| image.check_unchanged().map(|()| batch.is_empty() || take(batch));
+    let is_complete = for_each_lease(image, |lease| {
+        if batch.len() == most && !send(std::mem::take(&mut batch))? {
+            return Ok(false);
         }
-        let continues = part.is_empty() || take(part);
-        from = next.filter(|_| continues);
+        let passed = std::iter::from_fn(|| ids.next_if(|id| *id <= lease.id.0));
+        let keys = passed.filter(|id| *id == lease.id.0).count() as u64;
+        totals.leases += 1;
+        totals.keys += keys;
+        batch.push(LeaseKeyCount { lease, keys });
+        Ok(true)
+    })?;
+    if is_complete {
+        totals.orphaned_keys = leased_keys - totals.keys;
+        send(batch)?;
     }
-    Ok(all)
+    Ok(totals)
 }
 
-/// Reads leases, beginning with an ID, and returns the ID with which the next batch begins.
-fn read_lease_batch(image: &BoltFile, first: u64, most: usize) -> Result<(Vec<LeaseKeyCount>, Option<u64>)> {
-    let mut part = Vec::new();
-    let Some(bucket) = image.find_bucket(LeaseRecord::BUCKET)? else { return Ok((part, None)) };
+/// Passes the leases to `take` until it returns `false`. Returns whether it reached the end.
+fn for_each_lease(image: &BoltFile, mut take: impl FnMut(LeaseRecord) -> Result<bool>) -> Result<bool> {
+    let Some(bucket) = image.find_bucket(LeaseRecord::BUCKET)? else { return Ok(true) };
     let mut visited = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);
     while let Some(row) = walk.next_row()? {
         let location = |cause| StorageError::new(image.row_location(LeaseRecord::BUCKET, &row), cause);
-        let lease = LeaseRecord::parse(row.key, row.value).map_err(location)?;
-        if lease.id.0 < first {
-            continue;
+        if !take(LeaseRecord::parse(row.key, row.value).map_err(location)?)? {
+            return Ok(false);
         }
-        if part.len() == most {
-            return Ok((part, Some(lease.id.0)));
-        }
-        part.push(LeaseKeyCount { lease, keys: 0 });
     }
-    Ok((part, None))
-}
-
-/// Counts the existing keys that have a lease, in total and for each of some leases.
-fn count_lease_keys(
-    image: &BoltFile,
-    leases: &mut [LeaseKeyCount],
-    mut keys: BoundedKeyMap<i64>,
-    is_first: bool,
-) -> Result<u64> {
-    let pass = |keys: &mut BoundedKeyMap<i64>, gate: Option<&ReadGate>| {
-        for_each_row(image, gate, |_, change, pair| {
-            if change.is_tombstone || pair.lease == 0 {
-                keys.remove(pair.key);
-            } else {
-                keys.insert(pair.key, pair.lease);
-            }
-            true
-        })
-    };
-    if is_first {
-        run_with_read_ahead(image, |gate| pass(&mut keys, Some(gate)))?;
-    } else {
-        pass(&mut keys, None)?;
-    }
-    let mut leased_keys = 0;
-    loop {
-        leased_keys += keys.count_keys();
-        for lease in keys.iter_values() {
-            // The file sorts IDs as unsigned numbers.
-            let found = leases.binary_search_by_key(&lease.cast_unsigned(), |usage| usage.lease.id.0);
-            if let Some(usage) = found.ok().and_then(|at| leases.get_mut(at)) {
-                usage.keys += 1;
-            }
-        }
-        if !keys.select_next_partition() {
-            return Ok(leased_keys);
-        }
-        pass(&mut keys, None)?;
-    }
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -143,7 +111,7 @@ mod tests {
                 (1..=5).map(|id: i64| (LeaseId(id.cast_unsigned()), 60, id, count_keys(id))).collect();
             let keys = expected.iter().map(|lease| lease.3).sum();
             let all = LeaseTotals { leases: 5, keys, orphaned_keys: count_keys(6) + count_keys(7) };
-            for (most, room) in [(1, 64), (2, 256), (MAX_LEASES_IN_MEMORY, 1 << 20)] {
+            for most in [1, 2, LEASES_PER_BATCH] {
                 let mut found = Vec::new();
                 let take = |part: Vec<LeaseKeyCount>| {
                     assert!(part.len() <= most);
@@ -152,8 +120,8 @@ mod tests {
                     );
                     true
                 };
-                let totals = read_leases_with(&image, most, || BoundedKeyMap::with_room(0, room), take).unwrap();
-                assert_eq!((totals, found), (all, expected.clone()), "{most} {room}");
+                let totals = read_leases_with(&image, most, take).unwrap();
+                assert_eq!((totals, found), (all, expected.clone()), "{most}");
             }
         }
     }

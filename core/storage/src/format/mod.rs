@@ -10,8 +10,9 @@
 //! Compressed files are unpacked first ([`archive`]), and encrypted ones are read in place ([`encryption`]). A snapshot
 //! and the events after it make another snapshot ([`changes`]).
 //!
-//! Memory is bounded, however large the file is: about 4 MB for the data being read, a bit for each page, 20 MB for counting keys (up to 60
-//! MB for [`hashkv`], [`view`], [`usage`], [`leases`] and [`diff`]), and the size of the largest page, which grows with the largest value.
+//! The number of reads of a file does not depend on its size. Memory: about 4 MB for the data being read, a bit for each page, up to 24
+//! bytes for each key, and the size of the largest page, which grows with the largest value. Keys are sorted in a fixed amount of memory
+//! (`key_sorter`), with a temporary file if they need more (`spill`).
 
 pub mod archive;
 pub mod bolt;
@@ -23,6 +24,7 @@ pub mod encryption;
 pub(crate) mod go_json;
 pub mod hashkv;
 pub mod history_digest;
+mod key_sorter;
 pub mod leases;
 pub mod mvcc;
 pub mod prefix;
@@ -31,6 +33,7 @@ pub mod read_ahead;
 pub mod schema;
 pub mod snap;
 pub mod snapshot_stats;
+mod spill;
 pub mod storage_error;
 pub mod store;
 #[cfg(test)]

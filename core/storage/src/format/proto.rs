@@ -184,7 +184,7 @@ impl MessageWriter {
         self.0
     }
 
-    fn push_varint(&mut self, mut number: u64) {
+    pub(super) fn push_varint(&mut self, mut number: u64) {
         while number > 0x7f {
             self.0.push(number.to_le_bytes()[0] | 0x80);
             number >>= 7;

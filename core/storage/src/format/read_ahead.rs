@@ -2,7 +2,7 @@
 //!
 //! The pages of an old database lie in any order. A disk that reads them one by one takes many times as long as for the whole
 //! file in order. So one thread reads the whole file in order, and computes its SHA-256. The thread that walks the tree waits
-//! for each page until it was read, and then finds it in the system's page cache.
+//! for each page that is not in the system's page cache until it was read, and then finds it there.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -26,7 +26,6 @@ pub struct ReadControl {
     skip_hash_check: bool,
     skips_corruption: bool,
     has_skipped_corruption: AtomicBool,
-    saves_memory: AtomicBool,
 }
 
 impl ReadControl {
@@ -49,15 +48,6 @@ impl ReadControl {
     /// Stops the reading, which soon returns an error.
     pub fn stop_reading(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
-    }
-
-    /// Keeps fewer keys in memory from now on. A file with many keys is then read more often.
-    pub fn save_memory(&self) {
-        self.saves_memory.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn saves_memory(&self) -> bool {
-        self.saves_memory.load(Ordering::Relaxed)
     }
 
     /// Returns whether corrupt parts are skipped.
@@ -97,13 +87,14 @@ pub struct ReadGate {
 }
 
 impl ReadGate {
+    pub(super) fn has_read(&self, end: u64) -> bool {
+        self.bytes_read.load(Ordering::Acquire) >= end
+    }
+
     /// Waits until everything before an offset has been read.
     pub(super) fn wait_until_read(&self, end: u64) {
-        if self.bytes_read.load(Ordering::Acquire) >= end {
-            return;
-        }
         let guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let behind = |(): &mut ()| self.bytes_read.load(Ordering::Acquire) < end;
+        let behind = |(): &mut ()| !self.has_read(end);
         drop(self.progress_signal.wait_while(guard, behind).unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -144,14 +135,28 @@ pub(super) fn digest_during<T>(
     length: u64,
     work: impl FnOnce(&ReadGate) -> T,
 ) -> (Result<Digest>, T) {
+    read_during(image, work, |gate| digest_remaining(Digest::new(&SHA256), SequentialReader::new(image, length), gate))
+}
+
+/// Like [`hash_during`], for the CRC-32C of the whole file.
+pub(super) fn compute_crc_during<T>(image: &BoltFile, work: impl FnOnce(&ReadGate) -> T) -> (Result<u32>, T) {
+    read_during(image, work, |gate| {
+        let (mut crc, reader) = (0, SequentialReader::new(image, image.file_length()));
+        reader.read_remaining(gate, |piece| crc = crc32c::crc32c_append(crc, piece)).map(|()| crc)
+    })
+}
+
+fn read_during<S: Send, T>(
+    image: &BoltFile,
+    work: impl FnOnce(&ReadGate) -> T,
+    read: impl Fn(&ReadGate) -> Result<S> + Sync,
+) -> (Result<S>, T) {
     let gate = ReadGate::default();
     std::thread::scope(|scope| {
         let reader = std::thread::Builder::new().name("read-ahead".to_owned());
         let reading = || {
             let _opening = GateOpener(&gate);
-            digest_remaining(Digest::new(&SHA256), SequentialReader::new(image, length), |offset| {
-                gate.mark_read(offset)
-            })
+            read(&gate)
         };
         match reader.spawn_scoped(scope, reading) {
             Ok(reader) => {
@@ -165,21 +170,25 @@ pub(super) fn digest_during<T>(
                 (reader.join().unwrap_or_else(|_| Err(lost())), result)
             }
             // Without a second thread it takes longer, with the same result.
-            Err(_) => {
-                let sum = digest_remaining(Digest::new(&SHA256), SequentialReader::new(image, length), |_| ());
-                gate.mark_read(u64::MAX);
-                (sum, work(&gate))
-            }
+            Err(_) => (reading(), work(&gate)),
         }
     })
 }
 
-/// Runs `work` while the file is read from front to back.
+/// Runs `work` while the file is read from front to back. Once its SHA-256 is verified, that is repeated only if the file seems changed.
 ///
 /// # Errors
 /// As for [`run_with_hash_check`].
 pub(super) fn run_with_read_ahead<T>(image: &BoltFile, work: impl FnOnce(&ReadGate) -> Result<T>) -> Result<T> {
-    run_with_hash_check(image, work).map(|(_, result)| result)
+    if !image.is_hash_verified() {
+        return run_with_hash_check(image, work).map(|(_, result)| result);
+    }
+    let result = work(&ReadGate { bytes_read: u64::MAX.into(), ..ReadGate::default() });
+    if image.check_unchanged().is_ok() {
+        result
+    } else {
+        run_with_hash_check(image, |_| result).map(|(_, result)| result)
+    }
 }
 
 /// Runs `work` while the file is read from front to back, and returns the file's SHA-256 with the result of `work`.
@@ -213,9 +222,16 @@ impl<'i> SequentialReader<'i> {
         SequentialReader { image, length, offset: 0 }
     }
 
-    /// Returns the number of bytes read so far.
-    pub(super) fn offset(&self) -> u64 {
-        self.offset
+    /// Passes the remaining bytes to `take`, and reports the offset reached.
+    fn read_remaining(mut self, gate: &ReadGate, mut take: impl FnMut(&[u8])) -> Result<()> {
+        let mut buffer = vec![0; READ_SIZE];
+        while let piece @ [_, ..] = self.read_next(&mut buffer)? {
+            take(piece);
+            if self.offset.is_multiple_of(NOTIFY_INTERVAL) {
+                gate.mark_read(self.offset);
+            }
+        }
+        Ok(())
     }
 
     /// Fills the buffer, or as much of it as is left. An empty result is the end.
@@ -244,20 +260,10 @@ pub(super) fn finish_digest(digest: Digest) -> [u8; 32] {
 /// # Errors
 /// The file cannot be read, or the reading was stopped.
 pub(super) fn hash_to_end(image: &BoltFile, sum: Digest, offset: u64) -> Result<[u8; 32]> {
-    digest_remaining(sum, SequentialReader { image, length: image.file_length(), offset }, |_| ()).map(finish_digest)
+    digest_remaining(sum, SequentialReader { image, length: image.file_length(), offset }, &ReadGate::default())
+        .map(finish_digest)
 }
 
-/// Adds the remaining bytes of a reader to a digest, and reports the offset reached.
-fn digest_remaining(mut sum: Digest, mut front: SequentialReader<'_>, passed: impl Fn(u64)) -> Result<Digest> {
-    let mut buffer = vec![0; READ_SIZE];
-    loop {
-        let piece = front.read_next(&mut buffer)?;
-        if piece.is_empty() {
-            return Ok(sum);
-        }
-        sum.update(piece);
-        if front.offset().is_multiple_of(NOTIFY_INTERVAL) {
-            passed(front.offset());
-        }
-    }
+fn digest_remaining(mut sum: Digest, reader: SequentialReader<'_>, gate: &ReadGate) -> Result<Digest> {
+    reader.read_remaining(gate, |piece| sum.update(piece)).map(|()| sum)
 }

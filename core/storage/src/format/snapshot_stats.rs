@@ -5,7 +5,7 @@
 
 use super::bolt::{BoltFile, BoltRow, DatabaseVisitor, PageSet, RightmostPath, survey_database};
 use super::check::check_no_missing_keys;
-use super::mvcc::{self, ExistingKeyCounter, MvccRevision, RevisionGaps, RowKey, StoreRevisionRange, StoredKeyValue};
+use super::mvcc::{self, KeyMap, MvccRevision, RevisionGaps, RowKey, StoreRevisionRange, StoredKeyValue};
 use super::read_ahead::{ReadGate, run_with_hash_check};
 use super::schema::{AppliedState, ClusterRecords};
 use super::storage_error::{Result, StorageError};
@@ -51,7 +51,7 @@ pub fn read_snapshot_stats(image: &BoltFile) -> Result<(SnapshotStats, ClusterRe
         tally.check_complete(image, &used).or_else(StorageError::ignore_harmless)?;
         Ok(tally)
     })?;
-    let (stats, records, _) = tally.finish(image, &sum)?;
+    let (stats, records, _) = tally.finish(image, &sum);
     image.check_unchanged()?;
     Ok((stats, records))
 }
@@ -72,7 +72,8 @@ pub(super) struct StatsCollector {
     rows: u64,
     changes: u64,
     leased: u64,
-    live: ExistingKeyCounter,
+    /// The keys whose newest row is not a tombstone.
+    live: KeyMap<()>,
     span: StoreRevisionRange,
     /// Revisions without a row. `None` if the compactions cannot be read, which the survey reports itself.
     gaps: Option<RevisionGaps>,
@@ -81,8 +82,7 @@ pub(super) struct StatsCollector {
 
 impl StatsCollector {
     pub(super) fn new(image: &BoltFile, depth: RowCheckLevel) -> Self {
-        let (span, records, live) =
-            (StoreRevisionRange::default(), ClusterRecords::default(), ExistingKeyCounter::new(image));
+        let (span, records, live) = (StoreRevisionRange::default(), ClusterRecords::default(), KeyMap::for_file(image));
         let gaps = read_compactions(image).ok().map(RevisionGaps::after_compaction);
         StatsCollector { depth, hash: 0, rows: 0, changes: 0, leased: 0, live, span, gaps, records }
     }
@@ -95,16 +95,12 @@ impl StatsCollector {
     }
 
     /// Returns the statistics after all rows were read.
-    pub(super) fn finish(
-        self,
-        image: &BoltFile,
-        sum: &[u8],
-    ) -> Result<(SnapshotStats, ClusterRecords, StoreRevisionRange)> {
-        let StatsCollector { hash, rows, changes, leased, live, span, records, .. } = self;
+    pub(super) fn finish(self, image: &BoltFile, sum: &[u8]) -> (SnapshotStats, ClusterRecords, StoreRevisionRange) {
+        let StatsCollector { hash, rows, changes, leased, mut live, span, records, .. } = self;
         let span = StoreRevisionRange { last: span.last, ..records.applied.compacted_range() };
         let revision = span.last.map_or(0, |rev| rev.main);
-        let (keys, size, sha256) = (live.finish(image)?, image.active_meta().data_length(), to_hex(sum));
-        Ok((SnapshotStats { hash, revision, keys, changes, leased, rows, size, sha256 }, records, span))
+        let (keys, size, sha256) = (live.count_keys(), image.active_meta().data_length(), to_hex(sum));
+        (SnapshotStats { hash, revision, keys, changes, leased, rows, size, sha256 }, records, span)
     }
 
     fn add_key_row(&mut self, row: &BoltRow<'_>) -> Result<(), mvcc::RowError> {
@@ -121,7 +117,7 @@ impl StatsCollector {
             RowCheckLevel::Plausible => change.parse_value(row.value)?,
         };
         self.leased += u64::from(pair.lease != 0);
-        self.live.add_row(pair.key, change.is_tombstone);
+        self.live.set_value(pair.key, (!change.is_tombstone).then_some(()));
         Ok(())
     }
 }

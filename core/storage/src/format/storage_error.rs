@@ -119,6 +119,10 @@ pub enum StorageFileError {
     #[info(code = crate::file::io_error_code(_0))]
     #[help("no file was saved; free some disk space or use another disk, and try again")]
     Write(#[source] std::io::Error),
+    #[error("cannot sort the keys in a temporary file in {}", directory.display())]
+    #[info(code = crate::file::io_error_code(source))]
+    #[help("set TMPDIR to a writable directory with enough free space, or read fewer keys at a time")]
+    Spill { directory: PathBuf, source: std::io::Error },
     #[error("the path is not a regular file")]
     #[info(code = "not_a_file")]
     #[help("pass a snapshot file or the data directory of a stopped member; save piped data to a file first")]

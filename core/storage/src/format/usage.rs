@@ -3,14 +3,13 @@
 //! A row counts with the bytes that bbolt stores: its key of 17 or 18 bytes, and its value, which consists of the user's key and value, the
 //! revisions and the lease. The row that `--bump-revision` creates is ignored, as in a view.
 //!
-//! One read of the file covers up to 1,280,000 keys, including deleted ones. The file is read again for each further 1,280,000. Memory:
-//! that of [`BoundedKeyMap`], and for each of at most 100,000 prefixes its name and about 200 bytes.
+//! Memory: up to 24 bytes for each key, including deleted ones, and for each of at most 100,000 prefixes its name and about 200 bytes.
 
 #[cfg(test)]
 mod tests;
 
 use super::bolt::{BoltFile, BoltRow, ReadWindow};
-use super::mvcc::{BoundedKeyMap, KeyStore, StoredKeyValue};
+use super::mvcc::{KeyMap, KeyStore, StoredKeyValue};
 use super::prefix::{KeyGrouping, MAX_PREFIXES, PrefixGroups, SHARED_ENTRY};
 use super::proto::read_fields;
 use super::read_ahead::{ReadGate, run_with_read_ahead};
@@ -61,15 +60,16 @@ pub struct StoreUsage {
 /// # Errors
 /// The file is corrupt, or it changed while it was read.
 pub fn measure_usage(image: &BoltFile, grouping: KeyGrouping) -> Result<StoreUsage> {
-    measure_usage_with(image, PrefixGroups::new(grouping), BoundedKeyMap::for_file(image))
+    measure_usage_with(image, PrefixGroups::new(grouping))
 }
 
 /// Information about the newest row of a key. It is packed, because there is one for each key.
 #[derive(Debug, Clone, Copy, Default)]
+#[repr(C, packed)]
 struct PackedRowInfo {
     size: u32,
     /// From the lowest bits on: whether the key exists, whether it has a lease, the number of its prefix, and the offset of its value.
-    packed: [u8; 8],
+    packed: u64,
 }
 
 const EXISTS_FLAG: u64 = 1;
@@ -82,20 +82,20 @@ impl PackedRowInfo {
     fn new(row: &BoltRow<'_>, marks: u64, group: usize) -> Self {
         let bytes = row.key.len() + row.value.len();
         let rest = (row.offset << PREFIX_BITS | group as u64) << FLAG_BITS | marks;
-        PackedRowInfo { size: u32::try_from(bytes).unwrap_or(u32::MAX), packed: rest.to_le_bytes() }
+        PackedRowInfo { size: u32::try_from(bytes).unwrap_or(u32::MAX), packed: rest }
     }
 
     fn has_flag(self, mark: u64) -> bool {
-        u64::from_le_bytes(self.packed) & mark != 0
+        self.packed & mark != 0
     }
 
     fn prefix_number(self) -> usize {
-        let number = u64::from_le_bytes(self.packed) >> FLAG_BITS & ((1 << PREFIX_BITS) - 1);
+        let number = self.packed >> FLAG_BITS & ((1 << PREFIX_BITS) - 1);
         usize::try_from(number).unwrap_or(SHARED_ENTRY)
     }
 
     fn value_location(self) -> ValueLocation {
-        ValueLocation { size: self.size, offset: u64::from_le_bytes(self.packed) >> (FLAG_BITS + PREFIX_BITS) }
+        ValueLocation { size: self.size, offset: self.packed >> (FLAG_BITS + PREFIX_BITS) }
     }
 }
 
@@ -108,20 +108,11 @@ struct PrefixTotals {
     largest: Option<ValueLocation>,
 }
 
-fn measure_usage_with(
-    image: &BoltFile,
-    mut groups: PrefixGroups<PrefixTotals>,
-    mut keys: BoundedKeyMap<PackedRowInfo>,
-) -> Result<StoreUsage> {
-    run_with_read_ahead(image, |gate| read_rows(image, Some(gate), &mut groups, &mut keys, true))?;
-    loop {
-        keys.iter_values().for_each(|row| count_key(row, &mut groups));
-        if !keys.select_next_partition() {
-            break;
-        }
-        read_rows(image, None, &mut groups, &mut keys, false)?;
-    }
-    // The table of keys is freed before the names are read.
+fn measure_usage_with(image: &BoltFile, mut groups: PrefixGroups<PrefixTotals>) -> Result<StoreUsage> {
+    let mut keys = KeyMap::for_file(image);
+    run_with_read_ahead(image, |gate| read_rows(image, gate, &mut groups, &mut keys))?;
+    keys.iter_values().for_each(|row| count_key(row, &mut groups));
+    // The keys are freed before the names are read.
     drop(keys);
     let mut names = KeyNameReader::new(image);
     let (prefixes, rest) = groups.into_entries();
@@ -134,13 +125,12 @@ fn measure_usage_with(
 
 fn read_rows(
     image: &BoltFile,
-    gate: Option<&ReadGate>,
+    gate: &ReadGate,
     groups: &mut PrefixGroups<PrefixTotals>,
-    keys: &mut BoundedKeyMap<PackedRowInfo>,
-    is_first: bool,
+    keys: &mut KeyMap<PackedRowInfo>,
 ) -> Result<()> {
     let mut store = KeyStore::open(image)?;
-    let mut rows = store.iter_rows(gate);
+    let mut rows = store.iter_rows(Some(gate));
     while let Some(row) = rows.next_row()? {
         let pair = row.parse_value()?;
         if pair.key.is_empty() || !groups.includes_key(pair.key) {
@@ -154,17 +144,13 @@ fn read_rows(
         } else {
             EXISTS_FLAG | LEASED_FLAG
         };
-        if is_first {
-            let group = groups.entry_number(pair.key);
-            if let Some(totals) = groups.entry_mut(group) {
-                totals.usage.rows += 1;
-                totals.usage.tombstones += u64::from(!lives);
-                totals.bytes += (row.row.key.len() + row.row.value.len()) as u64;
-            }
-            keys.insert(pair.key, PackedRowInfo::new(&row.row, marks, group));
-        } else {
-            keys.insert_with(pair.key, || PackedRowInfo::new(&row.row, marks, groups.entry_number(pair.key)));
+        let group = groups.entry_number(pair.key);
+        if let Some(totals) = groups.entry_mut(group) {
+            totals.usage.rows += 1;
+            totals.usage.tombstones += u64::from(!lives);
+            totals.bytes += (row.row.key.len() + row.row.value.len()) as u64;
         }
+        keys.set_value(pair.key, Some(PackedRowInfo::new(&row.row, marks, group)));
     }
     Ok(())
 }

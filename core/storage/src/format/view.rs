@@ -1,33 +1,43 @@
 //! The existing keys of a store at a revision, in the order of keys.
 //!
-//! A file stores rows in the order of revisions, so the keys have to be sorted in bounded memory. One walk through all
-//! rows keeps the smallest keys that fit, and the next walk continues after them. A store of a million keys takes about
-//! four walks. In reading order: the keys that one walk keeps (`SmallestKeys`), the pages of keys ([`KeyView`]), and
-//! the history of one key ([`read_key_history`]).
+//! A file stores rows in the order of revisions, so one walk through all rows sorts the keys with the locations of their values. In reading
+//! order: the pages of keys ([`KeyView`]), and the history of one key ([`read_key_history`]).
 //!
 //! The row that `--bump-revision` creates has an empty key, which no request to etcd can name. It is omitted.
 //!
-//! Memory: 24 MB for keys, 6 MB for keys that are being sorted, a page of 1 MB and one value.
+//! Memory: 26 MB for sorting, a page of 1 MB and one value. More keys are sorted in the temporary directory.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
-use super::bolt::{BoltFile, BoltRow, ReadWindow};
-use super::mvcc::{FingerprintSet, KeyStore, MvccRevision, RowKey, StoreRevisionRange, StoredKeyValue};
+use super::bolt::{BoltFile, BoltRow};
+use super::key_sorter::{KeySorter, SortedRecords};
+use super::mvcc::{KeyStore, MvccRevision, RowKey, StoreRevisionRange, StoredKeyValue};
+use super::proto::{MessageWriter, split_varint};
 use super::read_ahead::{ReadGate, run_with_read_ahead};
 use super::snapshot_stats::read_compactions;
 use super::storage_error::{Result, StorageError, StorageFileError};
 
-/// Memory for the keys of one walk.
-const WALK_BYTES: usize = 24 << 20;
+/// Memory for sorted keys.
+const SORT_BYTES: usize = 20 << 20;
 /// Memory for a page of keys and values, without its last value. Up to five pages are processed at once. Without values, their rows take
 /// twice as much.
 const PAGE_BYTES: usize = 1 << 20;
-/// Minimum number of keys that the first walk keeps, however small the limit is. Each further walk keeps four times as many. Otherwise,
-/// deleted keys could cause a walk each.
-const MIN_KEYS_PER_WALK: usize = 1 << 10;
+/// Approximate memory for a key in a page, without its name.
+const KEY_OVERHEAD: usize = 56;
+/// With a limit, the first walk keeps only twice as many keys, and these. If too many of them are deleted later, a second walk sorts the
+/// rest.
+const SPARE_KEYS: usize = 1 << 10;
+/// The largest distance between values that are read together.
+const MAX_VALUE_GAP: u64 = 2 << 10;
+/// Each read of an encrypted file decrypts at least this many bytes.
+const ENCRYPTED_CHUNK_BYTES: u64 = 64 << 10;
+/// Values that are read together begin in the same part of the file of this size.
+const VALUE_READ_BYTES: u64 = 256 << 10;
+
+type KeyPredicate<'p> = &'p (dyn Fn(&[u8]) -> bool + Sync);
 
 /// Range of keys to read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -71,21 +81,34 @@ pub struct StoredKey {
     pub lease: i64,
 }
 
+impl StoredKey {
+    /// Returns the content of its row. A value that was not requested is empty.
+    fn as_pair(&self) -> StoredKeyValue<'_> {
+        let StoredKey { version, created, modified, lease, .. } = *self;
+        StoredKeyValue {
+            key: &self.key,
+            value: self.value.as_deref().unwrap_or_default(),
+            version,
+            created,
+            modified,
+            lease,
+        }
+    }
+}
+
 /// The keys of a store at a revision, in pages.
 pub struct KeyView<'i> {
     image: &'i BoltFile,
     wanted: KeyQuery,
     /// Restricts the view to these keys.
-    key_filter: Option<&'i FingerprintSet>,
+    key_filter: Option<KeyPredicate<'i>>,
     budget: usize,
-    most: usize,
     left: u64,
     span: StoreRevisionRange,
     is_first: bool,
     /// First key of the next walk. `None` after the last key.
     next: Option<Vec<u8>>,
-    found: SortedKeysIter,
-    window: ReadWindow,
+    found: SortedRecords,
 }
 
 impl<'i> KeyView<'i> {
@@ -94,13 +117,13 @@ impl<'i> KeyView<'i> {
     /// # Errors
     /// The revision was compacted, or a page or a record is corrupt.
     pub fn new(image: &'i BoltFile, wanted: KeyQuery) -> Result<Self> {
-        Self::with_filter(image, wanted, None, WALK_BYTES)
+        Self::with_filter(image, wanted, None, SORT_BYTES)
     }
 
     pub(super) fn with_filter(
         image: &'i BoltFile,
         wanted: KeyQuery,
-        only: Option<&'i FingerprintSet>,
+        only: Option<KeyPredicate<'i>>,
         budget: usize,
     ) -> Result<Self> {
         let span = read_compactions(image)?;
@@ -109,10 +132,9 @@ impl<'i> KeyView<'i> {
             span.check_not_compacted(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
         }
         let left = wanted.limit.unwrap_or(u64::MAX);
-        let most = usize::try_from(left).unwrap_or(usize::MAX).max(MIN_KEYS_PER_WALK);
         let next = Some(wanted.start.clone());
-        let (found, window) = (SortedKeysIter::default(), ReadWindow::default());
-        Ok(KeyView { image, wanted, key_filter: only, budget, most, left, span, is_first: true, next, found, window })
+        let found = SortedRecords::default();
+        Ok(KeyView { image, wanted, key_filter: only, budget, left, span, is_first: true, next, found })
     }
 
     /// Returns the revisions of the store, after the first page was read. If the store has rows above the requested revision, the newest
@@ -132,9 +154,11 @@ impl<'i> KeyView<'i> {
         }
         let (mut page, mut bytes) = (Vec::new(), 0_usize);
         while self.left > 0 && bytes < PAGE_BYTES {
-            let Some((newest, item)) = self.found.next_key() else { break };
-            let value = if self.wanted.keys_only { 0 } else { newest.length as usize };
-            bytes = bytes.saturating_add(key_memory(&item.key)).saturating_add(value);
+            let Some((key, data)) = self.found.peek_record() else { break };
+            let (newest, item) = decode_record(key, data);
+            self.found.advance().map_err(|source| self.explain_spill(source))?;
+            let value = if self.wanted.keys_only { 0 } else { newest.length };
+            bytes = bytes.saturating_add(item.key.len() + KEY_OVERHEAD).saturating_add(value);
             self.left -= 1;
             page.push((newest, item));
         }
@@ -151,9 +175,9 @@ impl<'i> KeyView<'i> {
     /// # Errors
     /// As for [`KeyView::next_page`].
     pub fn has_more(&mut self) -> Result<bool> {
-        while !self.found.has_more() {
+        while self.found.peek_record().is_none() {
             let Some(from) = self.next.take() else { return Ok(false) };
-            self.collect_keys(from)?;
+            self.collect_keys(&from)?;
         }
         Ok(true)
     }
@@ -172,35 +196,35 @@ impl<'i> KeyView<'i> {
         })
     }
 
-    /// Walks through all rows up to the revision, and keeps the smallest keys, beginning with `from`.
-    fn collect_keys(&mut self, from: Vec<u8>) -> Result<()> {
-        let mut smallest = SmallestKeys::new(from, self.wanted.end.clone(), self.most, self.budget);
-        if self.is_first {
-            let (image, mut span) = (self.image, self.span);
-            // A caller with a filter has already read the file.
-            if self.key_filter.is_some() {
-                self.read_rows(None, &mut smallest, &mut span)?;
-            } else {
-                run_with_read_ahead(image, |gate| self.read_rows(Some(gate), &mut smallest, &mut span))?;
-            }
-            if let Some(asked) = self.wanted.revision {
-                span.check_not_future(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
-            }
-            (self.is_first, self.span) = (false, span);
+    /// Walks through all rows up to the revision, and sorts the keys, beginning with `from`.
+    fn collect_keys(&mut self, from: &[u8]) -> Result<()> {
+        let limit = if self.is_first { usize::try_from(self.left).unwrap_or(usize::MAX) } else { usize::MAX };
+        let mut sorter =
+            KeySorter::new(std::env::temp_dir(), self.budget, limit.saturating_mul(2).saturating_add(SPARE_KEYS));
+        let image = self.image;
+        // A caller with a filter has already read the file.
+        let span = if self.is_first && self.key_filter.is_none() {
+            run_with_read_ahead(image, |gate| self.read_rows(Some(gate), from, &mut sorter))?
         } else {
-            self.read_rows(None, &mut smallest, &mut StoreRevisionRange::default())?;
+            self.read_rows(None, from, &mut sorter)?
+        };
+        if let Some(asked) = self.wanted.revision {
+            span.check_not_future(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
         }
-        self.most = self.most.saturating_mul(4);
-        (self.found, self.next) = smallest.finish();
+        (self.is_first, self.span) = (false, span);
+        (self.found, self.next) = sorter.finish().map_err(|source| self.explain_spill(source))?;
         Ok(())
     }
 
-    fn read_rows(
-        &self,
-        gate: Option<&ReadGate>,
-        smallest: &mut SmallestKeys,
-        span: &mut StoreRevisionRange,
-    ) -> Result<()> {
+    fn explain_spill(&self, source: std::io::Error) -> StorageError {
+        StorageError::new(
+            self.image.file_location(),
+            StorageFileError::Spill { directory: std::env::temp_dir(), source },
+        )
+    }
+
+    fn read_rows(&self, gate: Option<&ReadGate>, from: &[u8], sorter: &mut KeySorter) -> Result<StoreRevisionRange> {
+        let (mut span, mut data) = (self.span, Vec::new());
         let upto = self.wanted.revision.unwrap_or(i64::MAX);
         let mut store = KeyStore::open(self.image)?;
         let mut rows = store.iter_rows(gate);
@@ -210,35 +234,53 @@ impl<'i> KeyView<'i> {
                 break;
             }
             let pair = row.parse_value()?;
-            let is_wanted = self.key_filter.is_none_or(|only| only.contains(pair.key));
-            if pair.key.is_empty() || !is_wanted || !smallest.is_in_range(pair.key) {
+            let is_in_range = self.wanted.end.as_deref().is_none_or(|end| pair.key < end) && pair.key >= from;
+            let is_wanted =
+                is_in_range && sorter.accepts_key(pair.key) && self.key_filter.is_none_or(|only| only(pair.key));
+            if pair.key.is_empty() || !is_wanted {
                 continue;
             }
             row.check_value()?;
-            if row.change.is_tombstone {
-                smallest.remove(pair.key);
-            } else {
-                smallest.insert(pair.key, NewestRow::new(&row.row, &pair));
+            data.clear();
+            if !row.change.is_tombstone {
+                encode_record(&row.row, &pair, &mut data);
+                // Sorting a small value costs less than decrypting its chunk again, but is no reason to need a temporary file.
+                let is_small = (pair.value.len() as u64) < ENCRYPTED_CHUNK_BYTES / 4;
+                if self.image.is_encrypted() && is_small && sorter.has_spilled() && !self.wanted.keys_only {
+                    data.extend_from_slice(pair.value);
+                }
             }
+            sorter.add_record(pair.key, &data).map_err(|source| self.explain_spill(source))?;
         }
-        Ok(())
+        Ok(span)
     }
 
-    /// Reads the values of a page, in the order of their offsets.
-    fn read_values(&mut self, page: &mut [(NewestRow, StoredKey)]) -> Result<()> {
-        let mut page: Vec<_> = page.iter_mut().collect();
+    /// Reads the missing values of a page, in the order of their offsets.
+    fn read_values(&self, page: &mut [(NewestRow, StoredKey)]) -> Result<()> {
+        let mut page: Vec<_> = page.iter_mut().filter(|(_, item)| item.value.is_none()).collect();
         page.sort_unstable_by_key(|(newest, _)| newest.offset);
-        for (newest, item) in page {
-            let location = || self.image.file_location().at_offset(newest.offset);
+        let gap = if self.image.is_encrypted() { ENCRYPTED_CHUNK_BYTES } else { MAX_VALUE_GAP };
+        let is_near = |one: NewestRow, next: NewestRow| {
+            next.offset <= one.offset + one.length as u64 + gap
+                && one.offset / VALUE_READ_BYTES == next.offset / VALUE_READ_BYTES
+        };
+        let fail_at = |offset, cause| Err(StorageError::new(self.image.file_location().at_offset(offset), cause));
+        let mut bytes = Vec::new();
+        for group in page.chunk_by_mut(|one, next| is_near(one.0, next.0)) {
+            let start = group.first().map_or(0, |(first, _)| first.offset);
             if self.image.read_control().is_stopped() {
-                return Err(StorageError::new(location(), StorageFileError::Stopped));
+                return fail_at(start, StorageFileError::Stopped);
             }
-            let range = self.window.load_range(self.image, None, newest.offset, u64::from(newest.length))?;
-            let pair = StoredKeyValue::parse(self.window.loaded_bytes().get(range).unwrap_or_default());
-            // The first read has found a valid row of this key here.
-            match pair {
-                Ok(pair) if pair.key == item.key && newest.matches(&pair) => item.value = Some(pair.value.to_vec()),
-                _ => return Err(StorageError::new(location(), StorageFileError::Changed)),
+            bytes.resize(group.iter().map(|(newest, _)| newest.range_from(start).end).max().unwrap_or(0), 0);
+            self.image.read_at(&mut bytes, start)?;
+            for (newest, item) in group {
+                // The first read has found a valid row of this key here.
+                match StoredKeyValue::parse(bytes.get(newest.range_from(start)).unwrap_or_default()) {
+                    Ok(pair) if pair == StoredKeyValue { value: pair.value, ..item.as_pair() } => {
+                        item.value = Some(pair.value.to_vec())
+                    }
+                    _ => return fail_at(newest.offset, StorageFileError::Changed),
+                }
             }
         }
         Ok(())
@@ -264,248 +306,39 @@ pub fn read_keys(
     Ok((view.revision_range(), view.has_more()?))
 }
 
-// The smallest keys of a range that fit into a given amount of memory.
-//
-// Keys are collected, and merged into the sorted ones in batches. To look up each key separately would take several times as long, because
-// nearly every comparison would wait for memory.
-
-/// Size limit of a batch, which otherwise takes an eighth of the budget.
-const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Size limit of a run of sorted keys, which otherwise takes a 64th of the budget.
-const MAX_RUN_BYTES: usize = 256 << 10;
-/// Offset that marks a tombstone.
-const TOMBSTONE_OFFSET: u64 = 0;
-
-/// Returns the memory that a key takes.
-fn key_memory(key: &[u8]) -> usize {
-    key.len().saturating_add(size_of::<KeyEntry>())
-}
-
-/// The newest row of a key: the location of its value, and its metadata.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct NewestRow {
-    pub(super) offset: u64,
-    pub(super) length: u32,
-    pub(super) version: i64,
-    pub(super) created: i64,
-    pub(super) modified: i64,
-    pub(super) lease: i64,
+/// The location of the newest row of a key in the file.
+#[derive(Debug, Clone, Copy)]
+struct NewestRow {
+    offset: u64,
+    length: usize,
 }
 
 impl NewestRow {
-    pub(super) fn new(row: &BoltRow<'_>, pair: &StoredKeyValue<'_>) -> Self {
-        let StoredKeyValue { version, created, modified, lease, .. } = *pair;
-        let length = u32::try_from(row.value.len()).unwrap_or(u32::MAX);
-        NewestRow { offset: row.offset, length, version, created, modified, lease }
-    }
-
-    /// Returns the key with its metadata, still without a value.
-    fn to_stored_key(self, key: &[u8]) -> StoredKey {
-        let NewestRow { version, created, modified, lease, .. } = self;
-        StoredKey { key: key.to_vec(), value: None, version, created, modified, lease }
-    }
-
-    /// Returns whether a value has the same metadata.
-    pub(super) fn matches(&self, pair: &StoredKeyValue<'_>) -> bool {
-        let other = (pair.version, pair.created, pair.modified, pair.lease);
-        (self.version, self.created, self.modified, self.lease) == other
+    /// Returns its range in the bytes that were read from an earlier offset on.
+    fn range_from(self, start: u64) -> std::ops::Range<usize> {
+        let at = usize::try_from(self.offset - start).unwrap_or(0);
+        at..at + self.length
     }
 }
 
-/// A key in a run: the location of its name, and its newest row.
-#[derive(Debug, Clone, Copy)]
-struct KeyEntry {
-    start: u32,
-    length: u32,
-    newest: NewestRow,
+/// Encodes the location and the metadata of a put for sorting. The value may follow.
+fn encode_record(row: &BoltRow<'_>, pair: &StoredKeyValue<'_>, data: &mut Vec<u8>) {
+    let metadata = [pair.version, pair.created, pair.modified, pair.lease].map(i64::cast_unsigned);
+    let mut writer = MessageWriter::after_fields(std::mem::take(data));
+    [row.offset, row.value.len() as u64].into_iter().chain(metadata).for_each(|number| writer.push_varint(number));
+    *data = writer.into_bytes();
 }
 
-/// A run of keys with their names.
-#[derive(Debug, Default)]
-struct SortedRun {
-    names: Vec<u8>,
-    entries: Vec<KeyEntry>,
-}
-
-impl SortedRun {
-    fn size_in_bytes(&self) -> usize {
-        self.names.len() + self.entries.len() * size_of::<KeyEntry>()
-    }
-
-    fn push(&mut self, key: &[u8], newest: NewestRow) {
-        let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-        self.entries.push(KeyEntry { start: number(self.names.len()), length: number(key.len()), newest });
-        self.names.extend_from_slice(key);
-    }
-
-    /// Sorts the keys. The last entry of each key replaces the others.
-    fn sort(&mut self) {
-        let SortedRun { names, entries } = self;
-        entries.sort_unstable_by(|one, other| {
-            one.name_in(names).cmp(other.name_in(names)).then(one.start.cmp(&other.start))
-        });
-        entries.dedup_by(|later, earlier| {
-            let is_same = later.name_in(names) == earlier.name_in(names);
-            if is_same {
-                *earlier = *later;
-            }
-            is_same
-        });
-    }
-}
-
-impl KeyEntry {
-    fn name_in<'n>(&self, names: &'n [u8]) -> &'n [u8] {
-        let start = self.start as usize;
-        names.get(start..start.saturating_add(self.length as usize)).unwrap_or_default()
-    }
-}
-
-/// The smallest keys of a range.
-struct SmallestKeys {
-    /// Keys that were not merged into the sorted ones yet.
-    batch: SortedRun,
-    sorted: SortedKeys,
-    from: Vec<u8>,
-    end: Option<Vec<u8>>,
-    /// True if the memory limit determined the end, so that more keys can follow.
-    is_truncated: bool,
-    most: usize,
-    budget: usize,
-}
-
-impl SmallestKeys {
-    pub(super) fn new(from: Vec<u8>, end: Option<Vec<u8>>, most: usize, budget: usize) -> Self {
-        let (batch, sorted) = (SortedRun::default(), SortedKeys::default());
-        SmallestKeys { batch, sorted, from, end, is_truncated: false, most, budget }
-    }
-
-    fn is_in_range(&self, key: &[u8]) -> bool {
-        self.end.as_deref().is_none_or(|end| key < end) && key >= self.from.as_slice()
-    }
-
-    /// Sets the newest row of a key.
-    pub(super) fn insert(&mut self, key: &[u8], newest: NewestRow) {
-        self.batch.push(key, newest);
-        if self.batch.size_in_bytes() > MAX_BATCH_BYTES.min(self.budget / 8) {
-            self.merge_batch();
-        }
-    }
-
-    /// Marks a key as deleted.
-    pub(super) fn remove(&mut self, key: &[u8]) {
-        self.insert(key, NewestRow { offset: TOMBSTONE_OFFSET, ..NewestRow::default() });
-    }
-
-    /// Merges the batch into the sorted keys, as far as there is room. The next walk reads the remaining keys.
-    fn merge_batch(&mut self) {
-        let mut batch = std::mem::take(&mut self.batch);
-        batch.sort();
-        let before = std::mem::take(&mut self.sorted);
-        self.merge_sorted(&batch, before);
-        batch.names.clear();
-        batch.entries.clear();
-        self.batch = batch;
-    }
-
-    fn merge_sorted(&mut self, batch: &SortedRun, before: SortedKeys) {
-        let mut fresh = batch.entries.iter().map(|entry| (entry.name_in(&batch.names), entry.newest)).peekable();
-        // Each run is freed as soon as its keys are in the new ones.
-        for run in before.runs.into_iter().chain([before.last]) {
-            for entry in &run.entries {
-                let name = entry.name_in(&run.names);
-                while let Some((name, newest)) = fresh.next_if(|(fresh, _)| *fresh < name) {
-                    if !self.append(name, newest) {
-                        return;
-                    }
-                }
-                let is_replaced = fresh.peek().is_some_and(|(fresh, _)| *fresh == name);
-                if !is_replaced && !self.append(name, entry.newest) {
-                    return;
-                }
-            }
-        }
-        for (name, newest) in fresh {
-            if !self.append(name, newest) {
-                return;
-            }
-        }
-    }
-
-    /// Appends a key to the sorted ones. Returns `false` if there is no room. At least one key is kept, so that each walk makes progress.
-    fn append(&mut self, name: &[u8], newest: NewestRow) -> bool {
-        if newest.offset == TOMBSTONE_OFFSET {
-            return true;
-        }
-        let SortedKeys { bytes, count, .. } = self.sorted;
-        if count > 0 && (count >= self.most || bytes.saturating_add(key_memory(name)) > self.budget) {
-            (self.end, self.is_truncated) = (Some(name.to_vec()), true);
-            return false;
-        }
-        self.sorted.push(name, newest, MAX_RUN_BYTES.min(self.budget / 64));
-        true
-    }
-
-    /// Returns the keys in order, and the first key of the next walk.
-    pub(super) fn finish(mut self) -> (SortedKeysIter, Option<Vec<u8>>) {
-        self.merge_batch();
-        let SortedKeys { mut runs, last, .. } = self.sorted;
-        runs.push(last);
-        let found = SortedKeysIter { runs: runs.into_iter(), run: SortedRun::default(), next: 0 };
-        (found, self.end.filter(|_| self.is_truncated))
-    }
-}
-
-/// Sorted keys, in runs that are freed one by one.
-#[derive(Debug, Default)]
-struct SortedKeys {
-    runs: Vec<SortedRun>,
-    last: SortedRun,
-    bytes: usize,
-    count: usize,
-}
-
-impl SortedKeys {
-    fn push(&mut self, name: &[u8], newest: NewestRow, most: usize) {
-        if self.last.size_in_bytes() > most {
-            let mut run = std::mem::take(&mut self.last);
-            run.names.shrink_to_fit();
-            run.entries.shrink_to_fit();
-            self.runs.push(run);
-        }
-        self.last.push(name, newest);
-        self.bytes = self.bytes.saturating_add(key_memory(name));
-        self.count += 1;
-    }
-}
-
-/// Iterator over the sorted keys.
-#[derive(Debug, Default)]
-pub(super) struct SortedKeysIter {
-    runs: std::vec::IntoIter<SortedRun>,
-    run: SortedRun,
-    next: usize,
-}
-
-impl SortedKeysIter {
-    /// Returns whether another key follows.
-    pub(super) fn has_more(&mut self) -> bool {
-        while self.next >= self.run.entries.len() {
-            let Some(run) = self.runs.next() else { return false };
-            (self.run, self.next) = (run, 0);
-        }
-        true
-    }
-
-    /// Returns the next key, with the location of its value.
-    pub(super) fn next_key(&mut self) -> Option<(NewestRow, StoredKey)> {
-        if !self.has_more() {
-            return None;
-        }
-        let entry = self.run.entries.get(self.next)?;
-        self.next += 1;
-        Some((entry.newest, entry.newest.to_stored_key(entry.name_in(&self.run.names))))
-    }
+fn decode_record(key: &[u8], mut data: &[u8]) -> (NewestRow, StoredKey) {
+    let [offset, length, metadata @ ..] = [(); 6].map(|()| {
+        let (number, rest) = split_varint(data).unwrap_or_default();
+        data = rest;
+        number
+    });
+    let [version, created, modified, lease] = metadata.map(u64::cast_signed);
+    let value = (!data.is_empty()).then(|| data.to_vec());
+    let newest = NewestRow { offset, length: usize::try_from(length).unwrap_or(0) };
+    (newest, StoredKey { key: key.to_vec(), value, version, created, modified, lease })
 }
 
 /// Reads the file once, and returns what `select` makes of the existing keys at a revision, or at the newest. Memory: the results.

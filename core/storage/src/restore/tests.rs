@@ -125,7 +125,7 @@ fn bump_counts_from_the_revision_of_the_store() {
         let checked = check_database(&restored.db);
         assert_eq!(checked.span.last, Some(MvccRevision { main: keys + 1005, sub: 0 }));
         assert_eq!(
-            (checked.span.compacted_revision(), checked.stats.unwrap().changes),
+            (checked.span.compacted_revision(), checked.stats.changes),
             (Some(keys + 1005), keys.cast_unsigned() + 1)
         );
     }

@@ -180,7 +180,7 @@ impl ModelHost {
         let planned = BackupMetadata::for_planned_backup(cluster_id, chrono::DateTime::from_timestamp_nanos(now.0));
         let origin = BackupMetadata { member, started: Some(now), is_base: chain.is_some(), ..planned };
         let finder = HistoryFinder { catalog: &catalog, live: &live, recorded };
-        let snapshot = CheckedSnapshot::check(&ctx, &path, origin, &finder).await?;
+        let snapshot = CheckedSnapshot::check(&ctx, &path, None, origin, &finder).await?;
         let backup = target.add_snapshot(&ctx, &snapshot).await?;
         let (name, revision) = (backup.path.file_name().unwrap().display(), backup.metadata.revision);
         self.journal.add_line(format!("  saved {name} at revision {revision} in history {}", backup.history_id()));

@@ -141,10 +141,10 @@ async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<Ba
         verified: is_valid,
         verdict: Some(if is_valid { BackupCheckVerdict::Valid } else { BackupCheckVerdict::Corrupt }),
         error: (!is_valid).then(|| "it is corrupt; run `snapshot verify` for details".to_owned()),
-        total_keys: checked.stats.as_ref().and_then(|stats| stats.keys.try_into().ok()),
+        total_keys: checked.stats.keys.try_into().ok(),
         raft_index: applied.consistent_index.and_then(|index| index.try_into().ok()),
         version: Some(escape_word(applied.detect_storage_version())),
-        hash: checked.stats.as_ref().map(|stats| stats.hash),
+        hash: Some(checked.stats.hash),
         sha256: Some(checked.file_sha256),
         ..unread
     })

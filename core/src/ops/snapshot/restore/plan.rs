@@ -339,8 +339,10 @@ impl PlannedRestore {
         let (old, unreachable_error) = observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
-        let stats = checked.stats.as_ref().filter(|_| checked.is_valid() || args.skip_hash_check);
-        let sha256 = stats.ok_or_else(|| RestoreRefusal::SnapshotCorrupt { path: args.file.clone() })?.sha256.clone();
+        if !checked.is_valid() && !args.skip_hash_check {
+            return Err(RestoreRefusal::SnapshotCorrupt { path: args.file.clone() }.into());
+        }
+        let sha256 = checked.stats.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot = checked.span.newest_revision();
         let backup = find_backup(ctx, &args.file).await;
@@ -377,7 +379,7 @@ impl PlannedRestore {
 
     /// Returns the size of the database in bytes.
     pub(super) fn size(&self) -> u64 {
-        self.checked.stats.as_ref().map_or(0, |stats| stats.size)
+        self.checked.stats.size
     }
 
     /// Creates the data directories of all members in a staging directory, which is renamed when all of them are

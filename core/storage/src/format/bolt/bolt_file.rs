@@ -242,6 +242,24 @@ impl BoltFile {
         self.sequential_file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_corrupt())
     }
 
+    pub(in crate::format) fn is_encrypted(&self) -> bool {
+        self.file.decrypted.is_some()
+    }
+
+    /// Fills the buffer only if that needs no access to the disk, and returns whether it did.
+    #[cfg(target_os = "linux")]
+    pub(super) fn read_if_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
+        let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        !self.is_encrypted()
+            && rustix::io::preadv2(&self.file.file, &mut [std::io::IoSliceMut::new(buffer)], offset, flags)
+                == Ok(length)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn read_if_cached(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
     /// Opens the file again for a reader that needs its own position. It returns none if the file is encrypted.
     pub(in crate::format) fn reopen_file(&self) -> Result<Option<File>> {
         self.file.decrypted.is_none().then(|| reopen_file(&self.source, &self.file_stamp)).transpose()
@@ -264,6 +282,10 @@ impl BoltFile {
         self.is_hash_verified.store(true, Ordering::Relaxed);
     }
 
+    pub(in crate::format) fn is_hash_verified(&self) -> bool {
+        self.is_hash_verified.load(Ordering::Relaxed)
+    }
+
     /// Checks that the file has not changed since it was opened.
     ///
     /// # Errors
@@ -284,7 +306,7 @@ impl BoltFile {
     /// # Errors
     /// The file has changed.
     pub(in crate::format) fn check_unchanged_content(&self) -> Result<()> {
-        if self.is_hash_verified.load(Ordering::Relaxed) { Ok(()) } else { self.check_unchanged() }
+        if self.is_hash_verified() { Ok(()) } else { self.check_unchanged() }
     }
 }
 

@@ -571,9 +571,6 @@ impl ReadWindow {
             if follows { (self.read_ahead * 2).clamp(needed, MAX_READ_AHEAD.max(needed)) } else { needed };
         let rest = usize::try_from(image.active_meta().data_length().saturating_sub(offset)).unwrap_or(usize::MAX);
         let size = self.read_ahead.min(rest).max(needed);
-        if let Some(gate) = gate {
-            gate.wait_until_read(offset.saturating_add(size as u64));
-        }
         // Memory for a large page is freed when the next one is smaller.
         if size <= MAX_READ_AHEAD && self.bytes.len() > MAX_READ_AHEAD {
             self.bytes = Vec::new();
@@ -582,7 +579,16 @@ impl ReadWindow {
             self.bytes.resize(size, 0);
         }
         self.length = 0;
-        image.read_at(self.bytes.get_mut(..size).unwrap_or_default(), offset)?;
+        let (buffer, end) = (self.bytes.get_mut(..size).unwrap_or_default(), offset.saturating_add(size as u64));
+        match gate.filter(|gate| !gate.has_read(end)) {
+            // Otherwise one page near the end of the file would delay the whole walk until the SHA-256 is done.
+            Some(_) if image.read_if_cached(buffer, offset) => {}
+            Some(gate) => {
+                gate.wait_until_read(end);
+                image.read_at(buffer, offset)?;
+            }
+            None => image.read_at(buffer, offset)?,
+        }
         (self.start, self.length) = (offset, size);
         Ok(0..needed)
     }

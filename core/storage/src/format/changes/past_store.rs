@@ -1,7 +1,7 @@
 //! The store at a past revision: the rows of a base snapshot, and then one row for each event. Event *i* of revision
 //! *R* is the row (*R*, *i*).
 //!
-//! Memory: that of a [`BoundedKeyMap`], a bit for each row if the result is compacted, and about 60 bytes for each lease.
+//! Memory: up to 24 bytes for each key, a bit for each row if the result is compacted, and about 60 bytes for each lease.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::file::to_hex;
 use crate::format::bolt::{BoltFile, BoltWriter, BucketRows, DatabaseRewriter, PageSet, TreeWalk};
 use crate::format::hashkv::{FileHashKv, RetainedRows, RowTaker, hash_rows};
-use crate::format::mvcc::{BoundedKeyMap, KEY_BUCKET, MvccRevision, RowError, RowKey, StoredKeyValue, for_each_row};
+use crate::format::mvcc::{KEY_BUCKET, KeyMap, MvccRevision, RowError, RowKey, StoredKeyValue, for_each_row};
 use crate::format::proto::MessageWriter;
 use crate::format::read_ahead::run_with_read_ahead;
 use crate::format::schema::LeaseRecord;
@@ -145,13 +145,7 @@ impl PastStore<'_> {
             written?;
             reached
         })?;
-        while leases.finish_pass() {
-            let take: RowTaker<'_> = &mut |_, _, change, pair| {
-                leases.add_row(change, &pair);
-                true
-            };
-            self.walk_rows(take, &mut |_| ())?;
-        }
+        leases.mark_leases_with_keys();
         leases.apply_lookups(&lookups, reached.revision);
         let mut snapshot = reached;
         database.write_bucket(LeaseRecord::BUCKET, |push| leases.write_rows(push, &mut snapshot))?;
@@ -181,8 +175,8 @@ impl PastStore<'_> {
         if at <= read_applied_state(self.base)?.compacted_range().compacted_revision().unwrap_or(1) {
             return Ok(None);
         }
-        let keys = BoundedKeyMap::for_file(self.base);
-        RetainedRows::find_newest_rows(&mut |take| self.walk_rows(take, &mut |_| ()).map(drop), at, at, keys).map(Some)
+        RetainedRows::find_newest_rows(self.base, &mut |take| self.walk_rows(take, &mut |_| ()).map(drop), at, at)
+            .map(Some)
     }
 
     fn find_last_revision(&self) -> Result<i64> {
@@ -372,7 +366,7 @@ struct PastLeases {
     /// Ordered as in the database.
     leases: BTreeMap<u64, PastLease>,
     /// The lease of each key that has one.
-    keys: BoundedKeyMap<i64>,
+    keys: KeyMap<i64>,
     base_revision: i64,
     is_after_base: bool,
 }
@@ -386,7 +380,7 @@ impl PastLeases {
             leases.insert(id.0, PastLease { ttl, remaining, since: Some(0), ..PastLease::default() });
             Ok(())
         })?;
-        Ok(PastLeases { leases, keys: BoundedKeyMap::for_some_keys(base), base_revision, is_after_base: false })
+        Ok(PastLeases { leases, keys: KeyMap::for_file(base), base_revision, is_after_base: false })
     }
 
     fn add_row(&mut self, change: RowKey, pair: &StoredKeyValue<'_>) {
@@ -396,21 +390,18 @@ impl PastLeases {
             }
         }
         if pair.lease == 0 {
-            return self.keys.remove(pair.key);
+            return self.keys.set_value(pair.key, None);
         }
-        self.keys.insert(pair.key, pair.lease);
+        self.keys.set_value(pair.key, Some(pair.lease));
         if self.is_after_base {
             self.leases.entry(pair.lease.cast_unsigned()).and_modify(|lease| lease.had_keys = true);
         }
     }
 
-    /// Marks the leases that have keys. Returns `true` if the rows are needed again, for more keys.
-    fn finish_pass(&mut self) -> bool {
-        for id in self.keys.iter_values() {
+    fn mark_leases_with_keys(&mut self) {
+        for id in std::mem::take(&mut self.keys).into_sorted_values() {
             self.leases.entry(id.cast_unsigned()).or_default().has_keys = true;
         }
-        self.is_after_base = false;
-        self.keys.select_next_partition()
     }
 
     fn apply_lookups(&mut self, lookups: &[LeaseLookup], limit: i64) {

@@ -103,7 +103,7 @@ fn base_snapshot_and_events_give_the_rows_and_hashes_of_the_model() {
         let (by_number, image) = chain.extract(PastLimit::Revision(revision), PastCompaction::Keep).unwrap();
         assert_eq!(list_rows(&image), list_rows(&live), "{revision}");
         let checked = check_file(&image).unwrap();
-        assert!(checked.is_valid() && checked.stats.unwrap().sha256 == by_number.sha256);
+        assert!(checked.is_valid() && checked.stats.sha256 == by_number.sha256);
         assert_eq!((by_number.revision, by_number.time), (revision, Some(UtcTimestamp(10 * revision))));
         for time in [10 * revision, 10 * revision + 9] {
             assert_eq!(chain.extract(PastLimit::Time(UtcTimestamp(time)), PastCompaction::Keep).unwrap().0, by_number);

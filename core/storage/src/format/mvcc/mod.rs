@@ -1,10 +1,9 @@
 //! Rows of the bucket `key`. Each change of a key is a row, in the order of revisions.
 //!
 //! In reading order: one row ([`RowKey`]), all rows ([`for_each_row`]), the range of revisions
-//! ([`StoreRevisionRange`]), data about each key in bounded memory ([`BoundedKeyMap`]), and the number of existing keys
-//! ([`ExistingKeyCounter`]).
+//! ([`StoreRevisionRange`]), and data about each key (`KeyMap`).
 
-mod bounded_key_map;
+mod key_map;
 
 use super::bolt::{BoltBucket, BoltFile, BoltRow, PageSet, TreeWalk};
 use super::check::check_no_missing_keys;
@@ -14,7 +13,7 @@ use super::snapshot_stats::read_compactions;
 use super::storage_error::{Result, SALVAGE_HELP, StorageError};
 use crate::error::ErrorInfo;
 
-pub use bounded_key_map::{BoundedKeyMap, FingerprintSet};
+pub(super) use key_map::KeyMap;
 
 /// Name of the bucket.
 pub const KEY_BUCKET: &[u8] = b"key";
@@ -455,52 +454,6 @@ impl RevisionGaps {
         let RevisionGaps { above, last, missing } = self;
         let cause = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
         if missing > 0 { Err(StorageError::new(image.file_location(), cause())) } else { Ok(()) }
-    }
-}
-
-// Number of existing keys: those whose newest row is not a tombstone. etcdutl reports it as the number of keys since 3.6.
-
-/// Counts existing keys while rows are read.
-#[derive(Debug)]
-pub(crate) struct ExistingKeyCounter {
-    keys: BoundedKeyMap<()>,
-}
-
-impl ExistingKeyCounter {
-    /// Creates a counter for the keys of a file.
-    pub(crate) fn new(image: &BoltFile) -> Self {
-        ExistingKeyCounter { keys: BoundedKeyMap::for_file(image) }
-    }
-
-    #[cfg(test)]
-    pub(in crate::format) fn with_map(keys: BoundedKeyMap<()>) -> Self {
-        ExistingKeyCounter { keys }
-    }
-
-    /// Adds a row: the key, and whether the row is a tombstone.
-    pub(crate) fn add_row(&mut self, key: &[u8], is_tombstone: bool) {
-        if is_tombstone {
-            self.keys.remove(key);
-        } else {
-            self.keys.insert(key, ());
-        }
-    }
-
-    /// Returns the number of existing keys after all rows were read. The file is read again for each further two million keys, which bounds
-    /// the memory.
-    ///
-    /// # Errors
-    /// A page or a row is corrupt. A caller that has read all rows before has already met that error.
-    pub(crate) fn finish(mut self, image: &BoltFile) -> Result<u64> {
-        let mut count = self.keys.count_keys();
-        while self.keys.select_next_partition() {
-            for_each_row(image, None, |_, change, pair| {
-                self.add_row(pair.key, change.is_tombstone);
-                true
-            })?;
-            count += self.keys.count_keys();
-        }
-        Ok(count)
     }
 }
 

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use super::bolt::fixture::{self, FixtureRows, PAGE};
 use super::bolt::{BoltBucket, BoltError, BoltFile, BucketRoot, MetaPageError, PageSet, TreeWalk};
 use super::check::{CorruptionSeverity, FileCheckReport, check_file};
-use super::mvcc::ExistingKeyCounter;
-use super::mvcc::{BoundedKeyMap, RowError, StoredKeyValue, for_each_row};
+use super::mvcc::{RowError, StoredKeyValue, for_each_row};
 use super::read_ahead::ReadControl;
 use super::schema::RecordError;
 use super::snapshot_stats::read_snapshot_stats;
@@ -95,21 +94,6 @@ fn stats_cover_all_rows() {
 }
 
 #[test]
-fn keys_are_counted_in_partitions_if_there_are_many() {
-    let file = write_temp_database(&sample_snapshot());
-    let image = BoltFile::open(&file.path).unwrap();
-    for room in [64, 256, 1 << 20] {
-        let mut live = ExistingKeyCounter::with_map(BoundedKeyMap::with_room(0, room));
-        for_each_row(&image, None, |_, change, pair| {
-            live.add_row(pair.key, change.is_tombstone);
-            true
-        })
-        .unwrap();
-        assert_eq!(live.finish(&image).unwrap(), 48, "{room}");
-    }
-}
-
-#[test]
 fn valid_snapshot_has_no_findings_and_database_copy_has_one() {
     let valid = check_bytes(&sample_snapshot()).unwrap();
     assert_eq!((valid.is_valid(), list_findings(&valid)), (true, String::new()));
@@ -118,7 +102,7 @@ fn valid_snapshot_has_no_findings_and_database_copy_has_one() {
     let mut copied = fixture::database_file(&sample_buckets());
     copied.extend(vec![0; 4 * PAGE]);
     let copied = check_bytes(&copied).unwrap();
-    assert!(copied.is_valid() && copied.stats.is_some());
+    assert!(copied.is_valid() && copied.stats.keys == valid.stats.keys);
     assert_eq!(list_findings(&copied), "Warning sha256_missing (None, None, None, None)\n");
 }
 
@@ -222,7 +206,7 @@ fn missing_revisions_are_reported() {
     buckets[1].1.drain(20..50);
     let copied = fixture::database_file(&buckets);
     let sent = check_bytes(&fixture::with_hash(copied.clone())).unwrap();
-    assert_eq!(sent.stats.as_ref().map(|stats| stats.changes), Some(62));
+    assert_eq!(sent.stats.changes, 62);
     insta::assert_snapshot!([list_findings(&sent), list_findings(&check_bytes(&copied).unwrap())].concat(), @"
     Warning revisions_missing (None, None, None, None)
     Error revisions_missing (None, None, None, None)

@@ -38,7 +38,7 @@ fn expected_usage(model: &ModelStore, grouping: &KeyGrouping) -> ExpectedUsage {
 }
 
 #[test]
-fn usage_is_that_of_the_model_with_any_number_of_reads() {
+fn usage_is_that_of_the_model() {
     let mut rng = NumberGenerator::new(0x05A6E);
     for (number, transactions) in [(1, 2), (40, 200), (200, 300)] {
         let model = ModelStore::random(&mut rng, number, transactions);
@@ -46,19 +46,17 @@ fn usage_is_that_of_the_model_with_any_number_of_reads() {
         let image = BoltFile::open(&file.path).unwrap();
         let grouping = KeyGrouping { depth: 1 + rng.next_below(2), ..KeyGrouping::default() };
         let prefixes = expected_usage(&model, &grouping);
-        for room in [100, 2000, 1 << 20] {
-            let groups = PrefixGroups::new(grouping.clone());
-            let found = measure_usage_with(&image, groups, BoundedKeyMap::with_room(0, room)).unwrap();
-            let actual = found.prefixes.iter().map(|prefix| {
-                let largest = prefix.largest.as_ref().map_or(0, |big| big.size);
-                (prefix.prefix.clone(), (prefix.usage, largest))
-            });
-            assert_eq!(actual.collect::<ExpectedUsage>(), prefixes);
-            assert_eq!(found.rest, None);
-            for (big, prefix) in found.prefixes.iter().filter_map(|prefix| Some((prefix.largest.as_ref()?, prefix))) {
-                let key = big.key.clone().unwrap();
-                assert!(key.starts_with(&prefix.prefix) && model.keys_at(i64::MAX).contains_key(&key));
-            }
+        let groups = PrefixGroups::new(grouping.clone());
+        let found = measure_usage_with(&image, groups).unwrap();
+        let actual = found.prefixes.iter().map(|prefix| {
+            let largest = prefix.largest.as_ref().map_or(0, |big| big.size);
+            (prefix.prefix.clone(), (prefix.usage, largest))
+        });
+        assert_eq!(actual.collect::<ExpectedUsage>(), prefixes);
+        assert_eq!(found.rest, None);
+        for (big, prefix) in found.prefixes.iter().filter_map(|prefix| Some((prefix.largest.as_ref()?, prefix))) {
+            let key = big.key.clone().unwrap();
+            assert!(key.starts_with(&prefix.prefix) && model.keys_at(i64::MAX).contains_key(&key));
         }
     }
 }
@@ -73,12 +71,10 @@ fn prefixes_beyond_the_limit_are_counted_together() {
     let file = write_temp_database(&model.to_file());
     let image = BoltFile::open(&file.path).unwrap();
     let grouping = KeyGrouping { depth: 1, ..KeyGrouping::default() };
-    for room in [100, 1 << 20] {
-        let groups = PrefixGroups::with_max_prefixes(grouping.clone(), 3);
-        let found = measure_usage_with(&image, groups, BoundedKeyMap::with_room(0, room)).unwrap();
-        let rest = found.rest.unwrap();
-        assert_eq!((found.prefixes.len(), rest.usage.live_keys, rest.usage.old_rows), (3, 7, 7));
-    }
+    let groups = PrefixGroups::with_max_prefixes(grouping.clone(), 3);
+    let found = measure_usage_with(&image, groups).unwrap();
+    let rest = found.rest.unwrap();
+    assert_eq!((found.prefixes.len(), rest.usage.live_keys, rest.usage.old_rows), (3, 7, 7));
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn view_equals_the_model_at_every_revision_with_any_budget() {
         let file = write_temp_database(&model.to_file());
         let image = BoltFile::open(&file.path).unwrap();
         let lowest = model.compacted.unwrap_or(1);
-        for budget in [1, 500, 3000, WALK_BYTES] {
+        for budget in [1, 500, 3000, SORT_BYTES] {
             for revision in [lowest, (lowest + newest) / 2, newest] {
                 let expected: Vec<_> = model.keys_at(revision).into_values().collect();
                 let wanted = KeyQuery { revision: Some(revision), ..KeyQuery::default() };
@@ -58,7 +58,7 @@ fn ranges_limits_and_keys_only() {
             let limit_wanted = Some(limit as u64);
             let wanted = KeyQuery { revision: None, start, end, limit: limit_wanted, keys_only: true };
             let keys = inside.iter().take(limit).map(|item| StoredKey { value: None, ..item.clone() }).collect();
-            let budget = [1, 2000, WALK_BYTES][rng.next_below(3)];
+            let budget = [1, 2000, SORT_BYTES][rng.next_below(3)];
             assert!(read_all(&image, &wanted, budget).unwrap() == (keys, limit < inside.len()), "{wanted:?}");
         }
     }
@@ -70,11 +70,26 @@ fn view_with_a_key_filter() {
     let file = write_temp_database(&model.to_file());
     let image = BoltFile::open(&file.path).unwrap();
     let live: Vec<_> = model.keys_at(i64::MAX).into_values().collect();
-    let mut only = FingerprintSet::new(1 << 20);
-    live.iter().step_by(3).for_each(|item| assert!(only.insert(&item.key)));
-    let view = KeyView::with_filter(&image, KeyQuery::default(), Some(&only), WALK_BYTES).unwrap();
+    let only = |key: &[u8]| live.iter().step_by(3).any(|item| item.key == key);
+    let view = KeyView::with_filter(&image, KeyQuery::default(), Some(&only), SORT_BYTES).unwrap();
     let found: Vec<_> = view.into_keys().collect::<Result<_>>().unwrap();
     assert_eq!(found, live.iter().step_by(3).cloned().collect::<Vec<_>>());
+}
+
+#[test]
+fn limit_is_reached_although_the_smallest_keys_are_deleted_later() {
+    let mut model = ModelStore::default();
+    let changes = (0..3000).map(|number| (number, 1)).chain((0..2000).skip(2).map(|number| (number, 0)));
+    for (main, (number, version)) in (2..).zip(changes) {
+        let key = format!("{number:04}").into_bytes();
+        let item = StoredKey { key, value: Some(vec![]), version, created: main, modified: main, lease: -1 };
+        model.changes.push(ModelChange { rev: MvccRevision { main, sub: 0 }, item });
+    }
+    let file = write_temp_database(&model.to_file());
+    let image = BoltFile::open(&file.path).unwrap();
+    let wanted = KeyQuery { limit: Some(5), ..KeyQuery::default() };
+    let expected = model.keys_at(i64::MAX).into_values().take(5).collect();
+    assert_eq!(read_all(&image, &wanted, 100_000).unwrap(), (expected, true));
 }
 
 #[test]
@@ -122,7 +137,7 @@ fn bump_row_is_ignored_and_inline_bucket_is_read() {
     let file = write_temp_database(&fixture::with_hash(fixture::database_file(&buckets)));
     let image = BoltFile::open(&file.path).unwrap();
     assert_eq!(
-        read_all(&image, &KeyQuery::default(), WALK_BYTES).unwrap(),
+        read_all(&image, &KeyQuery::default(), SORT_BYTES).unwrap(),
         (vec![model.changes[0].item.clone()], false)
     );
 }
@@ -192,17 +207,29 @@ fn changed_file_and_interrupted_read() {
     let bytes = model.to_file();
     let file = write_temp_database(&bytes);
     let image = BoltFile::open(&file.path).unwrap();
-    let mut view = KeyView::with_filter(&image, KeyQuery::default(), None, WALK_BYTES).unwrap();
+    let mut view = KeyView::with_filter(&image, KeyQuery::default(), None, SORT_BYTES).unwrap();
     assert!(view.has_more().unwrap());
     file.replace_bytes(&(0..bytes.len()).filter(|at| bytes[*at] == b'/').map(|at| (at, b'_')).collect::<Vec<_>>());
     assert_eq!(view.next_page().unwrap_err().code(), "file_changed");
     let file = write_temp_database(&bytes);
     let image = BoltFile::open(&file.path).unwrap();
-    let mut view = KeyView::with_filter(&image, KeyQuery::default(), None, WALK_BYTES).unwrap();
+    let mut view = KeyView::with_filter(&image, KeyQuery::default(), None, SORT_BYTES).unwrap();
     assert!(view.has_more().unwrap());
     image.read_control().stop_reading();
     assert_eq!(view.next_page().unwrap_err().code(), "interrupted");
     assert_eq!(read_key_history(&image, b"a", |_, _| true).unwrap_err().code(), "interrupted");
+}
+
+#[test]
+fn verified_file_is_hashed_again_after_a_change() {
+    let bytes = fixture::with_hash(ModelStore::random(&mut NumberGenerator::new(0x58), 10, 20).to_file());
+    let file = write_temp_database(&bytes);
+    std::fs::File::open(&file.path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let image = BoltFile::open(&file.path).unwrap();
+    let read = || read_all(&image, &KeyQuery::default(), SORT_BYTES);
+    assert_eq!(read().unwrap(), read().unwrap());
+    file.replace_bytes(&[(fixture::PAGE - 1, 1)]);
+    assert_eq!(read().unwrap_err().code(), "sha256_mismatch");
 }
 
 #[test]
