@@ -1,200 +1,201 @@
-//! `cargo xtask bench`: compares time and memory with etcdctl and etcdutl, and checks the performance targets.
+//! `cargo xtask bench`: measures the binaries of the packages, and writes the tables of the benchmarks page.
 
+mod backups;
+mod calls;
+mod changes;
 mod files;
+mod follow;
+mod keys;
 mod measure;
 mod report;
+mod run;
+mod scaling;
+mod servers;
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
 
-use crate::cluster::{self, TaskCluster};
 use crate::error::{Error, Result};
-use crate::interrupts::ReceivedSignal;
-use crate::process;
-use crate::program_runner::ProgramRunner;
 use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, format_elapsed, print_progress};
-use crate::version::ProgramVersion;
-use crate::workspace::{self, BuildProfile};
-use measure::{compare_times, median_time, peak_memory, time_to_first_output};
-use report::BenchReport;
+use crate::workspace::BuiltPrograms;
+use crate::{package, process};
+use report::BenchTable;
+use run::BenchRun;
 
-/// The versions to measure reads with: 3.6 reads in pages, 3.7 streams.
-const MINORS: [&str; 2] = ["3.6", "3.7"];
-/// The size of each value in bytes.
-const VALUE: usize = 500;
-/// The size of each binary value, which is that of an average Kubernetes object.
-const BINARY_VALUE: usize = 2690;
-const MEGABYTE: u64 = 1_000_000;
+const PAGE: &str = "docs/reference/benchmarks.md";
+
+/// A name for the command line, and the function that measures one table.
+type BenchSubject = (&'static str, fn(&BenchRun) -> Result<BenchTable>);
+
+const SUBJECTS: [BenchSubject; 8] = [
+    ("calls", calls::measure),
+    ("reads", keys::measure_reads),
+    ("files", files::measure),
+    ("writes", keys::measure_writes),
+    ("scaling", scaling::measure),
+    ("backups", backups::measure),
+    ("follow", follow::measure),
+    ("changes", changes::measure),
+];
 
 /// The amount of data and the number of runs.
 #[derive(Debug, Clone, Copy)]
 struct BenchSize {
-    keys: usize,
-    /// Number of paired runs for measurements that take seconds.
-    long: usize,
-    /// Number of paired runs for measurements that take milliseconds.
-    short: usize,
-    /// Number of calls in one nu process.
-    calls: usize,
+    keys: u32,
+    /// The runs of a command that takes seconds.
+    runs: usize,
+    /// The runs of a command that takes milliseconds.
+    short_runs: usize,
+    /// The duration of a steady load.
+    seconds: f64,
 }
 
-const FULL: BenchSize = BenchSize { keys: 1_000_000, long: 5, short: 41, calls: 301 };
-const QUICK: BenchSize = BenchSize { keys: 20_000, long: 3, short: 11, calls: 51 };
+const FULL: BenchSize = BenchSize { keys: 1_000_000, runs: 3, short_runs: 41, seconds: 10.0 };
+const QUICK: BenchSize = BenchSize { keys: 2_000, runs: 1, short_runs: 3, seconds: 2.0 };
 
-/// Runs all measurements and prints a table. A missed bound is an error only with `--check`.
-pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
-    let known = ["--quick", "--check"];
-    if let Some(unknown) = options.iter().find(|option| !known.contains(option)) {
-        return Err(Error::usage_error(&format!(
-            "unknown option `{unknown}`; `bench` accepts {}",
-            known.join(" and ")
-        )));
+#[derive(Debug, Default)]
+struct BenchOptions<'a> {
+    is_quick: bool,
+    checks_targets: bool,
+    writes_page: bool,
+    programs: Option<&'a Path>,
+    subjects: Vec<BenchSubject>,
+}
+
+fn parse_options<'a>(words: &[&'a str]) -> Result<BenchOptions<'a>> {
+    let mut options = BenchOptions::default();
+    let mut words = words.iter().copied();
+    while let Some(word) = words.next() {
+        match word {
+            "--quick" => options.is_quick = true,
+            "--check" => options.checks_targets = true,
+            "--write" => options.writes_page = true,
+            "--programs" => {
+                let directory = words.next().ok_or_else(|| Error::usage_error("--programs requires a directory"))?;
+                options.programs = Some(Path::new(directory));
+            }
+            _ => {
+                let unknown = || Error::usage_error(&format!("unknown argument `{word}`; see `cargo xtask help`"));
+                options.subjects.push(SUBJECTS.into_iter().find(|(name, _)| *name == word).ok_or_else(unknown)?);
+            }
+        }
     }
-    let size = if options.contains(&"--quick") { QUICK } else { FULL };
+    if options.writes_page && (options.is_quick || !options.subjects.is_empty()) {
+        return Err(Error::usage_error("the page shows one full run; use --write without --quick and subjects"));
+    }
+    if options.subjects.is_empty() {
+        options.subjects = SUBJECTS.into();
+    }
+    Ok(options)
+}
+
+/// Prints a table for each subject. A subject that fails does not stop the others, because a run is long.
+pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
+    let options = parse_options(words)?;
+    if cfg!(not(target_os = "linux")) || settings.find_on_path("openssl").is_none() {
+        return Err(Error::new("the benchmark needs Linux, and openssl on PATH"));
+    }
+    let programs = options.programs.map_or_else(|| package::build_programs(settings), BuiltPrograms::find_in)?;
+    let is_debug = is_debug_build(&programs.etcdsh)? || is_debug_build(&programs.plugin)?;
+    if is_debug && options.writes_page {
+        return Err(Error::usage_error("the page shows no figures of a debug build; use --write without --programs"));
+    }
     setup::run(settings, SetupScope::Test)?;
-    print_progress("build", "building the workspace for release; the first build takes a few minutes");
-    let programs = workspace::build_programs(settings, BuildProfile::Release)?;
-    let home = settings.cache.join("bench");
-    let loader = cluster::build_key_writer(settings, &home)?;
-    let mut runner = ProgramRunner::new(settings, programs, &home)?;
-    runner.set_env("XDG_STATE_HOME", home.join("state"));
-    let bench = BenchRun { settings, runner, home, loader, size, interrupts: ReceivedSignal::record_signals()? };
-    let started = Instant::now();
-    let mut report = BenchReport::default();
-    bench.measure_calls(&mut report)?;
-    for minor in MINORS {
-        bench.measure_reads(&mut report, setup::etcd::built_version(minor)?)?;
+    let bench = BenchRun::prepare(settings, programs, if options.is_quick { QUICK } else { FULL })?;
+    let mut text = describe_method(&bench, is_debug)?;
+    print!("{text}");
+    let mut failed = Vec::new();
+    let mut missed = 0;
+    for (name, measure) in options.subjects {
+        let started = Instant::now();
+        print_progress(name, "measuring");
+        let result = measure(&bench);
+        bench.interrupts.check_not_interrupted()?;
+        match result {
+            Ok(table) => {
+                print_progress(name, &format!("done in {}", format_elapsed(started)));
+                println!("{}", table.markdown);
+                text += &format!("{}\n", table.markdown);
+                missed += table.count_missed_targets();
+            }
+            Err(error) => {
+                print_progress(name, &format!("failed: {error}"));
+                failed.push(name);
+            }
+        }
     }
-    bench.measure_binary_values(&mut report)?;
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    println!("\n{}", report.format_table());
-    println!(
-        "Medians of paired runs. `theirs` is etcdctl unless the row names another tool. One member with TLS and {} keys with \
-         values of {VALUE} bytes; calls on three members of 3.6; nu {}, {cores} cores, {}.",
-        size.keys,
-        setup::nu::VERSION,
-        format_elapsed(started)
-    );
-    match report.count_missed_bounds() {
-        0 => println!("Every bound is met."),
-        missed if options.contains(&"--check") => return Err(Error::new(format!("{missed} bounds are missed"))),
-        missed => println!("{missed} bounds are missed."),
+    if !failed.is_empty() {
+        return Err(Error::new(format!("these subjects failed, as shown above: {}", failed.join(", "))));
     }
+    if options.writes_page {
+        let page = settings.root.join(PAGE);
+        fs::write(&page, report::replace_results(&read_file(&page)?, &text)?)
+            .map_err(Error::io_error("write", &page))?;
+    }
+    let summary = format!("missed targets: {missed}");
+    if options.checks_targets && missed > 0 {
+        return Err(Error::new(summary));
+    }
+    print_progress("bench", &summary);
     Ok(())
 }
 
-struct BenchRun<'a> {
-    settings: &'a TaskSettings,
-    runner: ProgramRunner,
-    home: PathBuf,
-    loader: PathBuf,
-    size: BenchSize,
-    interrupts: ReceivedSignal,
+/// Looks for the messages of the standard library's debug assertions, which stay in a stripped binary too.
+fn is_debug_build(program: &Path) -> Result<bool> {
+    let mut grep = Command::new("grep");
+    grep.args(["-qF", "unsafe precondition(s) violated"]).arg(program);
+    Ok(grep.status().map_err(|error| process::start_error(&grep, &error))?.success())
 }
 
-impl BenchRun<'_> {
-    fn start_cluster(&self, version: ProgramVersion, members: usize) -> Result<TaskCluster<'_>> {
-        print_progress(&format!("etcd {version}"), &format!("starting a {members}-member cluster"));
-        TaskCluster::start(self.settings, &self.runner, &self.home.join("state"), version, members)
-    }
-
-    /// Measures short calls to three members.
-    fn measure_calls(&self, report: &mut BenchReport) -> Result<()> {
-        let cluster = self.start_cluster(setup::etcd::built_version("3.6")?, 3)?;
-        let commands = format!(
-            "1..20 | each {{ etcd health }} | ignore; 1..{} | each {{ timeit {{ etcd health | ignore }} }} | math median | into int",
-            self.size.calls
-        );
-        let median = process::read_output(&mut cluster.nu_command(&commands))?;
-        let median = median.trim().parse().map_err(|_| Error::new(format!("nu measured {median:?}")))?;
-        report.add_time("warm `etcd health` in nu".to_owned(), Duration::from_nanos(median), Duration::from_millis(3));
-        self.interrupts.check_not_interrupted()?;
-        let theirs = cluster.etcdctl_command(&["endpoint", "health", "--cluster"]);
-        let pair = compare_times(self.size.short, cluster.cli_command(&["health"]), theirs)?;
-        report.add_comparison("whole `etcdsh health`".to_owned(), pair, Some(1.0));
-        self.interrupts.check_not_interrupted()
-    }
-
-    /// Measures reads and snapshots of a member with a large database.
-    fn measure_reads(&self, report: &mut BenchReport, version: ProgramVersion) -> Result<()> {
-        let cluster = self.start_cluster(version, 1)?;
-        let started = Instant::now();
-        cluster.write_keys(&self.loader, self.size.keys, VALUE, false)?;
-        print_progress(
-            &format!("etcd {version}"),
-            &format!("{} keys written in {}", self.size.keys, format_elapsed(started)),
-        );
-        let keys = [
-            ("keys", &["keys"][..], "etcd keys | length", &["get", "", "--prefix"][..], 1.0),
-            (
-                "keys, without values",
-                &["keys", "--keys-only"],
-                "etcd keys --keys-only | length",
-                &["get", "", "--prefix", "--keys-only"],
-                1.1,
-            ),
-        ];
-        for (what, ours, nu, theirs, bound) in keys {
-            let pair = compare_times(self.size.long, cluster.cli_command(ours), cluster.etcdctl_command(theirs))?;
-            report.add_comparison(format!("{version} {what}"), pair, Some(bound));
-            self.interrupts.check_not_interrupted()?;
-            let (our_peak, their_peak) =
-                (peak_memory(cluster.cli_command(ours))?, peak_memory(cluster.etcdctl_command(theirs))?);
-            report.add_memory(format!("{version} {what}: memory"), our_peak, their_peak, 64 * MEGABYTE);
-            let first = time_to_first_output(self.size.long, cluster.cli_command(ours))?;
-            report.add_time(format!("{version} {what}: first row"), first, Duration::from_millis(300));
-            self.interrupts.check_not_interrupted()?;
-            report.add_time_without_bound(
-                format!("{version} {what}: through nu, `| length`"),
-                median_time(3, cluster.nu_command(nu))?,
-            );
-            self.interrupts.check_not_interrupted()?;
-        }
-        self.measure_snapshots(report, &cluster, version)
-    }
-
-    /// Measures binary values through Nushell, such as Kubernetes objects.
-    fn measure_binary_values(&self, report: &mut BenchReport) -> Result<()> {
-        let cluster = self.start_cluster(setup::etcd::built_version("3.6")?, 1)?;
-        let keys = self.size.keys / 10;
-        cluster.write_keys(&self.loader, keys, BINARY_VALUE, true)?;
-        let what = format!("{} MB of binary values through nu, `| length`", keys * BINARY_VALUE / 1_000_000);
-        let time = median_time(3, cluster.nu_command("etcd keys | length"))?;
-        report.add_time(what, time, Duration::from_secs(5));
-        self.interrupts.check_not_interrupted()
-    }
-
-    fn measure_snapshots(
-        &self,
-        report: &mut BenchReport,
-        cluster: &TaskCluster<'_>,
-        version: ProgramVersion,
-    ) -> Result<()> {
-        let (ours, theirs) = (self.home.join("ours.db"), self.home.join("theirs.db"));
-        let save = || cluster.cli_command(&["snapshot", "save", &ours.display().to_string(), "--force"]);
-        let other = || cluster.etcdctl_command(&["snapshot", "save", &theirs.display().to_string()]);
-        let pair = compare_times(self.size.long, save(), other())?;
-        report.add_comparison(format!("{version} snapshot save, {} MB", file_megabytes(&ours)?), pair, Some(1.05));
-        self.interrupts.check_not_interrupted()?;
-        // The memory of an idle process does not count as growth.
-        let idle = peak_memory(cluster.cli_command(&["health"]))?;
-        let growth = peak_memory(save())?.zip(idle).map(|(save, idle)| save.saturating_sub(idle));
-        report.add_memory(
-            format!("{version} snapshot save: memory growth"),
-            growth,
-            peak_memory(other())?,
-            32 * MEGABYTE,
-        );
-        self.measure_files(report, version, &ours)?;
-        for file in [&ours, &theirs] {
-            fs::remove_file(file).map_err(Error::io_error("remove", file))?;
-        }
-        self.interrupts.check_not_interrupted()
-    }
+fn describe_method(bench: &BenchRun, is_debug: bool) -> Result<String> {
+    let date = bench.run("date -u +%F")?;
+    let version = bench.run("etcdsh --version")?;
+    let build = if is_debug { "debug" } else { "release" };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpu = measure::read_field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
+    let etcd = setup::etcd::built_version("3.6")?;
+    let (nu, runs) = (setup::nu::VERSION, bench.size.runs);
+    Ok(format!(
+        "## Method\n\n\
+         All figures come from one run on {date}, with a {build} build of {version}.\n\n\
+         - etcdsh and all servers share one host with {cores} cores ({cpu}).\n\
+         - Clusters use TLS, and run etcd {etcd} unless a row names another version. Nushell is {nu}.\n\
+         - A time is that of the whole process, and the median of {runs} runs unless noted otherwise. Rows are written as JSON Lines.\n\
+         - Compared commands run alternately. A ratio is the median of the ratios within each pair.\n\
+         - Memory is the highest resident set size of all runs, which includes the code.\n\n"
+    ))
 }
 
-fn file_megabytes(file: &Path) -> Result<u64> {
-    Ok(file.metadata().map_err(Error::io_error("read the size of", file))?.len() / MEGABYTE)
+fn read_file(path: impl AsRef<Path>) -> Result<String> {
+    fs::read_to_string(&path).map_err(Error::io_error("read", path.as_ref()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_run_writes_the_page() {
+        assert_eq!(parse_options(&["--write", "--programs", "calls"]).unwrap().subjects.len(), SUBJECTS.len());
+        assert_eq!(parse_options(&["--quick", "calls"]).unwrap().subjects.len(), 1);
+        for words in [&["--write", "--quick"][..], &["--write", "calls"], &["cals"], &["--programs"]] {
+            assert_eq!(parse_options(words).unwrap_err().code, 2, "{words:?}");
+        }
+    }
+
+    #[test]
+    fn help_names_all_subjects() {
+        assert!(crate::USAGE.contains(&SUBJECTS.map(|(name, _)| name).join(", ")));
+    }
+
+    #[test]
+    fn results_replace_all_figures_of_the_page() {
+        let page = read_file(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PAGE)).unwrap();
+        let written = report::replace_results(&page, "## Method\n\nnew\n\n").unwrap();
+        assert!(written.starts_with("# Benchmarks") && written.contains("\n\n## Method\n\nnew\n\n## Notes\n"));
+        assert!(!written.contains("| --- |"), "{written}");
+    }
 }

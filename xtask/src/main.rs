@@ -40,9 +40,11 @@ cargo xtask test [--full] [--part NAME | ARGS]
                                      set up, check formatting and lints, build, and run all tests with ARGS;
                                      with --full, long tests run on every etcd version and crash at every point;
                                      the parts are checks, backup, changes, hosts, recover, other and timed
-cargo xtask bench [--quick] [--check]
-                                     set up, build for release, and compare time and memory with etcdctl and etcdutl;
-                                     with --check, a missed bound is an error
+cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
+                                     build the binaries of the packages, or take those in DIR, and measure time and memory;
+                                     subjects: calls, reads, files, writes, scaling, backups, follow, changes (default: all);
+                                     with --quick, use tiny data; with --check, a missed target is an error;
+                                     with --write, update docs/reference/benchmarks.md
 cargo xtask dependencies [--advisories]
                                      check the licenses, sources and duplicate versions of crates against deny.toml;
                                      with --advisories, download the RustSec database and check against that instead

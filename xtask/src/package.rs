@@ -107,6 +107,11 @@ pub(crate) fn check_with_debug_programs(settings: &TaskSettings) -> Result<()> {
     remove_if_exists(&job.output)
 }
 
+/// Builds the binaries that the packages contain.
+pub(crate) fn build_programs(settings: &TaskSettings) -> Result<BuiltPrograms> {
+    programs::build_portable(settings, find_cpu()?)
+}
+
 fn make_packages<'a>(
     settings: &'a TaskSettings,
     tools: PackagingTools,

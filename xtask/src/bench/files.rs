@@ -1,141 +1,74 @@
-//! Measures operations on snapshot files, compared with etcdutl and with programs that only read or copy the file.
+//! Commands on snapshot files, compared with etcdutl and with programs that only read, hash or copy the file.
 
-use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use super::measure::{compare_times, peak_memory};
-use super::{BenchRun, MEGABYTE, file_megabytes};
-use crate::cache;
-use crate::error::{Error, Result};
-use crate::version::ProgramVersion;
+use super::keys::{MINORS, start_large_member};
+use super::report::{BenchTable, compute_memory_target, format_count};
+use super::run::BenchRun;
+use super::servers::BenchCluster;
+use crate::error::Result;
+use crate::setup::etcd::built_version;
 
-use super::report::BenchReport;
+const VERIFY: &str = "snapshot verify FILE";
+const STATUS: &str = "snapshot status FILE";
+const RESTORE: &str = "snapshot restore FILE --data-dir restored";
 
-/// The memory bound of each operation. It does not depend on the size of the file.
-const MEMORY: u64 = 64 * MEGABYTE;
+/// A state of the page cache, and the command that causes it.
+const COLD: [&str; 2] = ["cold", "dd if=FILE iflag=nocache count=0"];
+const WARM: [&str; 2] = ["warm", "cat FILE"];
 
-impl BenchRun<'_> {
-    /// Measures all operations that read a snapshot, and a restore.
-    pub(super) fn measure_files(&self, report: &mut BenchReport, version: ProgramVersion, file: &Path) -> Result<()> {
-        let (path, size) = (file.display().to_string(), file_megabytes(file)?);
-        let etcdutl = cache::etcd_dir(&self.settings.cache, version).join("etcdutl");
-        let eval = |script: &str| self.runner.etcdsh_command(["eval", "--output", "jsonl", script]);
-        let (verify, status) = (format!("etcd.snapshot_verify({path:?})"), format!("etcd.snapshot_status({path:?})"));
-        let usage = format!("open_db({path:?}).usage(#{{depth: 1}})");
-        let theirs = || {
-            let mut command = self.runner.program_command(&etcdutl);
-            command.args(["snapshot", "status", &path]);
-            command
-        };
-        let cat = || {
-            let mut command = Command::new("cat");
-            command.arg(file);
-            command
-        };
-        let pairs = self.size.long;
-        let mut measured = |what: &str, ours: Command, theirs: Command, bound: f64| -> Result<()> {
-            report.add_comparison(
-                format!("{version} {what}, {size} MB"),
-                compare_times(pairs, ours, theirs)?,
-                Some(bound),
-            );
-            self.interrupts.check_not_interrupted()
-        };
-        measured(
-            "cold verify vs cat",
-            without_page_cache(file, &eval(&verify)),
-            without_page_cache(file, &cat()),
-            1.5,
-        )?;
-        // On a fast disk, SHA-256 takes longer than reading the file, so it sets the limit.
-        if let Some(openssl) = self.settings.find_on_path("openssl") {
-            let mut sum = Command::new(openssl);
-            sum.args(["dgst", "-sha256", &path]);
-            measured(
-                "cold verify vs openssl's SHA-256",
-                without_page_cache(file, &eval(&verify)),
-                without_page_cache(file, &sum),
-                1.2,
-            )?;
+const COMPARISONS: [([&str; 2], &str, &str, f64); 9] = [
+    (COLD, VERIFY, "cat FILE", 1.5),
+    (COLD, VERIFY, "openssl dgst -sha256 FILE", 1.15),
+    (COLD, "usage --depth 1 --db FILE", "cat FILE", 2.0),
+    (COLD, STATUS, "etcdutl snapshot status FILE", 1.0),
+    (WARM, VERIFY, "openssl dgst -sha256 FILE", 1.15),
+    (WARM, VERIFY, "etcdutl snapshot status FILE", 1.0),
+    (WARM, STATUS, "etcdutl snapshot status FILE", 1.0),
+    (WARM, RESTORE, "dd bs=1M conv=fsync if=FILE of=restored", 1.3),
+    (WARM, RESTORE, "etcdutl snapshot restore FILE --data-dir restored", 1.0),
+];
+
+pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
+    let (keys, runs) = (bench.size.keys, bench.size.runs);
+    let setup = format!(
+        "The snapshots have {} keys with 500-byte values. \"Cold\" means that the file is not in the page cache.",
+        format_count(keys)
+    );
+    let mut table = BenchTable::new("Reading from files", &setup);
+    let quote = |line: &str| {
+        format!("`{}`", Vec::from_iter(line.split(' ').take_while(|word| !word.contains("FILE"))).join(" "))
+    };
+    for minor in MINORS {
+        let version = built_version(minor)?;
+        let file = format!("{minor}.db");
+        if !Path::new(&file).exists() {
+            start_large_member(bench, minor)?;
         }
-        measured("cold usage vs cat", without_page_cache(file, &eval(&usage)), without_page_cache(file, &cat()), 2.0)?;
-        measured(
-            "cold status vs etcdutl",
-            without_page_cache(file, &eval(&status)),
-            without_page_cache(file, &theirs()),
-            1.0,
-        )?;
-        measured("warm verify vs etcdutl status", eval(&verify), theirs(), 1.0)?;
-        measured("warm status vs etcdutl", eval(&status), theirs(), 1.0)?;
-        let (made, copy) = (self.home.join("made"), self.home.join("copy"));
-        let restore = format!("etcd.snapshot_restore({path:?}, #{{data_dir: {:?}}})", made.display().to_string());
-        let after_delete = |command: &Command| wrap_in_shell("rm -rf -- \"$0\"; exec \"$@\"", &made, command);
-        let mut copied = Command::new("sh");
-        copied.args(["-c", "rm -f -- \"$1\"; cp -- \"$0\" \"$1\" && sync -- \"$1\""]).arg(file).arg(&copy);
-        measured("restore vs cp && sync", after_delete(&eval(&restore)), copied, 1.3)?;
-        let mut other = self.runner.program_command(&etcdutl);
-        other.args(["snapshot", "restore", &path, "--data-dir"]).arg(&made);
-        measured("restore vs etcdutl", after_delete(&eval(&restore)), after_delete(&other), 1.0)?;
-        let keys = format!("open_db({path:?}).keys()");
-        let hash = format!("open_db({path:?}).hash()");
-        let scripts = [
-            ("verify", &verify),
-            ("status", &status),
-            ("usage", &usage),
-            ("hash of the file", &hash),
-            ("keys of the file", &keys),
-        ];
-        for (what, script) in scripts {
-            report.add_memory(
-                format!("{version} {what}: memory"),
-                peak_memory(eval(script))?,
-                peak_memory(theirs())?,
-                MEMORY,
-            );
-            self.interrupts.check_not_interrupted()?;
+        let create = |line: &str| bench.command_for_version(minor, &line.replace("FILE", &file));
+        let mut memory = 0.0_f64;
+        for ([state, prepare], line, other, target) in COMPARISONS {
+            let lines = [prepare, &format!("etcdsh {line}"), "rm -rf restored", prepare, other, "rm -rf restored"];
+            let [_, ours, _, _, theirs, _] = bench.measure(runs, lines.map(create))?;
+            let what = format!("{version}: {}, {state}", quote(line));
+            table.add_comparison(&what, &quote(other), [&ours, &theirs], Some(target));
+            memory = memory.max(ours.memory);
         }
-        for output in [&made, &copy] {
-            let removed = if output.is_dir() { fs::remove_dir_all(output) } else { fs::remove_file(output) };
-            removed.map_err(Error::io_error("remove", output))?;
+        table.add_memory(&format!("{version}: the commands above"), memory, compute_memory_target(keys));
+        for (name, flags) in [("hash", "--fail-on error"), ("keys", "-o jsonl")] {
+            let [cost] = bench.measure(1, [create(&format!("etcdsh {name} --db FILE {flags}"))])?;
+            table.add_memory(&format!("{version}: `{name} --db`"), cost.memory, compute_memory_target(keys));
         }
-        let (ours, theirs) = (peak_memory(eval(&restore))?, {
-            fs::remove_dir_all(&made).map_err(Error::io_error("remove", &made))?;
-            peak_memory(other)?
-        });
-        fs::remove_dir_all(&made).map_err(Error::io_error("remove", &made))?;
-        report.add_memory(format!("{version} restore: memory"), ours, theirs, MEMORY);
-        self.interrupts.check_not_interrupted()
+        bench.run(&format!("rm {file}"))?;
     }
-}
-
-/// Returns the command with the file dropped from the page cache first.
-fn without_page_cache(file: &Path, command: &Command) -> Command {
-    wrap_in_shell("dd if=\"$0\" iflag=nocache count=0 status=none; exec \"$@\"", file, command)
-}
-
-/// Returns the command wrapped in a shell script that gets a path as `$0`.
-fn wrap_in_shell(script: &str, path: &Path, command: &Command) -> Command {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", script]).arg(path).arg(command.get_program()).args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => shell.env(name, value),
-            None => shell.env_remove(name),
-        };
-    }
-    shell
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wrapped_command_keeps_arguments_and_environment() {
-        let mut command = Command::new("sh");
-        command.args(["-c", "echo \"$A $1\"", "0", "one two"]).env("A", "b");
-        let output = wrap_in_shell("printf '%s ' \"$0\"; exec \"$@\"", Path::new("/x y"), &command).output().unwrap();
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), "/x y b one two\n");
-    }
+    let cluster = BenchCluster::start(bench, "3.6", 1)?;
+    cluster.run(&format!("./load -keys {} -size 500 -content kube", keys / 10))?;
+    cluster.run("etcdctl snapshot save kube.db")?;
+    drop(cluster);
+    let lines = [COLD[1], "etcdsh kube list --prefix /registry --db FILE -o jsonl"];
+    let [_, cost] = bench.measure(runs, lines.map(|line| bench.command(&line.replace("FILE", "kube.db"))))?;
+    let what = format!("`kube list --db`, {} objects, cold", format_count(keys / 10));
+    table.add_time(&what, cost.median_time(), None);
+    table.add_memory(&what, cost.memory, compute_memory_target(keys / 10));
+    Ok(table)
 }

@@ -1,114 +1,111 @@
-//! Measures commands: time compared with another command, peak memory, and time to the first output.
+//! Measures the time, the CPU time and the memory of processes. Times are in seconds, and memory is in megabytes.
 
-use std::fs;
+use std::fmt::Display;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use super::read_file;
+use super::run::{check_exit_code, ensure};
 use crate::error::{Error, Result};
 use crate::process;
 
-/// Interval for reading the memory of a command. The kernel keeps the peak, so only growth after the last reading is missed.
-const MEMORY_READ_INTERVAL: Duration = Duration::from_millis(2);
+/// The kernel keeps the peak of the memory, so only growth after the last reading is missed.
+const MEMORY_READ_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The times of two commands that ran in pairs.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct PairedTimes {
-    /// The median time of the first command.
-    pub(super) ours: Duration,
-    /// The median time of the second command.
-    pub(super) theirs: Duration,
-    /// The median of the time ratios, first to second, of all pairs.
-    pub(super) ratio: f64,
+/// The cost of all runs of a command.
+#[derive(Debug, Default)]
+pub(super) struct CommandCost {
+    pub(super) times: Vec<f64>,
+    pub(super) memory: f64,
+    total_cpu: f64,
 }
 
-/// Runs two commands alternately, so that other load affects both. The first pair is a warm-up and does not count.
-pub(super) fn compare_times(pairs: usize, mut ours: Command, mut theirs: Command) -> Result<PairedTimes> {
-    let mut times = Vec::new();
-    for _ in 0..=pairs {
-        times.push((run_time(&mut ours)?, run_time(&mut theirs)?));
+impl CommandCost {
+    /// Runs the command once more. No other child of this process may be reaped meanwhile.
+    pub(super) fn add_run(&mut self, command: &mut Command, expected_code: i32) -> Result<()> {
+        let cpu_before = read_cpu_time("self")?.children;
+        let started = Instant::now();
+        let child = spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()))?;
+        let id = child.id();
+        let (sender, ended) = mpsc::channel();
+        std::thread::spawn(move || sender.send((child.wait_with_output(), started.elapsed())));
+        let (output, took) = loop {
+            self.memory = self.memory.max(read_peak_memory(id).unwrap_or_default());
+            match ended.recv_timeout(MEMORY_READ_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) => {}
+                Ok((Ok(output), took)) => break (output, took),
+                failure => return Err(Error::new(format!("cannot wait for a command: {failure:?}"))),
+            }
+        };
+        self.times.push(took.as_secs_f64());
+        self.total_cpu += read_cpu_time("self")?.children - cpu_before;
+        check_exit_code(command, &output, expected_code)
     }
-    let times = times.get(1..).unwrap_or_default();
-    let ratios = times.iter().map(|(ours, theirs)| ours.as_secs_f64() / theirs.as_secs_f64()).collect();
-    Ok(PairedTimes {
-        ours: median(times.iter().map(|(ours, _)| *ours).collect(), Duration::cmp),
-        theirs: median(times.iter().map(|(_, theirs)| *theirs).collect(), Duration::cmp),
-        ratio: median(ratios, f64::total_cmp),
-    })
-}
 
-/// Returns the median time of a command.
-pub(super) fn median_time(runs: usize, mut command: Command) -> Result<Duration> {
-    let times = (0..runs).map(|_| run_time(&mut command)).collect::<Result<Vec<_>>>()?;
-    Ok(median(times, Duration::cmp))
-}
-
-/// Returns the peak memory of a command in bytes; none if the system does not report it.
-pub(super) fn peak_memory(mut command: Command) -> Result<Option<u64>> {
-    let mut child = start_without_stdin(command.stdout(Stdio::null()))?;
-    let status = format!("/proc/{}/status", child.id());
-    let (waits, ended) = mpsc::channel::<()>();
-    let waiter = thread::spawn(move || {
-        let status = child.wait();
-        drop(waits);
-        status
-    });
-    let mut peak = None;
-    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(MEMORY_READ_INTERVAL) {
-        peak = peak.max(read_peak_memory(&status));
+    pub(super) fn median_time(&self) -> f64 {
+        find_median(self.times.iter().copied())
     }
-    let status = waiter.join().map_err(|_| Error::new("the thread that waits for the command panicked"))?;
-    process::check_status(&command, status.map_err(|error| Error::new(error.to_string()))?)?;
-    Ok(peak)
+
+    /// A mean, because the kernel reports only hundredths of a second.
+    pub(super) fn mean_cpu_time(&self) -> f64 {
+        self.total_cpu / self.times.len() as f64
+    }
 }
 
 /// Returns the median time until a command writes its first byte. Kills the command afterwards.
-pub(super) fn time_to_first_output(runs: usize, mut command: Command) -> Result<Duration> {
-    let once = |command: &mut Command| {
+pub(super) fn time_first_output(runs: usize, mut command: Command) -> Result<f64> {
+    let mut times = Vec::new();
+    for _ in 0..runs {
         let started = Instant::now();
-        let mut child = start_without_stdin(command.stdout(Stdio::piped()))?;
-        let read = child.stdout.take().map(|mut out| out.read_exact(&mut [0]));
-        let took = started.elapsed();
+        let mut child = spawn(command.stdout(Stdio::piped()))?;
+        let has_output = child.stdout.as_mut().is_some_and(|out| out.read_exact(&mut [0]).is_ok());
+        times.push(started.elapsed().as_secs_f64());
         // The command may have exited already.
         let _ = child.kill().and_then(|()| child.wait());
-        match read {
-            Some(Ok(())) => Ok(took),
-            _ => Err(Error::new(format!("`{}` produced no output", process::command_line(command)))),
-        }
-    };
-    let times = (0..runs).map(|_| once(&mut command)).collect::<Result<Vec<_>>>()?;
-    Ok(median(times, Duration::cmp))
+        ensure(has_output, &format!("`{}` produced no output", process::command_line(&command)))?;
+    }
+    Ok(find_median(times))
 }
 
-fn run_time(command: &mut Command) -> Result<Duration> {
-    let started = Instant::now();
-    let status = start_without_stdin(command.stdout(Stdio::null()))?.wait();
-    let took = started.elapsed();
-    process::check_status(command, status.map_err(|error| Error::new(error.to_string()))?)?;
-    Ok(took)
-}
-
-fn start_without_stdin(command: &mut Command) -> Result<Child> {
+pub(super) fn spawn(command: &mut Command) -> Result<Child> {
     command.stdin(Stdio::null()).spawn().map_err(|error| process::start_error(command, &error))
 }
 
-/// Reads the peak memory of a process, in bytes.
-fn read_peak_memory(status: &str) -> Option<u64> {
-    let text = fs::read_to_string(status).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kilobytes * 1024)
+/// Time in user and in kernel mode.
+pub(super) struct CpuTime {
+    pub(super) own: f64,
+    /// Of the children that were reaped.
+    children: f64,
 }
 
-/// Returns the median, which a few slow runs do not change.
-fn median<T: Copy + Default>(mut values: Vec<T>, order: fn(&T, &T) -> std::cmp::Ordering) -> T {
-    values.sort_by(order);
-    values.get(values.len() / 2).copied().unwrap_or_default()
+pub(super) fn read_cpu_time(process: impl Display) -> Result<CpuTime> {
+    let stat = read_file(format!("/proc/{process}/stat"))?;
+    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+    let sum = |first| fields.clone().skip(first).take(2).flat_map(str::parse::<f64>).sum::<f64>() / 100.0;
+    Ok(CpuTime { own: sum(11), children: sum(13) })
+}
+
+/// Returns none if the process has exited.
+pub(super) fn read_peak_memory(process: u32) -> Option<f64> {
+    let peak = read_field(&format!("/proc/{process}/status"), "VmHWM")?;
+    Some(peak.strip_suffix(" kB")?.parse::<f64>().ok()? * 1024.0 / 1e6)
+}
+
+/// Reads the value of a line `name: value`.
+pub(super) fn read_field(file: &str, name: &str) -> Option<String> {
+    read_file(file).ok()?.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(':')?.1.trim().to_owned()))
+}
+
+pub(super) fn find_median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
@@ -119,32 +116,21 @@ mod tests {
     }
 
     #[test]
-    fn median_ignores_an_outlier() {
-        assert_eq!(median(vec![3, 900, 1, 2, 4], i32::cmp), 3);
+    fn failed_command_is_an_error_with_its_message() {
+        let error = CommandCost::default().add_run(&mut sh("echo why >&2; exit 3"), 0).unwrap_err();
+        assert!(error.message.ends_with("\nwhy\n"), "{error}");
+        assert!(time_first_output(1, sh("exit 0")).is_err());
     }
 
     #[test]
-    fn compare_measures_pairs_and_reports_failures() {
-        let pair = compare_times(3, sh("exit 0"), sh("head -c 30000000 /dev/zero | sha256sum")).unwrap();
-        assert!(pair.ours < pair.theirs && pair.ratio < 1.0, "{pair:?}");
-        assert!(compare_times(1, sh("exit 0"), sh("exit 3")).is_err());
-        assert!(peak_memory(sh("exit 3")).is_err());
-        assert!(time_to_first_output(1, sh("exit 0")).is_err());
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn peak_memory_includes_a_large_allocation() {
-        // The sleep keeps the memory allocated until the next reading.
-        let keeps = |bytes: u64| {
-            peak_memory(sh(&format!("x=$(head -c {bytes} /dev/zero | tr '\\0' x); sleep 0.3"))).unwrap().unwrap()
-        };
-        assert!(keeps(64 << 20) >= keeps(1) + (32 << 20));
+    fn cost_includes_memory_and_cpu_time() {
+        let mut cost = CommandCost::default();
+        cost.add_run(&mut sh("x=$(head -c 64000000 /dev/zero | tr '\\0' x); sleep 0.3"), 0).unwrap();
+        assert!(cost.memory > 32.0 && cost.mean_cpu_time() > 0.0 && cost.median_time() >= 0.3, "{cost:?}");
     }
 
     #[test]
     fn first_output_does_not_wait_for_the_end() {
-        let took = time_to_first_output(1, sh("echo begin; exec sleep 60")).unwrap();
-        assert!(took < Duration::from_secs(30));
+        assert!(time_first_output(1, sh("echo begin; exec sleep 120")).unwrap() < 120.0);
     }
 }

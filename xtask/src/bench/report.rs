@@ -1,112 +1,101 @@
-//! The results of a benchmark, as a table.
+//! The results of a benchmark, as Markdown.
 
-use std::fmt::Write;
-use std::time::Duration;
+use super::measure::{CommandCost, find_median};
+use crate::error::{Error, Result};
 
-use super::measure::PairedTimes;
-
-/// The result of one measurement.
-#[derive(Debug, Default)]
-struct BenchRow {
-    what: String,
-    ours: String,
-    theirs: String,
-    ratio: String,
-    bound: String,
-    met: Option<bool>,
+/// The section of one subject.
+#[derive(Debug)]
+pub(super) struct BenchTable {
+    pub(super) markdown: String,
 }
 
-/// The results of all measurements.
-#[derive(Debug, Default)]
-pub(super) struct BenchReport(Vec<BenchRow>);
-
-impl BenchReport {
-    /// Adds two compared times; the bound is for their ratio.
-    pub(super) fn add_comparison(&mut self, what: String, pair: PairedTimes, bound: Option<f64>) {
-        self.add_row(BenchRow {
-            what,
-            ours: format_time(pair.ours),
-            theirs: format_time(pair.theirs),
-            ratio: format!("{:.2}", pair.ratio),
-            bound: bound.map_or_else(String::new, |bound| format!("{bound:.2}")),
-            met: bound.map(|bound| pair.ratio <= bound),
-        });
+impl BenchTable {
+    /// Creates a table for comparisons and single figures.
+    pub(super) fn new(title: &str, setup: &str) -> Self {
+        Self::with_columns(title, setup, &["", "etcdsh", "compared with", "ratio", "target"])
     }
 
-    /// Adds a time with a bound.
-    pub(super) fn add_time(&mut self, what: String, ours: Duration, bound: Duration) {
-        self.add_row(BenchRow {
-            what,
-            ours: format_time(ours),
-            bound: format_time(bound),
-            met: Some(ours <= bound),
-            ..BenchRow::default()
-        });
+    pub(super) fn with_columns(title: &str, setup: &str, columns: &[&str]) -> Self {
+        let rule = " --- |".repeat(columns.len());
+        Self { markdown: format!("## {title}\n\n{setup}\n\n{}|{rule}\n", format_row(columns)) }
     }
 
-    pub(super) fn add_time_without_bound(&mut self, what: String, ours: Duration) {
-        self.add_row(BenchRow { what, ours: format_time(ours), ..BenchRow::default() });
+    pub(super) fn add_row(&mut self, cells: &[impl AsRef<str>]) {
+        let row = format_row(cells);
+        eprint!("  {row}");
+        self.markdown += &row;
     }
 
-    /// Adds the peak memory of two commands, if the system reports it; the bound is for the first.
-    pub(super) fn add_memory(&mut self, what: String, ours: Option<u64>, theirs: Option<u64>, bound: u64) {
-        let ratio = ours.zip(theirs).map(|(ours, theirs)| bytes_to_f64(ours) / bytes_to_f64(theirs));
-        self.add_row(BenchRow {
-            what,
-            ours: format_memory(ours),
-            theirs: format_memory(theirs),
-            ratio: ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
-            bound: format_memory(Some(bound)),
-            met: ours.map(|ours| ours < bound),
-        });
+    /// Adds the times and the memory of two commands. The target is for the ratio of their times.
+    pub(super) fn add_comparison(&mut self, what: &str, other: &str, costs: [&CommandCost; 2], target: Option<f64>) {
+        let [ours, theirs] = costs;
+        let ratio = find_median(ours.times.iter().zip(&theirs.times).map(|(ours, theirs)| ours / theirs));
+        let [ours, theirs] =
+            costs.map(|cost| format!("{}, {}", format_time(cost.median_time()), format_memory(cost.memory)));
+        let [ratio, target] = format_with_target(ratio, target, format_ratio);
+        self.add_row(&[what, &ours, &format!("{other}: {theirs}"), &ratio, &target]);
     }
 
-    fn add_row(&mut self, row: BenchRow) {
-        eprintln!("  {}: {} {}", row.what, row.ours, bound_verdict(row.met));
-        self.0.push(row);
+    pub(super) fn add_figure(&mut self, what: &str, value: f64, target: Option<f64>, format: fn(f64) -> String) {
+        let [value, target] = format_with_target(value, target, format);
+        self.add_row(&[what, &value, "", "", &target]);
     }
 
-    /// Returns the number of missed bounds.
-    pub(super) fn count_missed_bounds(&self) -> usize {
-        self.0.iter().filter(|row| row.met == Some(false)).count()
+    pub(super) fn add_time(&mut self, what: &str, seconds: f64, target: Option<f64>) {
+        self.add_figure(what, seconds, target, format_time);
     }
 
-    /// Returns the results as a table.
-    pub(super) fn format_table(&self) -> String {
-        let mut text = String::new();
-        let head = ["what", "ours", "theirs", "ratio", "bound", ""].map(str::to_owned);
-        let rows = self.0.iter().map(|row| {
-            let verdict = bound_verdict(row.met).to_owned();
-            [&row.what, &row.ours, &row.theirs, &row.ratio, &row.bound, &verdict].map(Clone::clone)
-        });
-        for [what, ours, theirs, ratio, bound, verdict] in std::iter::once(head).chain(rows) {
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "{what:<48} {ours:>10} {theirs:>10} {ratio:>6} {bound:>8}  {verdict}");
-        }
-        text
+    pub(super) fn add_memory(&mut self, what: &str, megabytes: f64, target: f64) {
+        self.add_figure(&format!("{what}: memory"), megabytes, Some(target), format_memory);
+    }
+
+    pub(super) fn count_missed_targets(&self) -> usize {
+        self.markdown.matches("| **").count()
     }
 }
 
-fn bound_verdict(met: Option<bool>) -> &'static str {
-    match met {
-        Some(true) => "ok",
-        Some(false) => "MISSED",
-        None => "",
+/// Returns the megabytes that a command may use to read a file or a change log.
+pub(super) fn compute_memory_target(keys: u32) -> f64 {
+    64.0 + 24.0 * f64::from(keys) / 1e6
+}
+
+/// Returns the cells of a value and of its target. The value is in bold unless it meets the target.
+pub(super) fn format_with_target(value: f64, target: Option<f64>, format: fn(f64) -> String) -> [String; 2] {
+    let mark = if target.is_none_or(|target| value <= target) { "" } else { "**" };
+    [format!("{mark}{}{mark}", format(value)), target.map(format).unwrap_or_default()]
+}
+
+fn format_row(cells: &[impl AsRef<str>]) -> String {
+    let cells: Vec<_> = cells.iter().map(|cell| cell.as_ref().replace('|', "\\|")).collect();
+    format!("| {} |\n", cells.join(" | ")).replace("  ", " ")
+}
+
+pub(super) fn format_time(seconds: f64) -> String {
+    match seconds {
+        ..0.1 => format!("{:.1} ms", seconds * 1000.0),
+        0.1..1.0 => format!("{:.0} ms", seconds * 1000.0),
+        _ => format!("{seconds:.2} s"),
     }
 }
 
-fn format_time(time: Duration) -> String {
-    let seconds = time.as_secs_f64();
-    if seconds < 1.0 { format!("{:.2} ms", seconds * 1000.0) } else { format!("{seconds:.2} s") }
+pub(super) fn format_memory(megabytes: f64) -> String {
+    format!("{megabytes:.0} MB")
 }
 
-fn format_memory(bytes: Option<u64>) -> String {
-    bytes.map_or_else(|| "unknown".to_owned(), |bytes| format!("{:.1} MB", bytes_to_f64(bytes) / 1e6))
+pub(super) fn format_ratio(ratio: f64) -> String {
+    format!("{ratio:.2}")
 }
 
-#[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^53, and are shown with one decimal")]
-fn bytes_to_f64(bytes: u64) -> f64 {
-    bytes as f64
+pub(super) fn format_count(count: u32) -> String {
+    if count < 1000 { count.to_string() } else { format!("{},{:03}", format_count(count / 1000), count % 1000) }
+}
+
+/// Replaces the sections of the page from "Method" up to "Notes".
+pub(super) fn replace_results(page: &str, results: &str) -> Result<String> {
+    let missing = || Error::new("the page needs the headings `## Method` and `## Notes`, in this order");
+    let (head, rest) = page.split_once("## Method").ok_or_else(missing)?;
+    let (_, notes) = rest.split_once("## Notes").ok_or_else(missing)?;
+    Ok(format!("{head}{results}## Notes{notes}"))
 }
 
 #[cfg(test)]
@@ -114,27 +103,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_marks_met_and_missed_bounds() {
-        let mut report = BenchReport::default();
-        let ms = Duration::from_millis;
-        report.add_comparison("even".to_owned(), PairedTimes { ours: ms(10), theirs: ms(10), ratio: 1.0 }, Some(1.0));
-        report.add_comparison(
-            "slow".to_owned(),
-            PairedTimes { ours: ms(1200), theirs: ms(1000), ratio: 1.2 },
-            Some(1.1),
-        );
-        report.add_comparison("free".to_owned(), PairedTimes { ours: ms(9), theirs: ms(1), ratio: 9.0 }, None);
-        report.add_memory("much".to_owned(), Some(64_000_000), Some(128_000_000), 64_000_000);
-        report.add_memory("unreported".to_owned(), None, None, 1);
-        report.add_time("soon".to_owned(), ms(3), ms(3));
-        assert_eq!(report.count_missed_bounds(), 2);
-        let table = report.format_table();
-        let words = |line: usize| table.lines().nth(line).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-        assert_eq!(words(1), "even 10.00 ms 10.00 ms 1.00 1.00 ok");
-        assert_eq!(words(2), "slow 1.20 s 1.00 s 1.20 1.10 MISSED");
-        assert_eq!(words(3), "free 9.00 ms 1.00 ms 9.00");
-        assert_eq!(words(4), "much 64.0 MB 128.0 MB 0.50 64.0 MB MISSED");
-        assert_eq!(words(5), "unreported unknown unknown 0.0 MB");
-        assert_eq!(words(6), "soon 3.00 ms 3.00 ms ok");
+    fn table_shows_medians_and_marks_missed_targets() {
+        let costs = [[1.2, 90.0, 1.1], [1.0, 1.0, 1.0]].map(|times| {
+            let mut cost = CommandCost::default();
+            (cost.times, cost.memory) = (times.into(), 5.0);
+            cost
+        });
+        let mut table = BenchTable::new("Title", &format_count(1_002_000));
+        table.add_comparison("slow", "cat", costs.each_ref(), Some(1.1));
+        table.add_time("a | b", 0.003, Some(0.003));
+        table.add_time("free", 0.5, None);
+        table.add_memory("unknown", f64::NAN, compute_memory_target(5_000_000));
+        let expected = "## Title\n\n1,002,000\n\n\
+            | | etcdsh | compared with | ratio | target |\n\
+            | --- | --- | --- | --- | --- |\n\
+            | slow | 1.20 s, 5 MB | cat: 1.00 s, 5 MB | **1.20** | 1.10 |\n\
+            | a \\| b | 3.0 ms | | | 3.0 ms |\n\
+            | free | 500 ms | | | |\n\
+            | unknown: memory | **NaN MB** | | | 184 MB |\n";
+        assert_eq!((table.markdown.as_str(), table.count_missed_targets()), (expected, 2));
     }
 }

@@ -1,95 +1,124 @@
-// Load writes values of a given size to a number of keys, for `cargo xtask bench`.
+// Load writes keys for `cargo xtask bench`: a number of them at full speed, or endlessly at a steady rate.
 package main
 
 import (
 	"context"
+	"encoding/binary"
 	"flag"
 	"fmt"
+	"log"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"sync"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The default limit of operations in a transaction, and enough writers to keep the server busy.
-const (
-	batch   = 128
-	writers = 16
+// The default limit of operations in a transaction.
+const batch = 128
+
+var (
+	keys    = flag.Int("keys", 5000, "number of keys")
+	size    = flag.Int("size", 256, "size of each value in bytes")
+	prefix  = flag.String("prefix", "bench/", "prefix of the keys")
+	content = flag.String("content", "text", "text, binary, or kube for Kubernetes objects in no order")
+	writers = flag.Int("writers", 16, "number of concurrent transactions")
+	rate    = flag.Int("rate", 0, "write this number of keys per second until killed")
 )
 
 func main() {
-	var tls transport.TLSInfo
-	endpoint := flag.String("endpoint", "https://127.0.0.1:2379", "client URL of the cluster")
-	flag.StringVar(&tls.TrustedCAFile, "cacert", "", "CA certificate")
-	flag.StringVar(&tls.CertFile, "cert", "", "client certificate")
-	flag.StringVar(&tls.KeyFile, "key", "", "client key")
-	keys := flag.Int("keys", 1_000_000, "number of keys")
-	size := flag.Int("size", 500, "size of each value in bytes")
-	binary := flag.Bool("binary", false, "write values of all bytes in place of text")
 	flag.Parse()
-	content := "abcdefghijklmnopqrstuvwxyz0123456789-/.: "
-	if *binary {
-		all := make([]byte, 256)
-		for at := range all {
-			all[at] = byte(at)
-		}
-		content = string(all)
-	}
-	if err := load(*endpoint, tls, content, *keys, *size); err != nil {
-		fmt.Fprintln(os.Stderr, "load:", err)
-		os.Exit(1)
+	tls, err := transport.TLSInfo{
+		TrustedCAFile: os.Getenv("ETCDCTL_CACERT"),
+		CertFile:      os.Getenv("ETCDCTL_CERT"),
+		KeyFile:       os.Getenv("ETCDCTL_KEY"),
+	}.ClientConfig()
+	check(err)
+	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Getenv("ETCDCTL_ENDPOINTS"), ","), TLS: tls})
+	check(err)
+	if *rate > 0 {
+		writeSteadily(client)
+	} else {
+		writeAll(client)
 	}
 }
 
-func load(endpoint string, tls transport.TLSInfo, content string, keys, size int) error {
-	config, err := tls.ClientConfig()
+func check(err error) {
 	if err != nil {
-		return err
+		log.Fatal(err)
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, TLS: config})
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	starts := make(chan int)
-	failures := make(chan error, writers)
+}
+
+func writeAll(client *clientv3.Client) {
 	var busy sync.WaitGroup
-	for range writers {
+	for writer := range *writers {
 		busy.Go(func() {
-			for start := range starts {
-				if err := write(client, content, start, min(start+batch, keys), size); err != nil {
-					failures <- err
-					return
+			for start := writer * batch; start < *keys; start += *writers * batch {
+				var puts []clientv3.Op
+				for number := start; number < min(start+batch, *keys); number++ {
+					puts = append(puts, clientv3.OpPut(makePair(number)))
 				}
+				ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+				_, err := client.Txn(ctx).Then(puts...).Commit()
+				cancel()
+				check(err)
 			}
 		})
 	}
-	for start := 0; start < keys; start += batch {
-		select {
-		case starts <- start:
-		case err := <-failures:
-			return err
-		}
-	}
-	close(starts)
 	busy.Wait()
-	close(failures)
-	return <-failures
 }
 
-// Write puts the keys from start to end, without end, in one transaction.
-func write(client *clientv3.Client, content string, start, end, size int) error {
-	random := rand.New(rand.NewPCG(uint64(start), 0))
-	value := make([]byte, size)
-	puts := make([]clientv3.Op, 0, end-start)
-	for key := start; key < end; key++ {
-		for at := range value {
-			value[at] = content[random.IntN(len(content))]
+// Prints the Unix time, the latency in seconds and the revision of each acknowledged write.
+func writeSteadily(client *clientv3.Client) {
+	// Without a limit, a cluster that has fallen behind would never respond in time again.
+	pending := make(chan struct{}, 128)
+	start := time.Now()
+	for number := 0; ; number++ {
+		time.Sleep(time.Until(start.Add(time.Duration(number) * time.Second / time.Duration(*rate))))
+		if len(pending) == cap(pending) {
+			continue
 		}
-		puts = append(puts, clientv3.OpPut(fmt.Sprintf("bench/%09d", key), string(value)))
+		pending <- struct{}{}
+		go func() {
+			defer func() { <-pending }()
+			// A request that was forwarded to a leader that died gets no response.
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			key, value := makePair(number % *keys)
+			sent := time.Now()
+			if response, err := client.Put(ctx, key, value); err == nil {
+				fmt.Printf("%f %f %d\n", float64(time.Now().UnixMicro())/1e6, time.Since(sent).Seconds(), response.Header.Revision)
+			}
+		}()
 	}
-	_, err := client.Txn(context.Background()).Then(puts...).Commit()
-	return err
+}
+
+func makePair(number int) (string, string) {
+	const letters = "abcdefghijklmnopqrstuvwxyz0123456789-/.: "
+	random, isText := rand.NewPCG(uint64(number), 0), *content != "binary"
+	value := make([]byte, *size)
+	for at := range value {
+		value[at] = byte(random.Uint64())
+		if isText {
+			value[at] = letters[int(value[at])%len(letters)]
+		}
+	}
+	if *content != "kube" {
+		return fmt.Sprintf("%s%09d", *prefix, number), string(value)
+	}
+	// An odd factor gives each number a different name.
+	namespace, name := fmt.Sprintf("n%02d", number%100), fmt.Sprintf("%08x", uint32(number)*2654435761)
+	encode := func(data []byte) string {
+		object := field(1, field(1, name)+field(3, namespace)) + field(2, field(1, "a")+field(2, string(data)))
+		return "k8s\x00" + field(1, field(1, "v1")+field(2, "ConfigMap")) + field(2, object)
+	}
+	return "/registry/configmaps/" + namespace + "/" + name, encode(value[len(encode(nil)):])
+}
+
+// Returns a protobuf field with bytes.
+func field(number byte, bytes string) string {
+	return string(binary.AppendUvarint([]byte{number<<3 | 2}, uint64(len(bytes)))) + bytes
 }

@@ -1,0 +1,93 @@
+//! Reads and writes of many keys in a cluster.
+
+use super::measure::time_first_output;
+use super::report::{BenchTable, compute_memory_target, format_count, format_memory};
+use super::run::{BenchRun, read_megabytes, write_file};
+use super::servers::BenchCluster;
+use crate::error::Result;
+use crate::setup::etcd::built_version;
+
+/// 3.6 reads in pages, and 3.7 streams.
+pub(super) const MINORS: [&str; 2] = ["3.6", "3.7"];
+
+/// Starts a member with the large database, and saves its snapshot as `MINOR.db`.
+pub(super) fn start_large_member<'a>(bench: &'a BenchRun, minor: &'a str) -> Result<BenchCluster<'a>> {
+    let cluster = BenchCluster::start(bench, minor, 1)?;
+    cluster.run(&format!("./load -keys {} -size 500", bench.size.keys))?;
+    cluster.run(&format!("etcdctl snapshot save {minor}.db"))?;
+    Ok(cluster)
+}
+
+pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
+    let (keys, runs) = (bench.size.keys, bench.size.runs);
+    let setup = format!("One member has {} keys with 500-byte values. Nushell runs once.", format_count(keys));
+    let mut table = BenchTable::new("Reading from a cluster", &setup);
+    for minor in MINORS {
+        let version = built_version(minor)?;
+        let cluster = start_large_member(bench, minor)?;
+        for (flag, target) in [("", 1.0), (" --keys-only", 1.1)] {
+            let what = format!("{version}: `keys{flag}`");
+            let create = || cluster.command(&format!("etcdsh keys{flag} -o jsonl"));
+            let other = cluster.command(&format!("etcdctl get bench/ --prefix{flag}"));
+            let [ours, theirs] = bench.measure(runs, [create(), other])?;
+            table.add_comparison(&what, "`etcdctl get`", [&ours, &theirs], Some(target));
+            table.add_memory(&what, ours.memory, 64.0);
+            table.add_time(&format!("{what}: first row"), time_first_output(runs, create())?, Some(0.3));
+            let script = format!("etcd keys{flag} | length");
+            let [nu] = bench.measure(1, [cluster.nu_command(&script)])?;
+            table.add_time(&format!("{version}: `{script}` in Nushell"), nu.median_time(), None);
+        }
+        let lines = [
+            "sync",
+            "etcdsh health",
+            "etcdsh snapshot save ours.db",
+            "etcdctl snapshot save theirs.db",
+            "etcdsh backup run saved",
+            "rm -r ours.db theirs.db saved",
+        ];
+        let [_, idle, save, theirs, backup, _] = bench.measure(runs, lines.map(|line| cluster.command(line)))?;
+        let what = format!("{version}: `snapshot save` of {:.0} MB", read_megabytes(&format!("{minor}.db"))?);
+        table.add_comparison(&what, "`etcdctl snapshot save`", [&save, &theirs], Some(1.05));
+        let growth = save.memory - idle.memory;
+        table.add_figure(&format!("{what}: more memory than `health`"), growth, Some(32.0), format_memory);
+        let what = format!("{version}: `backup run` to a directory");
+        table.add_comparison(&what, "`etcdctl snapshot save`", [&backup, &theirs], Some(1.15));
+        table.add_memory(&what, backup.memory, compute_memory_target(keys));
+    }
+    let cluster = BenchCluster::start(bench, "3.6", 1)?;
+    // This is the size of an average Kubernetes object.
+    cluster.run(&format!("./load -keys {} -size 2690 -content binary", keys / 10))?;
+    let [nu] = bench.measure(1, [cluster.nu_command("etcd keys | length")])?;
+    let what = format!("`etcd keys | length` in Nushell, {} binary values of 2,690 bytes", format_count(keys / 10));
+    table.add_time(&what, nu.median_time(), Some(5.0));
+    Ok(table)
+}
+
+pub(super) fn measure_writes(bench: &BenchRun) -> Result<BenchTable> {
+    let keys = bench.size.keys / 10;
+    let setup = format!(
+        "Three members have {} keys with 100-byte values. etcd's Go client writes them in consecutive transactions of 128 puts.",
+        format_count(keys)
+    );
+    let mut table = BenchTable::new("Writing and deleting keys", &setup);
+    let cluster = BenchCluster::start(bench, "3.6", 3)?;
+    let load = format!("./load -keys {keys} -size 100 -writers 1");
+    cluster.run(&load)?;
+    write_file("rows.jsonl", &cluster.run("etcdsh keys --prefix bench/ -o jsonl")?)?;
+    let lines = [
+        &format!("etcdsh delete --prefix bench/ --expect {keys}"),
+        "etcdsh undelete --prefix bench/",
+        "etcdctl del --prefix bench/",
+        "etcdsh import rows.jsonl",
+        "etcdctl del --prefix bench/",
+        &load,
+        // Otherwise each run would search a longer history.
+        "etcdsh compact --keep 1 --physical",
+    ];
+    let [delete, undelete, del, import, _, puts, _] =
+        bench.measure(bench.size.runs, lines.map(|line| cluster.command(line)))?;
+    table.add_comparison("`delete --prefix`", "`etcdctl del`", [&delete, &del], Some(1.5));
+    table.add_comparison("`undelete --prefix`", "Go client", [&undelete, &puts], None);
+    table.add_comparison("`import`", "Go client", [&import, &puts], None);
+    Ok(table)
+}
