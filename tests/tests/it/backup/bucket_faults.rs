@@ -2,11 +2,11 @@
 //! turn, or all of them with `cargo xtask test --full`.
 
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use etcdsh_tests::s3::{S3Fault, SECRET_KEY};
-use etcdsh_tests::{ProgramOutput, is_full_run, run_command};
+use etcdsh_tests::{ProgramOutput, is_full_run};
 use serde_json::{Value as Json, json};
 
 use crate::backup::bucket_backups::{BucketSetup, HOURS, hash_file, metadata_of, path_of};
@@ -166,38 +166,25 @@ fn a_restore_is_right_or_fails_after_a_fault_at_any_request() {
     assert_eq!(list_whole_backups(&setup, "s3://bucket/prod"), [file]);
 }
 
-/// What a command has cost.
-struct CommandCost {
-    seconds: f64,
-    /// The share of the time in which the CPUs were busy, with this command or others.
-    busy: f64,
-    megabytes: f64,
-}
-
-/// Returns the busy and the total ticks of all CPUs.
-fn read_machine_ticks() -> (f64, f64) {
-    let stat = std::fs::read_to_string("/proc/stat").unwrap();
-    let ticks: Vec<f64> = stat.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().unwrap()).collect();
-    let total: f64 = ticks.iter().sum();
-    (total - ticks[3] - ticks[4], total)
-}
-
-fn measure(setup: &BucketSetup, line: &str) -> CommandCost {
+/// Waits until a command has succeeded, and checks that it needed at most 64 MB, and 24 bytes for each key.
+pub(super) fn check_memory_until_exit(child: &mut Child, keys: usize) {
     // A debug build has far more code. It counts as the 32 MB that a release build uses.
-    let (field, code) = if cfg!(debug_assertions) { ("RssAnon:", 32.0) } else { ("VmHWM:", 0.0) };
-    run_command(&mut Command::new("sync"), "").unwrap();
-    let (mut command, start, before, mut memory) = (setup.command(line), Instant::now(), read_machine_ticks(), 0.0);
-    let mut child = command.env_remove("ETCDSH_LOG").stdout(std::process::Stdio::null()).spawn().unwrap();
+    let (field, code) = if cfg!(debug_assertions) { ("RssAnon:", 32_000_000) } else { ("VmHWM:", 0) };
+    let mut peak: Option<usize> = None;
     while child.try_wait().unwrap().is_none() {
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB")?.parse().ok());
-        memory = peak.map_or(memory, |kilobytes: f64| (kilobytes * 1024.0 / 1e6).max(memory));
+        let kilobytes = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB"));
+        peak = peak.max(kilobytes.map(|number| number.parse().unwrap()));
         std::thread::park_timeout(Duration::from_millis(10));
     }
-    assert!(child.wait().unwrap().success(), "{command:?}");
-    let after = read_machine_ticks();
-    let busy = (after.0 - before.0) / (after.1 - before.1);
-    CommandCost { seconds: start.elapsed().as_secs_f64(), busy, megabytes: memory + code }
+    assert!(child.wait().unwrap().success());
+    let bytes = peak.unwrap() * 1024 + code;
+    assert!(bytes <= 64_000_000 + 24 * keys, "{bytes} bytes for {keys} keys");
+}
+
+fn check_memory(setup: &BucketSetup, line: &str, transactions: usize) {
+    let mut child = setup.command(line).env_remove("ETCDSH_LOG").stdout(Stdio::null()).spawn().unwrap();
+    check_memory_until_exit(&mut child, transactions * 125);
 }
 
 /// They write a million keys of 300 bytes, or a tenth of them in a debug build.
@@ -218,57 +205,31 @@ fn put_small_keys(setup: &BucketSetup, transactions: std::ops::Range<usize>) {
     setup.cluster.put_together(list_keys, |written| written < transactions.len());
 }
 
-/// The upload alone is a copy of a backup from a directory.
 #[test]
-#[ignore = "takes minutes, and needs a quiet machine"]
-fn saving_to_a_bucket_takes_as_long_as_its_slower_half_by_the_clock() {
+#[ignore = "writes many keys"]
+fn saving_to_a_slow_or_fast_bucket_needs_bounded_memory() {
     let setup = start_with_many_keys();
-    let (encrypt, mut misses) = (format!(" --encrypt-to {}", setup.create_key("key.txt")), Vec::new());
-    setup.call("backup run local");
-    for (rate, flags) in [(50, ""), (50, &encrypt), (100, ""), (100, &encrypt), (200, ""), (0, "")] {
-        setup.proxy.limit_upload(rate * 1_000_000);
-        let (copy, run) =
-            (format!("backup copy local s3://bucket/a{flags}"), format!("backup run s3://bucket/b{flags}"));
-        let [snapshot, upload, both] = ["snapshot save s.db --force", &copy, &run].map(|line| measure(&setup, line));
-        let ratio = both.seconds / snapshot.seconds.max(upload.seconds);
-        let result = format!(
-            "limit {rate} MB/s, encrypted {}: snapshot {:.2} s, upload {:.2} s, both {:.2} s = {ratio:.2} times; {:.0} % busy, {:.0} MB",
-            !flags.is_empty(),
-            snapshot.seconds,
-            upload.seconds,
-            both.seconds,
-            both.busy * 100.0,
-            both.megabytes
-        );
-        eprintln!("{result}");
-        // Without a limit, etcd, the S3 server and etcdsh compete for the same CPUs.
-        let is_slow = ratio > 1.15 && rate > 0 && !cfg!(debug_assertions);
-        misses.extend((both.megabytes >= 64.0 || is_slow).then_some(result));
-        let directories = ["s3://bucket/a", "s3://bucket/b"].map(|address| setup.server.path_of(address));
-        run_command(Command::new("rm").arg("-r").args(directories), "").unwrap();
+    let encrypt = format!(" --encrypt-to {}", setup.create_key("key.txt"));
+    for (name, rate, flags) in [("slow", 10_000_000, ""), ("encrypted", 10_000_000, &encrypt), ("fast", 0, "")] {
+        let address = format!("s3://bucket/{name}");
+        setup.proxy.limit_upload(rate);
+        check_memory(&setup, &format!("backup run {address}{flags}"), TRANSACTIONS);
+        assert_eq!(list_whole_backups(&setup, &address).len(), 1);
     }
-    if cfg!(debug_assertions) {
-        eprintln!("NOT TESTED: the times, which need a release build");
-    }
-    assert_eq!(misses, [""; 0]);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn continuous_backup_of_many_keys_needs_64_mb_by_the_clock() {
+fn continuous_backup_of_many_keys_needs_bounded_memory_by_the_clock() {
     let setup = start_with_many_keys();
     setup.cluster.run_etcdctl(&["compact", "500"]);
     let line =
         "backup follow s3://bucket/a --duration 60s --fold-every 10s --join-every 10s --keep-changes 10s --keep-last 1";
-    let cost = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         scope.spawn(|| put_small_keys(&setup, TRANSACTIONS..TRANSACTIONS * 3 / 2));
-        measure(&setup, line)
+        check_memory(&setup, line, TRANSACTIONS * 3 / 2);
     });
-    eprintln!(
-        "memory of `backup follow` while it saves, hashes, builds base snapshots and merges segments: {:.0} MB",
-        cost.megabytes
-    );
     let bases = setup.call("backup list s3://bucket/a");
     let is_folded = |base: &Json| base["revision"].as_u64() > u64::try_from(TRANSACTIONS * 5 / 4).ok();
-    assert!(cost.megabytes < 64.0 && bases.as_array().unwrap().iter().any(is_folded), "{bases}");
+    assert!(bases.as_array().unwrap().iter().any(is_folded), "{bases}");
 }

@@ -54,7 +54,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-pub(super) fn find_watched(follower: &RunningFollower) -> String {
+fn find_watched(follower: &RunningFollower) -> String {
     follower.wait_for("following ", 1);
     let log = follower.read_log();
     log.rsplit("following ").next().unwrap().split(' ').next().unwrap().to_owned()
