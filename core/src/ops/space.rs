@@ -8,6 +8,7 @@ use crate::change::actions::check_space::{refuse_unknown_space, suggest_remedy};
 use crate::change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite};
 use crate::error::CallInterrupted;
 use crate::format::prefix::KeyGrouping;
+use crate::observe::diagnosis::facts::{ClusterFacts, add_quotas};
 use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::refusal::{RefusalCode, StepRefusal};
 use crate::observe::revision_samples::resolve_time;
@@ -18,7 +19,7 @@ args! {
     pub struct Args() {
         /// Number of revisions to keep before the newest.
         keep: i64 = "0",
-        /// Database quota. Only needed before etcd 3.6, because older versions do not report it.
+        /// Database quota. Only needed before etcd 3.6, and only if the members' metrics cannot be read.
         quota: Option<ByteSize>,
         /// File for the snapshot that is saved first; by default in the state directory, which keeps the five newest
         /// snapshots per cluster.
@@ -55,6 +56,14 @@ impl ClusterChange for SpaceRecover {
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
         if let (Some(at), None) = (args.at, args.revision) {
             (args.revision, args.at) = (Some(resolve_time(ctx, view, "at", at)?.revision.0), None);
+        }
+        if args.quota.is_none() && view.voters().filter_map(|it| it.known_status()).any(|it| it.db_quota.is_none()) {
+            args.quota = list_sizes_and_quotas(ctx, view).await.into_iter().map(|(_, quota)| quota).min().map(ByteSize);
+            if args.quota.is_none() && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
+                let message = "the quota is unknown, so the size of the full database is assumed; if it differs, run \
+                               `space recover --quota SIZE`";
+                ctx.warn(message.to_owned());
+            }
         }
         view.inputs.copy_speed = find_copy_speed(ctx, view);
         if let Some(breakdown) = analyze_space(ctx, view).await? {
@@ -139,6 +148,13 @@ impl ClusterChange for SpaceRecover {
         plan.refusals.extend(unknown_space);
         Ok(plan)
     }
+}
+
+/// Returns the database size and the quota of each member that reports one, in its status or in its metrics.
+pub(super) async fn list_sizes_and_quotas(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<(i64, i64)> {
+    let mut facts = ClusterFacts::from_view(view);
+    add_quotas(ctx, &mut facts).await;
+    facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known)).collect()
 }
 
 /// Refuses a recovery that cannot succeed: the current values alone fill the quota, or a learner is full, which etcd does not defragment.

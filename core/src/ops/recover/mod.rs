@@ -27,7 +27,6 @@ use crate::change::report::PlannedStep;
 use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
 use crate::codes;
 use crate::context::ResumeState;
-use crate::observe::diagnosis::facts::{ClusterFacts, add_quotas};
 use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
@@ -486,9 +485,7 @@ impl RecoveryRun {
 
 /// Returns the quota of a member if the next writes may exceed it.
 async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
-    let mut facts = ClusterFacts::from_view(view);
-    add_quotas(ctx, &mut facts).await;
-    let sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
+    let sizes = super::space::list_sizes_and_quotas(ctx, view).await.into_iter();
     sizes.filter(|(size, quota)| is_nearly_full(*size, *quota)).map(|(_, quota)| quota).min()
 }
 
