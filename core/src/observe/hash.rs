@@ -133,8 +133,12 @@ pub(crate) async fn compare_for_plan(ctx: &CallContext<'_>, view: &ClusterView) 
     if let Some(replay) = ctx.replay() {
         return replay.recall(DATA_COMPARISON);
     }
-    let report = match ctx.run_cancellable(compare_members(ctx, ctx.require_cluster()?, view, None, HASH_TIMEOUT)).await
-    {
+    let cluster = ctx.require_cluster()?;
+    let compare = async {
+        let report = compare_members(ctx, cluster, view, None, HASH_TIMEOUT).await?;
+        Ok::<_, Error>(Box::pin(keys::decide_by_keys(ctx, cluster, view, report)).await)
+    };
+    let report = match ctx.run_cancellable(compare).await {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
         Err(error) => {
             let reason = format!("the members' data could not be compared: {}", error.to_single_line());

@@ -162,7 +162,7 @@ impl Action for CheckObject {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("members may have different data: {reason}")]
 #[info(code = "data_differ")]
-#[help("`hash` shows the result for each member; replace a member that differs, and restart one that does not respond")]
+#[help("`hash` shows the result for each member; `cluster recover --dry-run` shows the repair")]
 pub(crate) struct DataMayDiffer {
     pub(crate) reason: String,
 }

@@ -1,6 +1,7 @@
 //! Comparison of the members' data key by key. The voters are read concurrently and in the order of their keys, so only one page of
 //! each is in memory. The reads are serializable, which etcd also serves without a quorum and during a CORRUPT alarm.
 
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::Arc;
 
@@ -89,6 +90,49 @@ pub(crate) async fn compare_keys(
         keys: Some(keys),
         ..report
     })
+}
+
+/// Compares the keys if the hashes of the responding voters say nothing, as after a compaction to the newest revision. A repair must not
+/// take that for agreement. The report changes only if keys differ.
+pub(crate) async fn decide_by_keys(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    view: &ClusterView,
+    report: HashReport,
+) -> HashReport {
+    let voters = || view.voters().filter(|voter| voter.known_status().is_some());
+    let rows = report.members.iter().filter(|row| voters().any(|voter| Some(voter.member.id) == row.member_id));
+    let hashes: BTreeSet<_> = rows.map(|row| row.hash.filter(|_| row.comparable)).collect();
+    if report.verdict != DataConsistency::NotComparable || hashes.len() == 1 && !hashes.contains(&None) {
+        return report;
+    }
+    let unexplained = HashReport { reason: "the hashes cannot be compared".to_owned(), ..report.clone() };
+    match compare_keys(ctx, cluster, view, None, unexplained).await {
+        Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => {
+            let names: Vec<_> = voters().map(|voter| voter.member.display_name()).collect();
+            let (majority, minority): (Vec<_>, _) = names.iter().cloned().partition(|one| {
+                names.iter().filter(|other| by_keys.has_same_keys(one, other) == Some(true)).count()
+                    >= view.quorum_size()
+            });
+            HashReport { minority: if majority.is_empty() { Vec::new() } else { minority }, ..by_keys }
+        }
+        Ok(_) => report,
+        Err(error) => {
+            ctx.warn(format!("the members are not shown to have the same data: {}", error.to_single_line()));
+            report
+        }
+    }
+}
+
+impl HashReport {
+    /// Returns whether two members agree on all keys that differ; none if one of them is not among those rows.
+    pub(crate) fn has_same_keys(&self, one: &str, other: &str) -> Option<bool> {
+        let [own, others] = [one, other].map(|name| {
+            let rows = self.keys.iter().flatten().filter(|row| row.member == name);
+            rows.map(|row| (row.mod_revision, &row.value_hash)).collect::<Vec<_>>()
+        });
+        (!own.is_empty() && !others.is_empty()).then(|| own == others)
+    }
 }
 
 /// Advances through the keys of all members at once, and returns a row for each member where they differ.

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use super::data_copy::DatabaseFacts;
 use super::evidence::{ClusterEvidence, MemberEvidence};
+use super::gather::EvidenceDepth;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file_source::read_file;
@@ -13,6 +14,7 @@ use crate::format::hashkv::compute_hashkv;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
 use crate::format::mvcc::for_each_row;
 use crate::id::Revision;
+use crate::observe::hash::keys::decide_by_keys;
 use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, HashRow, LACKS_REVISION, compare_members};
 use crate::rpc::{RangeQuery, ReadConsistency};
 
@@ -66,6 +68,7 @@ pub(crate) async fn compare_with_serving(
 async fn compare_serving(
     ctx: &CallContext<'_>,
     evidence: &ClusterEvidence,
+    depth: EvidenceDepth,
 ) -> Result<(BTreeMap<(usize, usize), bool>, bool)> {
     let (mut found, mut has_other_revisions) = (BTreeMap::new(), false);
     let serving = || evidence.members.iter().enumerate().filter(|(_, member)| member.is_serving);
@@ -75,9 +78,12 @@ async fn compare_serving(
     if serving().count() < 2 {
         return Ok((found, false));
     }
-    let Ok(report) = compare_members(ctx, ctx.require_cluster()?, &view, None, HASH_TIMEOUT).await else {
+    let Ok(mut report) = compare_members(ctx, ctx.require_cluster()?, &view, None, HASH_TIMEOUT).await else {
         return Ok((found, false));
     };
+    if depth == EvidenceDepth::Full {
+        report = Box::pin(decide_by_keys(ctx, ctx.require_cluster()?, &view, report)).await;
+    }
     let find_row = |member: &MemberEvidence| {
         let id = member.view.as_ref()?.member.id;
         report.members.iter().find(|row| row.member_id == Some(id))
@@ -90,6 +96,9 @@ async fn compare_serving(
             other.hash.is_some() && row.error.as_ref().is_some_and(|it| it.starts_with(LACKS_REVISION))
         };
         let is_same = match first.hash.zip(second.hash).filter(|_| first.comparable && second.comparable) {
+            _ if report.keys.is_some() => {
+                first.name.as_ref().zip(second.name.as_ref()).and_then(|(one, other)| report.has_same_keys(one, other))
+            }
             _ if is_minority == [true, false] || is_minority == [false, true] => Some(false),
             _ if has_lost(first, second) || has_lost(second, first) => {
                 has_other_revisions = true;
@@ -109,8 +118,9 @@ pub(super) async fn compare_all(
     ctx: &CallContext<'_>,
     evidence: &ClusterEvidence,
     files: &[Option<PathBuf>],
+    depth: EvidenceDepth,
 ) -> Result<BTreeMap<(usize, usize), bool>> {
-    let (mut found, has_other_revisions) = compare_serving(ctx, evidence).await?;
+    let (mut found, has_other_revisions) = compare_serving(ctx, evidence, depth).await?;
     // These may be two histories, between which the disks of stopped members must not decide.
     if has_other_revisions {
         return Ok(found);

@@ -49,7 +49,7 @@ const QUICK_READ_TIME: Duration = Duration::from_secs(15);
 
 /// How much is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum EvidenceDepth {
+pub(super) enum EvidenceDepth {
     /// Small disks, and hashes only if something shows that they differ.
     Quick,
     Full,
@@ -351,7 +351,7 @@ async fn read_evidence(
     let mut evidence = ClusterEvidence { view, members, comparisons: BTreeMap::new() };
     let databases: Vec<_> = files.iter().map(|copy| copy.database.clone()).collect();
     if depth == EvidenceDepth::Full || may_differ(&evidence.view) || databases.iter().any(Option::is_some) {
-        evidence.comparisons = ctx.run_cancellable(compare_all(ctx, &evidence, &databases)).await?;
+        evidence.comparisons = ctx.run_cancellable(compare_all(ctx, &evidence, &databases, depth)).await?;
     }
     mark_other_histories(ctx, &mut evidence, &databases).await;
     // The logs of serving members are read last, so that they have whatever another disk had.

@@ -500,3 +500,31 @@ fn last_copy_that_has_joined_an_empty_quorum_is_not_outvoted() {
     assert_eq!(cluster.call("cluster recover", args).unwrap()["ok"], true);
     assert!(cluster.run_etcdctl_on("infra1", &["get", "/old/0"]).contains("/old/0"));
 }
+
+/// A restarted member then hashes other revisions than the rest.
+#[test]
+fn diverged_member_is_found_after_a_compaction_to_the_newest_revision() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
+    cluster.run_etcdctl_on("infra3", &["compact", "2", "--physical"]);
+    cluster.call("sandbox break", json!({ "member": "infra3", "how": "changed-value" })).unwrap();
+    assert!(!cluster.run_etcdctl_on("infra3", &["get", "/k"]).contains("TRUE-VALUE"));
+    etcdsh_tests::wait_until("all members serve, and are compared", || {
+        let dry = cluster.call("cluster recover", json!({ "dry_run": true })).map_err(|error| error.to_string())?;
+        if read_summary(&dry).contains("infra3 (diverged)") { Ok(()) } else { Err(dry.to_string()) }
+    });
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
+    assert!(cluster.run_etcdctl_on("infra3", &["get", "/k"]).contains("TRUE-VALUE"));
+}
+
+#[test]
+fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
+    let flags = vec!["--quota-backend-bytes=1000000".to_owned()];
+    let cluster = TestCluster::start("3.5", SandboxOptions { members: 1, flags, ..SandboxOptions::default() }).unwrap();
+    // The value exceeds the quota, so the database stays almost empty.
+    while !cluster.run_etcdctl(&["alarm", "list"]).contains("NOSPACE") {
+        drop(cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(1_100_000)));
+    }
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
+    cluster.run_etcdctl(&["put", "small", "v"]);
+}
