@@ -89,9 +89,11 @@ pub(crate) fn read_fields(message: &[u8]) -> MessageFields<'_> {
     MessageFields { rest: message }
 }
 
+// Without inlining, decoding takes a quarter of a walk through all rows.
 impl<'b> Iterator for MessageFields<'b> {
     type Item = Result<MessageField<'b>, ProtobufError>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
@@ -105,6 +107,7 @@ impl<'b> Iterator for MessageFields<'b> {
 }
 
 impl<'b> MessageFields<'b> {
+    #[inline(always)]
     fn read_field(&mut self) -> Result<MessageField<'b>, ProtobufError> {
         let tag = self.read_varint()?;
         let number = tag >> WIRE_BITS;
@@ -129,14 +132,19 @@ impl<'b> MessageFields<'b> {
         Ok(bytes)
     }
 
+    #[inline(always)]
     fn read_varint(&mut self) -> Result<u64, ProtobufError> {
-        let (number, rest) = split_varint(self.rest)?;
+        let (number, rest) = match self.rest {
+            [byte @ ..0x80, rest @ ..] => (u64::from(*byte), rest),
+            longer => split_varint(longer)?,
+        };
         self.rest = rest;
         Ok(number)
     }
 }
 
 /// Reads a number from the beginning, and returns it with the remaining bytes.
+#[inline]
 pub(super) fn split_varint(bytes: &[u8]) -> Result<(u64, &[u8]), ProtobufError> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(MAX_VARINT_LENGTH).enumerate() {
