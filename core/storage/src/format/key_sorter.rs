@@ -244,9 +244,12 @@ impl KeySorter {
             self.runs.push(run);
             return Ok(());
         }
-        let file = match &mut self.file {
-            Some(file) => file,
-            none => none.insert(SpillFile::create_in(&self.directory)?),
+        self.file = self.file.take().or_else(|| SpillFile::create_in(&self.directory).ok());
+        // A read must work on a host whose disk is full or read-only.
+        let Some(file) = &mut self.file else {
+            self.budget = self.budget.saturating_mul(2);
+            self.runs.push(run);
+            return Ok(());
         };
         run.spill_blocks(file, 0)?;
         self.spilled_runs.push(run);
@@ -351,10 +354,10 @@ mod tests {
     }
 
     #[test]
-    fn only_many_wanted_keys_need_the_directory() {
+    fn keys_stay_in_memory_without_a_directory() {
         let sort = |wanted, keys| compare_with_map(KeySorter::new("/dev/null/tmp".into(), 2000, wanted), keys);
         assert_eq!(sort(usize::MAX, 20).unwrap(), (false, false));
         assert_eq!(sort(10, 150).unwrap(), (false, true));
-        assert_eq!(sort(usize::MAX, 150).unwrap_err().kind(), io::ErrorKind::NotADirectory);
+        assert_eq!(sort(usize::MAX, 150).unwrap(), (false, false));
     }
 }

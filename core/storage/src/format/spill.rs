@@ -24,7 +24,9 @@ impl SpillFile {
         let mut secret = Zeroizing::new([0; 32]);
         aws_lc_rs::rand::fill(&mut *secret).map_err(io::Error::other)?;
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*secret).map_err(io::Error::other)?);
-        Ok(SpillFile { file: tempfile::tempfile_in(directory)?, key, length: 0 })
+        let file = tempfile::tempfile_in(directory)?;
+        check_free_space(&file, directory, 2 * MIN_FREE_SPACE).map_err(|_| io::ErrorKind::StorageFull)?;
+        Ok(SpillFile { file, key, length: 0 })
     }
 
     /// Appends a block, and returns its location. It never fills the disk, which an etcd may use too.
