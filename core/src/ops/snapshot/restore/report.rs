@@ -410,7 +410,7 @@ mod tests {
         let advise = |change: &dyn Fn(&mut PlannedRestore)| {
             let mut planned = runner.block_on(super::super::tests::plan_restore(&ctx, &snapshot.path));
             (planned.args.hosts, planned.bump, planned.recommended.ahead) = (true, 9, 5);
-            planned.checked = Default::default();
+            (planned.checked.records, planned.checked.span, planned.checked.findings) = Default::default();
             change(&mut planned);
             planned.list_advice(&ctx).iter().map(|advice| extract_data(advice)).collect::<Vec<_>>()
         };
