@@ -6,7 +6,8 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use etcdsh_tests::s3::{S3Fault, SECRET_KEY};
-use etcdsh_tests::{ProgramOutput, is_full_run};
+use etcdsh_tests::{ProgramOutput, is_full_run, wait_until_within};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 
 use crate::backup::bucket_backups::{BucketSetup, HOURS, hash_file, metadata_of, path_of};
@@ -182,9 +183,8 @@ pub(super) fn check_memory_until_exit(child: &mut Child, keys: usize) {
     assert!(bytes <= 64_000_000 + 24 * keys, "{bytes} bytes for {keys} keys");
 }
 
-fn check_memory(setup: &BucketSetup, line: &str, transactions: usize) {
-    let mut child = setup.command(line).env_remove("ETCDSH_LOG").stdout(Stdio::null()).spawn().unwrap();
-    check_memory_until_exit(&mut child, transactions * 125);
+fn start_command(setup: &BucketSetup, line: &str) -> Child {
+    setup.command(line).env_remove("ETCDSH_LOG").stdout(Stdio::null()).spawn().unwrap()
 }
 
 /// They write a million keys of 300 bytes, or a tenth of them in a debug build.
@@ -213,7 +213,8 @@ fn saving_to_a_slow_or_fast_bucket_needs_bounded_memory() {
     for (name, rate, flags) in [("slow", 10_000_000, ""), ("encrypted", 10_000_000, &encrypt), ("fast", 0, "")] {
         let address = format!("s3://bucket/{name}");
         setup.proxy.limit_upload(rate);
-        check_memory(&setup, &format!("backup run {address}{flags}"), TRANSACTIONS);
+        let mut child = start_command(&setup, &format!("backup run {address}{flags}"));
+        check_memory_until_exit(&mut child, TRANSACTIONS * 125);
         assert_eq!(list_whole_backups(&setup, &address).len(), 1);
     }
 }
@@ -223,13 +224,25 @@ fn saving_to_a_slow_or_fast_bucket_needs_bounded_memory() {
 fn continuous_backup_of_many_keys_needs_bounded_memory_by_the_clock() {
     let setup = start_with_many_keys();
     setup.cluster.run_etcdctl(&["compact", "500"]);
-    let line =
-        "backup follow s3://bucket/a --duration 60s --fold-every 10s --join-every 10s --keep-changes 10s --keep-last 1";
+    let line = "backup follow s3://bucket/a --fold-every 10s --join-every 10s --keep-changes 10s --keep-last 1";
+    // The duration ends the process only if the test fails.
+    let mut child = start_command(&setup, &format!("{line} --duration 6min"));
+    let id = Pid::from_child(&child);
+    let wait_for_base = |revision: usize| {
+        wait_until_within(Duration::from_secs(300), "a base snapshot is saved", || {
+            let output = setup.run("backup list s3://bucket/a");
+            let bases: Vec<Json> = serde_json::from_str(&output.stdout).unwrap_or_default();
+            let is_saved = bases.iter().any(|base| base["revision"].as_u64() > u64::try_from(revision).ok());
+            if is_saved { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+    };
     std::thread::scope(|scope| {
-        scope.spawn(|| put_small_keys(&setup, TRANSACTIONS..TRANSACTIONS * 3 / 2));
-        check_memory(&setup, line, TRANSACTIONS * 3 / 2);
+        scope.spawn(|| {
+            wait_for_base(0);
+            put_small_keys(&setup, TRANSACTIONS..TRANSACTIONS * 3 / 2);
+            wait_for_base(TRANSACTIONS * 5 / 4);
+            kill_process(id, Signal::TERM).unwrap();
+        });
+        check_memory_until_exit(&mut child, TRANSACTIONS * 3 / 2 * 125);
     });
-    let bases = setup.call("backup list s3://bucket/a");
-    let is_folded = |base: &Json| base["revision"].as_u64() > u64::try_from(TRANSACTIONS * 5 / 4).ok();
-    assert!(bases.as_array().unwrap().iter().any(is_folded), "{bases}");
 }
