@@ -608,7 +608,8 @@ fn describe_compacted(
     };
     format!(
         "the result is complete only from revision {compacted}{time}, because older events have been compacted.{from_log} To \
-         find deleted keys, compare the cluster with a backup from before their deletion: `snapshot diff keys {file} --live {}`",
+         find deleted keys, compare the cluster with a backup: `snapshot diff keys {file} --live {}`. Keys that were deleted \
+         before that backup are only in an older one",
         prefix.to_arguments()
     )
 }

@@ -224,8 +224,8 @@ impl NoDeletionFound {
 fn suggest_snapshot(keys: &KeySelection, backups: &EarlierBackups) -> String {
     let (keys, file) = (keys.to_arguments(), backups.quote_state());
     let from_snapshot = format!(
-        "restore from a snapshot that was saved before the deletion: `undelete {keys} --snapshot {file}`. That has the values of \
-         its own time; `backup list` shows the other snapshots"
+        "try a backup: `undelete {keys} --snapshot {file}`. That has the values of \
+         its own time; if the keys were deleted earlier, choose an older one from `backup list`"
     );
     let Some(location) = &backups.log else { return from_snapshot };
     let location = location.to_argument();
