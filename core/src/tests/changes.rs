@@ -333,7 +333,7 @@ fn errors_of_steps_have_codes() {
     member_ended: infra2
       help:
     data_differ: 1 3
-      help: `hash`
+      help: `cluster recover --dry-run` `hash`
     space_not_free:
       because: 5s
       help: /registry/events/

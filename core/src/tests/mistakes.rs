@@ -293,6 +293,6 @@ fn stale_plan_and_alarms_have_codes() {
     member_alarmed: infra2
       help: `space recover`
     member_alarmed: infra2
-      help: `hash` `member replace MEMBER`
+      help: `cluster recover --dry-run` `hash`
     ");
 }
