@@ -134,10 +134,7 @@ pub(crate) async fn compare_for_plan(ctx: &CallContext<'_>, view: &ClusterView) 
         return replay.recall(DATA_COMPARISON);
     }
     let cluster = ctx.require_cluster()?;
-    let compare = async {
-        let report = compare_members(ctx, cluster, view, None, HASH_TIMEOUT).await?;
-        Ok::<_, Error>(Box::pin(keys::decide_by_keys(ctx, cluster, view, report)).await)
-    };
+    let compare = keys::compare_data(ctx, cluster, view, HASH_TIMEOUT, keys::KeyFallback::IfUnproven);
     let report = match ctx.run_cancellable(compare).await {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
         Err(error) => {
@@ -341,7 +338,14 @@ fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashResult]) -> Vec<Hash
 }
 
 /// The beginning of the error in the row of a voter that has lost writes.
-pub(crate) const LACKS_REVISION: &str = "the member does not have revision";
+const LACKS_REVISION: &str = "the member does not have revision";
+
+impl HashRow {
+    /// Returns true if the member has applied every committed entry, and still lacks the hashed revision.
+    pub(crate) fn lacks_revision(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.starts_with(LACKS_REVISION))
+    }
+}
 
 /// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision, so that a majority
 /// of such voters is found too.

@@ -1,7 +1,7 @@
 //! The operation `hash`.
 
 use crate::format::hashkv::compute_hashkv;
-use crate::observe::hash::keys::compare_keys;
+use crate::observe::hash::keys::{KeyFallback, compare_data, compare_keys};
 use crate::observe::hash::{DataConsistency, HashReport, HashRow, compare_members};
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
@@ -33,6 +33,8 @@ impl Operation for HashOperation {
                   the members are queried again while a compaction is running or a member is slightly behind. A \
                   member that has applied every committed Raft entry but has not reached the revision has lost \
                   writes, and the verdict is divergent.\n\n\
+                  If nothing was written since a compaction to the newest revision, etcd repeats the hash from that \
+                  compaction. The command then reads and compares all keys too, unless you pass `--revision`.\n\n\
                   With `--keys`, all keys and values are read from each voter that responds, at the newest revision \
                   that they all have. For each key that differs, the report shows what each member has. This works \
                   without a quorum and during a CORRUPT alarm.\n\n\
@@ -66,6 +68,10 @@ impl Operation for HashOperation {
             ReadSource::File(path) => return hash_file(ctx, path, revision).await,
         };
         let view = observe_cluster(cluster, ObserveDepth::Status).await?;
+        if revision.is_none() && !keys {
+            let report = compare_data(ctx, cluster, &view, wait.to_duration(), KeyFallback::IfCached).await?;
+            return Ok(HashReport { keys: None, ..report });
+        }
         let report = compare_members(ctx, cluster, &view, revision, wait.to_duration()).await?;
         if keys { compare_keys(ctx, cluster, &view, revision, report).await } else { Ok(report) }
     }

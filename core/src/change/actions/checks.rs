@@ -1,6 +1,8 @@
 //! The checks at the end of a plan: the cluster accepts writes, its members hold the same data, a member is healthy, an
 //! object is readable.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +15,8 @@ use crate::event::OperationEvent;
 use crate::id::{MemberId, Revision};
 use crate::kube::object::StoredObjectError;
 use crate::kube::stored_value::is_corrupt;
-use crate::observe::hash::{DataConsistency, compare_members};
+use crate::observe::hash::DataConsistency;
+use crate::observe::hash::keys::{KeyFallback, compare_data};
 use crate::observe::keys::{KeySelection, label_key};
 use crate::observe::view::{ClusterView, MemberVerdict};
 use crate::rpc::{AlarmKind, ReadConsistency, find_reader};
@@ -40,7 +43,7 @@ impl Action for ProveWrite {
     }
 }
 
-/// Compares the hashes of all members at one revision.
+/// Compares the hashes of all members at one revision, or their keys if the hashes prove nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareHashes {
     /// Set to fail also if some members cannot be compared.
@@ -55,12 +58,17 @@ impl Action for CompareHashes {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let (ctx, view) = (step.ctx, step.observe().await?);
-        let report = ctx.run_cancellable(compare_members(ctx, step.cluster, &view, None, step.copy_timeout())).await?;
+        let compare = compare_data(ctx, step.cluster, &view, step.copy_timeout(), KeyFallback::IfUnproven);
+        let report = ctx.run_cancellable(compare).await?;
         let reason = format!("{}: {}", report.verdict, report.reason);
         // A member that is down cannot be compared; a voter that serves must be.
         let serves = |id| view.get(id).is_some_and(|m| m.is_serving() && !m.member.is_learner);
-        let is_incomplete = report.members.iter().any(|row| row.hash.is_none() && row.member_id.is_some_and(serves));
-        let is_doubtful = self.all && report.verdict != DataConsistency::Consistent;
+        let is_equal = report.has_equal_keys() || view.voters().count() == 1;
+        let is_incomplete =
+            !is_equal && report.members.iter().any(|row| row.hash.is_none() && row.member_id.is_some_and(serves));
+        let revisions: BTreeSet<_> = view.voters().map(|m| m.known_status().map(|status| status.revision)).collect();
+        let is_all_equal = is_equal && revisions.len() == 1 && !revisions.contains(&None);
+        let is_doubtful = self.all && report.verdict != DataConsistency::Consistent && !is_all_equal;
         if report.verdict == DataConsistency::Divergent || is_incomplete || is_doubtful {
             return Err(DataMayDiffer { reason }.into());
         }

@@ -3,22 +3,28 @@
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
-use futures_util::future::{try_join, try_join_all};
+use aws_lc_rs::digest::{Context, SHA256, digest};
+use futures_util::future::{join_all, try_join, try_join_all};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::{DataConsistency, HashReport};
+use super::{DataConsistency, HashReport, HashRow, compare_members, describe_compacted_store};
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::to_hex;
+use crate::file_source::read_file;
+use crate::format::bolt::BoltFile;
+use crate::format::view::{self, KeyQuery};
 use crate::id::Revision;
-use crate::observe::view::ClusterView;
-use crate::record;
-use crate::rpc::{Cluster, KeySink, KeyValue, RangeQuery, ReadConsistency, read_member_keys};
+use crate::observe::keys::KeySelection;
+use crate::observe::view::{ClusterView, MemberView};
+use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, read_member_keys};
 use crate::units::KeyBytes;
 use crate::wait::await_response;
+use crate::{codes, record};
 
 record! {
     /// A key that differs between members, as one member has it.
@@ -59,17 +65,8 @@ pub(crate) async fn compare_keys(
     for (member, endpoint, _) in responding {
         let (node, (sender, pages)) = (cluster.node(endpoint)?, channel(1));
         cursors.push(KeyCursor { member: member.clone(), pages, page: Vec::new().into_iter().peekable() });
-        let query = RangeQuery {
-            key: vec![0],
-            end: vec![0],
-            revision: revision.0,
-            limit: 0,
-            keys_only: false,
-            count_only: false,
-            consistency: ReadConsistency::Serializable,
-        };
         reads.push(async move {
-            let read = read_member_keys(cluster, node, query, &mut PageSender(sender)).await;
+            let read = read_member_keys(cluster, node, query_all_keys(revision), &mut PageSender(sender)).await;
             read.map_err(|source| Error::from(KeysUnreadable { member, revision, source }))
         });
     }
@@ -92,39 +89,154 @@ pub(crate) async fn compare_keys(
     })
 }
 
-/// Compares the keys if the hashes of the responding voters say nothing, as after a compaction to the newest revision. A repair must not
-/// take that for agreement. The report changes only if keys differ.
-pub(crate) async fn decide_by_keys(
+fn query_all_keys(revision: Revision) -> RangeQuery {
+    RangeQuery {
+        key: vec![0],
+        end: vec![0],
+        revision: revision.0,
+        limit: 0,
+        keys_only: false,
+        count_only: false,
+        consistency: ReadConsistency::Serializable,
+    }
+}
+
+/// Returns whether a database and a member have the same keys and values at a revision; none if one of them cannot be read there.
+pub(crate) async fn compare_file_keys(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    node: Arc<Node>,
+    revision: Revision,
+) -> Option<bool> {
+    let mut live = KeysDigest::new();
+    read_member_keys(ctx.require_cluster().ok()?, node, query_all_keys(revision), &mut live).await.ok()?;
+    let digest_file = move |image: &BoltFile| {
+        let mut stored = KeysDigest::new();
+        view::read_keys(image, KeyQuery { revision: Some(revision.0), ..KeyQuery::default() }, |page| {
+            page.iter().for_each(|it| stored.add_key(&it.key, it.modified, it.value.as_deref().unwrap_or_default()));
+            true
+        })?;
+        Ok(stored)
+    };
+    let stored = read_file(ctx, "file", path, digest_file).await.ok()?;
+    Some(stored.0.finish().as_ref() == live.0.finish().as_ref())
+}
+
+/// The SHA-256 of keys in their order, with their revisions and values.
+struct KeysDigest(Context);
+
+impl KeysDigest {
+    fn new() -> Self {
+        KeysDigest(Context::new(&SHA256))
+    }
+
+    fn add_key(&mut self, key: &[u8], revision: i64, value: &[u8]) {
+        for part in [&revision.to_le_bytes()[..], &key.len().to_le_bytes(), key, &value.len().to_le_bytes(), value] {
+            self.0.update(part);
+        }
+    }
+}
+
+impl KeySink for KeysDigest {
+    async fn accept_keys(&mut self, items: Vec<KeyValue>) -> Result<()> {
+        items.iter().for_each(|item| self.add_key(&item.key, item.mod_revision.0, &item.value));
+        Ok(())
+    }
+}
+
+/// The cases in which all keys are read, because the hashes prove nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyFallback {
+    /// The hashes may be from an earlier compaction.
+    IfCached,
+    /// The hashes may be cached, or cannot be compared. A repair must not take that for agreement.
+    IfUnproven,
+}
+
+/// Compares the newest data of the responding voters by hash, and by their keys if necessary. The report has `keys` only if they have
+/// decided: it is then empty if all are equal.
+///
+/// # Errors
+/// All members refuse to hash.
+pub(crate) async fn compare_data(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    view: &ClusterView,
+    timeout: Duration,
+    fallback: KeyFallback,
+) -> Result<HashReport> {
+    let voters = || view.voters().filter(|voter| voter.known_status().is_some());
+    let newest = voters().filter_map(MemberView::known_status).map(|status| status.revision).max();
+    // This is asked first, because the hash of a later compaction is as good as a new one.
+    let cached = join_all(voters().map(async |voter| has_cached_hash(cluster, voter, newest).await)).await;
+    let report = compare_members(ctx, cluster, view, None, timeout).await?;
+    let rows = || report.members.iter().filter(|row| voters().any(|voter| Some(voter.member.id) == row.member_id));
+    let hashes: BTreeSet<_> = rows().map(|row| row.hash.filter(|_| row.comparable)).collect();
+    let is_cached = cached.contains(&true) && report.revision == newest;
+    let is_unproven = report.verdict == DataConsistency::NotComparable && (hashes.len() > 1 || hashes.contains(&None));
+    let needs_keys = is_cached || is_unproven && fallback == KeyFallback::IfUnproven;
+    if !needs_keys || voters().count() < 2 || rows().any(HashRow::lacks_revision) {
+        return Ok(report);
+    }
+    Ok(Box::pin(decide_by_keys(ctx, cluster, view, report)).await)
+}
+
+/// Returns true if a member is compacted up to a revision. For that revision, etcd 3.5 and later repeat the hash that they computed during
+/// the compaction, whatever has happened to the database since (HashByRev in etcd's mvcc/hash.go).
+pub(crate) async fn has_cached_hash(cluster: &Arc<Cluster>, member: &MemberView, revision: Option<Revision>) -> bool {
+    let Some((endpoint, revision)) = member.endpoint.as_ref().zip(revision.filter(|it| it.0 > 1)) else { return false };
+    let before = RangeQuery {
+        consistency: ReadConsistency::Serializable,
+        ..KeySelection::Key(KeyBytes(vec![0])).to_query(Revision(revision.0 - 1), true)
+    };
+    let Ok(node) = cluster.node(endpoint) else { return false };
+    node.read_range(&before, cluster.call_deadline()).await.is_err_and(|error| error.code() == codes::COMPACTED)
+}
+
+/// Changes a report whose hashes prove nothing according to the keys.
+async fn decide_by_keys(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     report: HashReport,
 ) -> HashReport {
-    let voters = || view.voters().filter(|voter| voter.known_status().is_some());
-    let rows = report.members.iter().filter(|row| voters().any(|voter| Some(voter.member.id) == row.member_id));
-    let hashes: BTreeSet<_> = rows.map(|row| row.hash.filter(|_| row.comparable)).collect();
-    if report.verdict != DataConsistency::NotComparable || hashes.len() == 1 && !hashes.contains(&None) {
-        return report;
-    }
-    let unexplained = HashReport { reason: "the hashes cannot be compared".to_owned(), ..report.clone() };
-    match compare_keys(ctx, cluster, view, None, unexplained).await {
+    let reason = "the hashes cannot show a difference".to_owned();
+    let undecided = HashReport { verdict: DataConsistency::NotComparable, reason, ..report.clone() };
+    match compare_keys(ctx, cluster, view, None, undecided).await {
         Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => {
-            let names: Vec<_> = voters().map(|voter| voter.member.display_name()).collect();
+            let voters = view.voters().filter(|voter| voter.known_status().is_some());
+            let names: Vec<_> = voters.map(|voter| voter.member.display_name()).collect();
             let (majority, minority): (Vec<_>, _) = names.iter().cloned().partition(|one| {
                 names.iter().filter(|other| by_keys.has_same_keys(one, other) == Some(true)).count()
                     >= view.quorum_size()
             });
             HashReport { minority: if majority.is_empty() { Vec::new() } else { minority }, ..by_keys }
         }
-        Ok(_) => report,
+        _ if report.verdict == DataConsistency::Divergent => report,
+        Ok(by_keys) => {
+            let reason = format!("{}; the current keys and values are equal", report.reason);
+            HashReport { reason, keys: by_keys.keys, ..report }
+        }
+        // The cluster was written to and compacted meanwhile.
+        Err(error) if error.code() == codes::COMPACTED && report.verdict == DataConsistency::Consistent => report,
         Err(error) => {
             ctx.warn(format!("the members are not shown to have the same data: {}", error.to_single_line()));
-            report
+            let members = report.members.iter().map(|row| HashRow { comparable: false, ..row.clone() }).collect();
+            let reason = match report.verdict {
+                DataConsistency::Consistent => describe_compacted_store(report.revision),
+                _ => report.reason,
+            };
+            HashReport { verdict: DataConsistency::NotComparable, reason, members, ..report }
         }
     }
 }
 
 impl HashReport {
+    /// Returns true if the keys of the responding voters were compared, and none differs.
+    pub(crate) fn has_equal_keys(&self) -> bool {
+        self.keys.as_ref().is_some_and(Vec::is_empty)
+    }
+
     /// Returns whether two members agree on all keys that differ; none if one of them is not among those rows.
     pub(crate) fn has_same_keys(&self, one: &str, other: &str) -> Option<bool> {
         let [own, others] = [one, other].map(|name| {

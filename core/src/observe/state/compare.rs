@@ -14,8 +14,8 @@ use crate::format::hashkv::compute_hashkv;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
 use crate::format::mvcc::for_each_row;
 use crate::id::Revision;
-use crate::observe::hash::keys::decide_by_keys;
-use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, HashRow, LACKS_REVISION, compare_members};
+use crate::observe::hash::keys::{KeyFallback, compare_data, compare_file_keys, has_cached_hash};
+use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, HashRow, compare_members};
 use crate::rpc::{RangeQuery, ReadConsistency};
 
 async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Revision, compacted: Option<Revision>) -> Option<u32> {
@@ -51,9 +51,12 @@ pub(crate) async fn compare_with_serving(
 ) -> Option<bool> {
     let view = member.view.as_ref()?;
     let revision = facts.revision.min(view.known_status()?.revision);
-    let node = ctx.require_cluster().ok()?.node(view.endpoint.as_ref()?).ok()?;
+    let cluster = ctx.require_cluster().ok()?;
+    let node = cluster.node(view.endpoint.as_ref()?).ok()?;
+    if has_cached_hash(cluster, view, Some(revision)).await {
+        return Box::pin(compare_file_keys(ctx, path, node, revision)).await;
+    }
     let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await.ok()?;
-    // At the compacted revision, a member repeats an older hash.
     if live.compact_revision >= Some(revision)
         || live.compact_revision < facts.compacted
         || live.member_id != view.member.id
@@ -78,24 +81,24 @@ async fn compare_serving(
     if serving().count() < 2 {
         return Ok((found, false));
     }
-    let Ok(mut report) = compare_members(ctx, ctx.require_cluster()?, &view, None, HASH_TIMEOUT).await else {
-        return Ok((found, false));
+    let cluster = ctx.require_cluster()?;
+    let report = match depth {
+        EvidenceDepth::Quick => compare_members(ctx, cluster, &view, None, HASH_TIMEOUT).await,
+        EvidenceDepth::Full => Box::pin(compare_data(ctx, cluster, &view, HASH_TIMEOUT, KeyFallback::IfUnproven)).await,
     };
-    if depth == EvidenceDepth::Full {
-        report = Box::pin(decide_by_keys(ctx, ctx.require_cluster()?, &view, report)).await;
-    }
+    let Ok(report) = report else { return Ok((found, false)) };
     let find_row = |member: &MemberEvidence| {
         let id = member.view.as_ref()?.member.id;
         report.members.iter().find(|row| row.member_id == Some(id))
     };
+    let is_voter = |at: usize| evidence.members.get(at).is_some_and(MemberEvidence::is_voter);
     let rows: Vec<_> = serving().filter_map(|(at, member)| Some((at, find_row(member)?))).collect();
     for ((a, first), (b, second)) in rows.iter().flat_map(|one| rows.iter().map(move |other| (one, other))) {
         let is_minority =
             [first, second].map(|row| row.name.as_ref().is_some_and(|name| report.minority.contains(name)));
-        let has_lost = |row: &HashRow, other: &HashRow| {
-            other.hash.is_some() && row.error.as_ref().is_some_and(|it| it.starts_with(LACKS_REVISION))
-        };
+        let has_lost = |row: &HashRow, other: &HashRow| other.hash.is_some() && row.lacks_revision();
         let is_same = match first.hash.zip(second.hash).filter(|_| first.comparable && second.comparable) {
+            _ if report.has_equal_keys() => (is_voter(*a) && is_voter(*b)).then_some(true),
             _ if report.keys.is_some() => {
                 first.name.as_ref().zip(second.name.as_ref()).and_then(|(one, other)| report.has_same_keys(one, other))
             }

@@ -528,3 +528,48 @@ fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
     cluster.run_etcdctl(&["put", "small", "v"]);
 }
+
+/// The members then repeat the hash of the compaction, which is from before the change.
+#[rstest]
+fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(#[values("3.4", "3.6")] version: &str) {
+    let cluster = TestCluster::start_three(version).unwrap();
+    cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
+    let (leader, follower) = (cluster.wait_for_leader(), cluster.list_followers().remove(0));
+    // A physical compaction also flushes the database of the member that is killed later.
+    cluster.run_etcdctl_on(&follower, &["compact", "2", "--physical"]);
+    let path = cluster.member(&leader).data_dir().join("member/snap/db");
+    etcdsh_tests::wait_until("the leader has finished the compaction", || {
+        let is_done = std::fs::read(&path).unwrap().windows(18).any(|it| it == b"finishedCompactRev");
+        is_done.then_some(()).ok_or_else(String::new)
+    });
+    let (bytes, file) = (std::fs::read(&path).unwrap(), std::fs::File::options().write(true).open(&path).unwrap());
+    for (offset, _) in bytes.windows(10).enumerate().filter(|(_, it)| *it == b"TRUE-VALUE") {
+        std::os::unix::fs::FileExt::write_all_at(&file, b"FAKE", offset as u64).unwrap();
+    }
+    assert!(cluster.run_etcdctl_on(&leader, &["get", "/k"]).contains("FAKE-VALUE"));
+    let hashes = cluster.call("hash", json!({})).unwrap();
+    assert_eq!((&hashes["verdict"], &hashes["minority"]), (&json!("divergent"), &json!([leader])), "{hashes:#}");
+    cluster.kill(&[&follower]);
+    let refused = cluster.call("member replace", json!({ "member": follower })).unwrap_err();
+    assert_eq!(refused.code(), "data_differs", "{refused}");
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
+    for member in ["infra1", "infra2", "infra3"] {
+        assert!(cluster.run_etcdctl_on(member, &["get", "/k"]).contains("TRUE-VALUE"), "{member}");
+    }
+}
+
+/// etcd 3.4 returns no hash then, and the alarm prevents the write that would end this state.
+#[test]
+fn member_is_replaced_under_an_alarm_after_a_compaction_to_the_newest_revision() {
+    let flags = vec!["--quota-backend-bytes=2000000".to_owned()];
+    let cluster = TestCluster::start("3.4", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    while !cluster.run_etcdctl(&["alarm", "list"]).contains("NOSPACE") {
+        drop(cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(200_000)));
+    }
+    let revision = cluster.call("quorum", json!({})).unwrap()["revision"].to_string();
+    cluster.run_etcdctl(&["compact", &revision, "--physical"]);
+    cluster.call("sandbox break", json!({ "member": "infra3", "how": "bad-wal" })).unwrap();
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert_eq!(report["ok"], true, "{report:#}");
+    cluster.run_etcdctl_on("infra3", &["put", "small", "v"]);
+}
