@@ -4,8 +4,9 @@ use super::catalog::BackupCatalog;
 use super::directory::BackupJob;
 use super::history_map::HistoryMap;
 use super::identity::HistoryId;
+use super::log::ChangeLog;
 use super::log::copy::LogCopy;
-use super::metadata::{BackupFile, file_name, has_backup_name};
+use super::metadata::{BackupFile, file_name, has_backup_name, metadata_path};
 use super::point_in_time::repeat_if_moved;
 use super::prelude::*;
 use super::target::{BackupTarget, CheckedSnapshot};
@@ -30,6 +31,23 @@ impl BackupCatalog {
             it.metadata.verified && !copies.any(|copy| !is_base || copy.history_id() == it.history_id())
         };
         self.snapshots.backups.iter().filter(is_missing).cloned().collect()
+    }
+
+    /// Names the backups and manifests that cannot be read here, unless another location has them already.
+    pub(crate) fn list_unreadable(&self, other: &BackupCatalog) -> Vec<String> {
+        let to_name = |path: &Path| file_name(&metadata_path(path));
+        let copies: BTreeSet<_> = other.snapshots.backups.iter().map(|backup| to_name(&backup.path)).collect();
+        let invalid =
+            self.snapshots.invalid.iter().filter(|it| it.has_both_files && !copies.contains(&to_name(&it.path)));
+        let manifest = self.logs.lacks_manifest.then(|| "the newest manifest of a change log".to_owned());
+        invalid.map(|it| it.path.display().to_string()).chain(manifest).collect()
+    }
+
+    /// Returns true if a file that a change log names is missing, or cannot be copied.
+    fn has_lost_files_of(&self, log: &ChangeLog) -> bool {
+        let is_valid = |name: &str| self.snapshots.backups.iter().any(|backup| file_name(&backup.path) == name);
+        let mut bases = log.manifest.chains.iter().flat_map(|chain| &chain.bases);
+        !log.list_missing().is_empty() || !bases.all(|base| is_valid(&base.file))
     }
 }
 
@@ -85,7 +103,7 @@ impl BackupCopier<'_> {
     /// number of segments.
     ///
     /// # Errors
-    /// A location failed, or a segment is corrupt. All other segments are copied then.
+    /// A location failed, or the target lacks a file that is corrupt or missing in the source. All other files are copied then.
     pub(crate) async fn copy_log(&self, ctx: &CallContext<'_>, history: HistoryId) -> Result<usize> {
         repeat_if_moved(async || {
             let from = self.histories.apply_to(self.from.read_catalog().await?);
@@ -99,7 +117,15 @@ impl BackupCopier<'_> {
             }
             let plan = LogCopy::plan(log, &from, &to);
             let problem = ctx.run_cancellable(plan.run(ctx, self.to, self.recipients)).await?.into_iter().next();
-            copied.and(problem.map_or(Ok(plan.segments.len()), Err))
+            copied.and(problem.map_or(Ok(()), Err))?;
+            if from.has_lost_files_of(log) {
+                let lacking = log.list_lacking_in(self.to.read_catalog_if_any().await?.find_log(history));
+                if !lacking.is_empty() {
+                    let ranges: Vec<_> = lacking.iter().map(|(first, last)| format!("{first} to {last}")).collect();
+                    return Err(LogCopyIncomplete { ranges: ranges.join(", "), from: from.location.clone() }.into());
+                }
+            }
+            Ok(plan.segments.len())
         })
         .await
     }
@@ -114,4 +140,18 @@ struct NotCopied {
     copied: usize,
     missing: usize,
     source: Error,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error(
+    "the copy of the change log cannot restore the revisions {ranges}, because {from} has lost a file; all other files were copied"
+)]
+#[info(code = "backup_changed")]
+#[help(
+    "`backup list {} --check` names the file; put it back, or this error recurs until that part of the change log expires",
+    from.to_argument()
+)]
+struct LogCopyIncomplete {
+    ranges: String,
+    from: BackupLocation,
 }

@@ -169,6 +169,9 @@ pub(crate) struct InvalidBackup {
     /// True if it is in an archive storage class, and may well be valid.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_archived: bool,
+    /// True if the snapshot and its metadata file both exist. One of them alone is what an interrupted run or deletion leaves.
+    #[serde(skip)]
+    pub(crate) has_both_files: bool,
 }
 
 /// The snapshots of a location, the newest first.
@@ -214,12 +217,13 @@ pub(super) fn find_invalid_name(path: &Path, problem: &str) -> Option<InvalidBac
         cluster_id: Some(name.cluster_id),
         problem: problem.to_owned(),
         is_archived: false,
+        has_both_files: false,
     })
 }
 
 pub(super) fn report_archived(path: &Path, cluster_id: Option<ClusterId>) -> InvalidBackup {
     let problem = "it is in an archive storage class; restore its objects before you read it".to_owned();
-    InvalidBackup { path: path.to_owned(), cluster_id, problem, is_archived: true }
+    InvalidBackup { path: path.to_owned(), cluster_id, problem, is_archived: true, has_both_files: true }
 }
 
 /// Checks the name and size of a snapshot against its metadata. Returns none for a file of another tool.
@@ -232,7 +236,14 @@ pub(super) fn assess_backup(
     // A user may have encrypted a plain backup beside it.
     let name = BackupFileName::from_path(path).filter(|name| name.is_tagged || !is_encrypted);
     let cluster_id = name.map(|name| name.cluster_id);
-    let invalid = |problem: String| InvalidBackup { path: path.to_owned(), cluster_id, problem, is_archived: false };
+    let has_both_files = !matches!(metadata, Err(MetadataError::Missing));
+    let invalid = |problem: String| InvalidBackup {
+        path: path.to_owned(),
+        cluster_id,
+        problem,
+        is_archived: false,
+        has_both_files,
+    };
     let metadata = match (metadata, cluster_id) {
         (Ok(metadata), None) if metadata.is_encrypted() != is_encrypted => return Ok(None),
         (Ok(metadata), Some(_)) if metadata.is_encrypted() != is_encrypted => {

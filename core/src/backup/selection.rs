@@ -169,7 +169,15 @@ impl BackupCatalog {
                 .iter()
                 .flat_map(|log| log.list_whole_routes())
                 .map(|it| format!("{} to {}", it.base.revision, it.revision));
-            let restorable = format!("restorable revisions: {}", ranges.collect::<Vec<_>>().join(", "));
+            let is_single = |backup: &&BackupFile| {
+                let log = logs.iter().find(|log| log.manifest.history_id == backup.history_id());
+                let limit = PastLimit::Revision(backup.metadata.revision.0);
+                backup.metadata.verified && log.is_some_and(|log| log.find_route(limit, None).is_none())
+            };
+            let singles = self.snapshots.backups.iter().filter(is_single).count();
+            let singles =
+                if singles > 0 { format!("; backups with other revisions: {singles}") } else { String::new() };
+            let restorable = format!("restorable revisions: {}{singles}", ranges.collect::<Vec<_>>().join(", "));
             let (reason, advice) = (
                 "no base snapshot leads there",
                 "choose one of those, or pass a single backup from `backup list`".to_owned(),

@@ -21,6 +21,7 @@ use crate::data_source::{DbFile, split_point_in_time};
 use crate::format::changes::PastLimit;
 use crate::format::leases::{LeaseKeyCount, read_leases};
 use crate::format::mvcc;
+use crate::format::snapshot_stats::read_applied_state;
 use crate::format::view::read_key_history;
 use crate::kube::object::read_object;
 use crate::observe::keys::{ChangeSink, KeyScan};
@@ -205,7 +206,8 @@ impl Operation for HistoryOperation {
                   that prefix, in revision order.\n\n\
                   A compaction keeps only the last version before the compacted revision, and only if the key \
                   existed at that point. If older events have been compacted, a warning states the revision from \
-                  which the result is complete, and how to find missing keys in a backup.\n\n\
+                  which the result is complete, and how to find missing keys in a backup. There is no such warning \
+                  for an existing key with a limit of up to 100.\n\n\
                   If `backup follow` writes to the profile's `backups` location, or to the location given in \
                   `--db`, the history extends beyond the compaction and includes times. The whole change log is \
                   read unless you pass `--since` or `--limit`.\n\n\
@@ -355,6 +357,7 @@ async fn read_history(
     match ctx.read_source()? {
         _ if newest.limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
         ReadSource::File(path) => {
+            warn_of_compacted_file(ctx, path).await?;
             file_source::stream_rows(ctx, "db", path, move |image, send_page| {
                 let (mut wanted, mut live) = (true, None);
                 let mut send_page = |mut page: Vec<HistoryRow>| {
@@ -381,6 +384,9 @@ async fn read_history(
             .await
         }
         ReadSource::Cluster(cluster) => {
+            if stored.and_then(StoredHistory::last_revision).is_none() {
+                warn_of_compacted_key(ctx, cluster, &filter, newest.limit).await?;
+            }
             let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
             ctx.stream_rows(move |pages| async move {
                 HistoryReader::open(cluster, &dirs, key, newest, pages).await?.read_all().await
@@ -388,6 +394,39 @@ async fn read_history(
             .await
         }
     }
+}
+
+/// Warns if a compaction may have removed versions of a key. An existing key with a low limit is read without a watch, which finding the
+/// compacted revision would need; its column `version` shows what is missing.
+async fn warn_of_compacted_key(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    filter: &EventFilter,
+    limit: Option<usize>,
+) -> Result<()> {
+    let (node, key) = (find_reader(cluster, ReadConsistency::Linearizable).await?, filter.keys.first_key());
+    if limit.is_some_and(|limit| limit <= MAX_SINGLE_READS)
+        && !node.read_range(&build_version_query(key, 0), cluster.call_deadline()).await?.items.is_empty()
+    {
+        return Ok(());
+    }
+    let compacted = node.compacted_revision(key, cluster.call_deadline()).await?;
+    if let Some((compacted, cluster_id)) = compacted.zip(cluster.cluster_id()) {
+        ctx.send_event(&warn_compacted(ctx, cluster_id, filter, compacted).await);
+    }
+    Ok(())
+}
+
+/// Warns if a file has no events before a compaction. The read of the history reports a corrupt file.
+async fn warn_of_compacted_file(ctx: &CallContext<'_>, path: &Path) -> Result<()> {
+    let state = file_source::read_file(ctx, "db", path, |image| Ok(read_applied_state(image).ok())).await?;
+    if let Some(compacted) = state.and_then(|state| state.compacted_range().compacted_revision()).filter(|it| *it > 1) {
+        ctx.warn(format!(
+            "the result is complete only from revision {compacted}, because older events have been compacted; an older backup \
+             may have them"
+        ));
+    }
+    Ok(())
 }
 
 impl DeletionCause {
@@ -552,7 +591,7 @@ async fn stream_events(
         .await?
         .filter(|compacted| *compacted > from);
     if let Some(compacted) = compacted.filter(|_| stored.and_then(StoredHistory::last_revision).is_none()) {
-        ctx.send_event(&warn_compacted(ctx, &view, &filter, compacted).await);
+        ctx.send_event(&warn_compacted(ctx, view.cluster_id, &filter, compacted).await);
     }
     let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
     // A single key has few puts, and they reveal the causes of its deletions.
@@ -582,12 +621,12 @@ fn find_start(ctx: &CallContext<'_>, view: &ClusterView, since: UtcTimestamp) ->
 
 async fn warn_compacted(
     ctx: &CallContext<'_>,
-    view: &ClusterView,
+    cluster_id: ClusterId,
     filter: &EventFilter,
     compacted: Revision,
 ) -> OperationEvent {
-    let time = find_time_of(ctx.caller_dirs(), view.cluster_id, compacted);
-    let backups = find_earlier_backups(ctx, view.cluster_id, Revision(compacted.0 - 1), filter.since).await;
+    let time = find_time_of(ctx.caller_dirs(), cluster_id, compacted);
+    let backups = find_earlier_backups(ctx, cluster_id, Revision(compacted.0 - 1), filter.since).await;
     OperationEvent::Warning { message: describe_compacted(&filter.keys, compacted, time, &backups) }
 }
 
@@ -628,13 +667,6 @@ impl ChangeSink for HistoryPages {
         if page.is_empty() { Ok(()) } else { self.pages.send_page(page).await }
     }
 }
-
-// The history of a key in a running cluster.
-//
-// Reads do not return deletions, so a watch from the first revision on collects the events. If the store is compacted,
-// the server returns the compacted revision, and the watch starts again from there. It ends at the last event of the
-// key, which a linearizable read determines first. If that read finds no key, the watch ends when the server reports
-// its progress.
 
 /// First revision of a store that was never compacted.
 const FIRST_REVISION: Revision = Revision(1);

@@ -59,6 +59,8 @@ pub(crate) struct ChangeLogs {
     pub(crate) logs: Vec<ChangeLog>,
     /// What cannot be read. Nothing that it may refer to is deleted.
     pub(crate) problems: Vec<String>,
+    /// True if one of the problems is a manifest that is missing or cannot be read.
+    pub(super) lacks_manifest: bool,
     /// The empty files that mark snapshots as base snapshots, also for versions without manifests.
     pub(super) markers: Vec<legacy::BaseMarker>,
 }
@@ -99,13 +101,14 @@ pub(super) async fn read_logs(repository: &BackupRepository) -> Result<ChangeLog
     let logs =
         entries.into_iter().map(|entry| ChangeLog::list_files(repository, entry, &legacy, Arc::clone(&snapshots)));
     let logs = try_join_all(logs).await?;
+    let lacks_manifest = !problems.is_empty();
     let archived = logs.iter().flat_map(|log| log.lines.values().flatten()).filter(|it| it.file.is_archived).count();
     if archived > 0 {
         problems.push(format!(
             "segments of the change log in an archive storage class: {archived}; restore the objects before you read those times"
         ));
     }
-    Ok(ChangeLogs { logs, problems, markers: legacy.markers })
+    Ok(ChangeLogs { logs, problems, lacks_manifest, markers: legacy.markers })
 }
 
 /// Reports a log that has segments and no manifest, as after an interrupted copy.

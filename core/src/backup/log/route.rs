@@ -205,6 +205,22 @@ impl ChangeLog {
         missing
     }
 
+    /// Lists the ranges of revisions that the manifest names, and that a copy of this log cannot restore.
+    pub(crate) fn list_lacking_in(&self, copy: Option<&ChangeLog>) -> Vec<(Revision, Revision)> {
+        let routes = copy.map(ChangeLog::list_whole_routes).unwrap_or_default();
+        let restorable: BTreeSet<_> = routes.iter().map(|route| (route.base.revision, route.revision)).collect();
+        let mut lacking = Vec::new();
+        for chain in &self.manifest.chains {
+            let Some(mut next) = chain.bases.iter().map(|base| base.revision).min() else { continue };
+            for (first, last) in restorable.iter().filter(|(first, _)| *first <= chain.revision) {
+                lacking.extend((*first > next).then(|| (next, Revision(first.0 - 1))));
+                next = next.max(Revision(last.0.saturating_add(1)));
+            }
+            lacking.extend((next <= chain.revision).then_some((next, chain.revision)));
+        }
+        lacking
+    }
+
     /// Reports segments with later revisions than the manifest knows of.
     pub(crate) fn describe_unnamed(&self) -> Option<String> {
         let known = self

@@ -58,8 +58,9 @@ impl Operation for BackupCopy {
         details: "It copies the valid snapshots of all clusters, the newest first, and then their change logs. It deletes \
                   nothing. Each copy is checked against its SHA-256 before it counts. Encrypted data are copied as they \
                   are, so no key is needed.\n\n\
-                  A file that has changed is left out; the others are copied, and the command fails. To continue an \
-                  interrupted copy, or to add the latest events, run it again.",
+                  If the target lacks a file that has changed, or a file that a change log has lost, the others are \
+                  copied, and the command fails. To continue an interrupted copy, or to add the latest events, run it \
+                  again.",
         search: &["s3", "sync", "upload", "download", "mirror", "offsite", "encrypt"],
         target: OperationTarget::Settings(&[]),
         examples: &[
@@ -112,6 +113,10 @@ impl Operation for BackupCopy {
         if !dry_run {
             to.clear_uploads(ctx).await;
         }
+        let lost = source.list_unreadable(&known);
+        if !dry_run && !lost.is_empty() {
+            return Err(CopyIncomplete { lost, copied: copied.len(), from: source.location }.into());
+        }
         let (verb, done) = if dry_run { ("would copy", "to copy") } else { ("saved", "copied") };
         let mut lines: Vec<_> = copied.iter().map(|backup| format!("{verb} {}", backup.path.display())).collect();
         lines.push(format!("backups {done}: {}; already there: {}", copied.len(), valid - missing.len()));
@@ -159,5 +164,18 @@ fn count_valid(ctx: &CallContext<'_>, source: &BackupCatalog) -> Result<usize> {
 #[info(code = "no_backup", argument = "from")]
 #[help("pass the backup location that `backup run` writes to")]
 struct NothingToCopy {
+    from: BackupLocation,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the copy is incomplete, because the source cannot supply {}; other backups copied: {copied}", lost.join(", "))]
+#[info(code = "backup_changed", argument = "from")]
+#[help(
+    "`backup list {} --check` shows the cause; put back the original files, or delete a corrupt backup with its metadata file",
+    from.to_argument()
+)]
+struct CopyIncomplete {
+    lost: Vec<String>,
+    copied: usize,
     from: BackupLocation,
 }

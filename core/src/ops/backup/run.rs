@@ -363,6 +363,12 @@ impl SnapshotJob<'_> {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
         }
         drop(target);
+        if let Some((_, source, _)) = saved.source.as_ref().filter(|(from, ..)| from.location != *location) {
+            let unnamed = source.logs.logs.iter().filter_map(|log| log.describe_unnamed());
+            for problem in source.logs.problems.iter().cloned().chain(unnamed) {
+                ctx.warn(format!("the copy in {location} may be incomplete: {problem}"));
+            }
+        }
         match &saved.source {
             Some((from, source, first))
                 if from.location != *location && source.find_log(first.history_id()).is_some() =>
@@ -398,7 +404,7 @@ impl SnapshotJob<'_> {
     location
 )]
 #[info(code = source.code(), argument = source.argument_name())]
-#[help(if *has_backup, "{help}the new backup is valid, and the next run deletes the expired ones", help = source.help_before("; "))]
+#[help(if *has_backup, "{help}the new backup is valid, and the next run tries again", help = source.help_before("; "))]
 #[help("{help}`backup copy` then adds the missing copy", help = source.help_before("; "))]
 struct BackupIncomplete {
     saved: String,

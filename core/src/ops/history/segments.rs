@@ -266,12 +266,24 @@ pub(super) fn list_location_routes(
         .iter()
         .zip(routes.iter().skip(1))
         .any(|(old, new)| old.history_id != new.history_id && new.base.time < old.time);
-    if is_mixed {
+    let is_read = |route: &&RecoveryRoute| {
+        filter.since.is_none_or(|since| route.time >= since)
+            && filter.until.is_none_or(|until| route.base.time <= until)
+    };
+    let mut read: Vec<_> = routes.iter().filter(is_read).collect();
+    read.dedup_by_key(|route| route.history_id);
+    if is_mixed || read.len() > 1 {
         catalog.find_newest(ctx)?;
     }
     let Some(last) = routes.last() else { return Ok(routes) };
+    if let [.., _, newest] = read.as_slice() {
+        ctx.warn(format!(
+            "events before {} are from an earlier history, which a restore has replaced",
+            format_seconds(newest.base.time.0)
+        ));
+    }
     if base.is_none() {
-        catalog.warn_of_later_history(ctx, last.history_id);
+        catalog.warn_of_later_history(ctx, read.last().map_or(last.history_id, |route| route.history_id));
     }
     let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
     let newest = catalog.find_newest_of(last.history_id).filter(|newest| newest.revision > last.revision);

@@ -322,3 +322,24 @@ fn check_corrupt_file(cluster: &TestCluster) {
     let read = cluster.run_nu(&format!("etcd history /k --db {} --skip-hash-check | get 0.value", flipped.display()));
     assert_eq!(read.stdout.trim(), "One", "{}", read.stderr);
 }
+
+#[test]
+fn history_of_a_key_warns_of_a_compaction() {
+    let cluster = start_member("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let count_warnings = |name: &str| {
+        let file = save_snapshot(&cluster, name);
+        let member = cluster.member("infra1");
+        [["--endpoints", member.client_url()], ["--db", file.to_str().unwrap()]].map(|source| {
+            let mut command = cluster.command(find_program("etcdsh"));
+            let output = ProgramOutput::run(command.args(["history", "/gone", "-o", "json"]).args(source));
+            assert!(output.parse_json().is_array());
+            output.stderr.matches("revision 4").count()
+        })
+    };
+    for args in [&["put", "/gone", "1"][..], &["del", "/gone"], &["put", "/other", "1"]] {
+        cluster.run_etcdctl(args);
+    }
+    assert_eq!(count_warnings("whole.db"), [0, 0]);
+    cluster.run_etcdctl(&["compact", "4", "--physical"]);
+    assert_eq!(count_warnings("compacted.db"), [1, 1]);
+}

@@ -32,7 +32,7 @@ pub(super) struct LocationChecker {
     /// The times and the snapshots of the last check, as far as they have to stay.
     offered: OfferedSpans,
     backups: Vec<BackupFile>,
-    is_damaged: bool,
+    pub(super) is_damaged: bool,
     /// The time at which each site was first seen with encrypted data.
     encrypted: BTreeMap<usize, UtcTimestamp>,
 }

@@ -305,7 +305,11 @@ impl ModelWorld {
             let copier = BackupCopier { from, to, recipients: &self.settings.recipients, histories: &histories };
             copier.copy_snapshots(&ctx, &catalog.list_missing_in(&known)).await?;
             for log in &catalog.logs.logs {
-                copier.copy_log(&ctx, log.manifest.history_id).await?;
+                match copier.copy_log(&ctx, log.manifest.history_id).await {
+                    // The copy must still have all times that the source has.
+                    Err(error) if error.code() == codes::BACKUP_CHANGED && self.location.is_damaged => {}
+                    copied => drop(copied?),
+                }
             }
             for log in &to.list_logs().await?.logs {
                 expire_copy(&ctx, to, (log, None), self.settings.keep_changes).await?;

@@ -123,7 +123,8 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             to - from >= RecoveryWindow::SHORT_GAP && times.listed.0 - to <= 24 * HOUR
         };
         let severity = if gaps.iter().any(is_notable) { Warning } else { Info };
-        let remedy = "check the log of the continuous backup for the cause; keep it running, and retain more history when compacting the cluster";
+        let remedy = "check the log of the continuous backup for the cause: it was stopped, lagged, waited to take over, or missed events that \
+                      were compacted. `--revision` still restores the events that it has stored";
         let message = format!("some points in time cannot be restored; {times}");
         found.push(ClusterFinding::new(severity, FindingCode::CHANGES_GAP, message, remedy));
     }

@@ -1,6 +1,7 @@
 //! `backup copy` and `--also` include the change log.
 
 use etcdsh_tests::s3::S3Server;
+use rstest::rstest;
 
 use super::fixtures::*;
 
@@ -73,4 +74,33 @@ fn lost_segment_comes_back_from_the_copy() {
     assert_eq!(host.read_keys(""), last.keys);
     let script = format!("open_db({:?}, #{{ revision: {} }}).get(\"/k\").value", host.location, first.revision);
     assert_eq!(host.paste(&format!("etcdsh eval '{script}'")).stdout.trim().trim_matches('"'), "1");
+}
+
+#[rstest]
+fn copy_fails_if_the_target_lacks_what_the_source_has_lost(
+    #[values("backup", "base", "metadata", "segment")] lost: &str,
+) {
+    let member = SingleMember::start();
+    let (host, early, late) = (BackupHost::for_dir(&member), member.shared_dir("early"), member.shared_dir("late"));
+    let process = host.start_follow("");
+    host.wait_until_stored(&member.put("/k", "1"));
+    let base = host.list_snapshots().remove(0);
+    member.put("/k", "2");
+    process.stop();
+    let (backup, newest) = (host.save_backup(""), member.put("/k", "3"));
+    host.save_backup("");
+    host.run_json(&format!("backup copy {} {early}", host.location));
+    match lost {
+        "backup" => std::fs::File::options().write(true).open(&backup).unwrap().set_len(4096).unwrap(),
+        "base" => std::fs::remove_file(&base).unwrap(),
+        "metadata" => std::fs::remove_file(std::path::Path::new(&base).with_extension("json")).unwrap(),
+        _ => std::fs::remove_file(list_segments(&host.location).remove(0)).unwrap(),
+    }
+    host.expect_error(&format!("backup copy {} {late}", host.location), "backup_changed");
+    assert_eq!(BackupHost::without_profile(&late).read_keys(""), newest.keys);
+    host.run_json(&format!("backup copy {} {early}", host.location));
+    if lost != "backup" {
+        host.expect_error(&format!("backup run --also {late}"), "backup_changed");
+    }
+    host.save_backup(&format!("--also {early}"));
 }

@@ -95,6 +95,7 @@ fn cluster_that_restarted_empty_has_a_second_history() {
 
     check_choices(&host.location, [&old, &new]);
     assert_eq!(host.read_keys(&format!("--at {time}")), old.keys);
+    host.expect_error(&format!("history /a --limit 3 --db {}", host.location), "history_ambiguous");
     let finding = host.find_finding("revision_lost").unwrap();
     let plan = host.paste(&format!("{} -o json", find_quoted_command(finding["remedy"].as_str().unwrap())));
     assert_eq!(plan.parse_json()["snapshot_revision"], old.revision);
