@@ -244,7 +244,7 @@ impl TrialRoot {
 }
 
 fn check_all_healthy(json: &str) -> Result<()> {
-    if json.matches("\"healthy\"").count() == MEMBERS {
+    if json.replace(' ', "").matches(r#""verdict":"healthy""#).count() == MEMBERS {
         return Ok(());
     }
     Err(Error::new(format!("`health` does not show {MEMBERS} healthy members:\n{json}")))
