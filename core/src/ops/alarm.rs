@@ -98,6 +98,16 @@ impl ClusterChange for AlarmDisarm {
     };
     type Args = Args;
 
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+        if args.kind == DisarmKind::NoSpace && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            ctx.warn(
+                "the CORRUPT alarm stays, and blocks all writes; `cluster recover --dry-run` shows the repair"
+                    .to_owned(),
+            );
+        }
+        Ok(args)
+    }
+
     fn plan(view: &ClusterView, Args { member, kind, quota }: Args) -> Result<ChangePlan> {
         check_quota(quota)?;
         let only = member.as_ref().map(|member| view.select_alarm_owner(member)).transpose()?;

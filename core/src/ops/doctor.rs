@@ -143,7 +143,11 @@ pub(super) async fn examine_cluster(
         }
         Err(error) if is_no_response(&error) => {
             is_unreachable = true;
-            vec![checks::diagnose_no_response(&error, has_queried_all_members(cluster))]
+            vec![checks::diagnose_no_response(
+                &error,
+                has_queried_all_members(cluster),
+                cluster.profile().hosts.is_some(),
+            )]
         }
         Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
             refused if refused.is_empty() => return Err(error),

@@ -68,6 +68,18 @@ pub(super) fn refuse_conflict(
     let members = || conflict.members.iter().filter_map(|at| diagnosis.members.get(*at));
     let has_database = |member: &&DiagnosedMember<'_>| member.copy().is_some_and(|copy| copy.database.is_ok());
     let choices: Vec<_> = members().filter(has_database).map(|it| format_source(request, it)).collect();
+    let message = format!("{}: {}", conflict.problem, describe_holdings(members()));
+    if choices.is_empty() {
+        let members: Vec<_> = members().collect();
+        let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        let remedy = format!(
+            "without a valid database, these data cannot be kept; `wal list DATA_DIR` shows the writes in a WAL. Stop etcd on {}, move \
+             the data directory aside there, and repeat the command. To go on with fewer members instead, run {}",
+            names.join(" and "),
+            format_lost(diagnosis, request, &members)
+        );
+        return refusal(conflict.code, message, remedy);
+    }
     let only_log =
         members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
     let by_log = only_log.map(|it| {
@@ -87,7 +99,7 @@ pub(super) fn refuse_conflict(
         by_log.unwrap_or_default(),
         choices.join(" or ")
     );
-    refusal(conflict.code, format!("{}: {}", conflict.problem, describe_holdings(members())), remedy)
+    refusal(conflict.code, message, remedy)
 }
 
 pub(super) fn refuse_later_writes(

@@ -13,7 +13,7 @@ mod tests;
 
 pub use finding::{DoctorRow, FindingCode};
 
-use crate::observe::state::MemberState;
+use crate::observe::state::{MemberState, RECOVER_ADVICE};
 use crate::observe::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use finding::ClusterFinding;
 
@@ -41,9 +41,17 @@ pub(crate) fn assess_with_findings(
         found.code == FindingCode::MANIFEST_PARKED && found.member_id == Some(member.member.id)
     };
     match assess_in_cluster(view, member) {
-        MemberVerdict::Healthy if findings.iter().any(is_parked) => MemberVerdict::Degraded,
+        MemberVerdict::Healthy if findings.iter().any(is_parked) || describe_wrong_cluster(view, member).is_some() => {
+            MemberVerdict::Degraded
+        }
         verdict => verdict,
     }
+}
+
+/// Describes a member that serves, but not the cluster whose data the other hosts have.
+fn describe_wrong_cluster(view: &ClusterView, member: &MemberView) -> Option<String> {
+    let found = view.find_diagnosis(member).filter(|found| found.was_serving)?;
+    matches!(found.state, MemberState::OtherCluster | MemberState::Removed).then(|| found.reason.clone())
 }
 
 /// Describes the failed request to a member, and any evidence that the member is running nevertheless.
@@ -74,6 +82,7 @@ pub(crate) fn describe_problem(view: &ClusterView, member: &MemberView, findings
             || (explains && found.member_id == Some(member.member.id))
     };
     let causes = findings.iter().filter(is_cause).map(|found| format!("{}; {}", found.message, found.remedy));
-    let parts: Vec<_> = describe_failure(view, member).into_iter().chain(causes).collect();
+    let wrong = describe_wrong_cluster(view, member).map(|reason| format!("{reason}; {RECOVER_ADVICE}"));
+    let parts: Vec<_> = describe_failure(view, member).into_iter().chain(wrong).chain(causes).collect();
     Some(if parts.is_empty() { "the member has no leader".to_owned() } else { parts.join("; ") })
 }

@@ -11,7 +11,7 @@ use aws_lc_rs::digest::{Context, SHA256, digest};
 use futures_util::future::{join_all, try_join, try_join_all};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::{DataConsistency, HashReport, HashRow, compare_members, describe_compacted_store};
+use super::{DataConsistency, HashReport, HashRow, compare_members, describe_compacted_store, describe_difference};
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::to_hex;
@@ -206,11 +206,15 @@ async fn decide_by_keys(
         Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => {
             let voters = view.voters().filter(|voter| voter.known_status().is_some());
             let names: Vec<_> = voters.map(|voter| voter.member.display_name()).collect();
-            let (majority, minority): (Vec<_>, _) = names.iter().cloned().partition(|one| {
+            let (majority, minority): (Vec<_>, Vec<_>) = names.iter().cloned().partition(|one| {
                 names.iter().filter(|other| by_keys.has_same_keys(one, other) == Some(true)).count()
                     >= view.quorum_size()
             });
-            HashReport { minority: if majority.is_empty() { Vec::new() } else { minority }, ..by_keys }
+            if majority.is_empty() {
+                return HashReport { minority: Vec::new(), ..by_keys };
+            }
+            let difference = describe_difference(&majority.join(", "), &minority.join(", "), true);
+            HashReport { minority, reason: format!("{difference}; {}", by_keys.reason), ..by_keys }
         }
         _ if report.verdict == DataConsistency::Divergent => report,
         Ok(by_keys) => {

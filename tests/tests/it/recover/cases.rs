@@ -573,3 +573,32 @@ fn member_is_replaced_under_an_alarm_after_a_compaction_to_the_newest_revision()
     assert_eq!(report["ok"], true, "{report:#}");
     cluster.run_etcdctl_on("infra3", &["put", "small", "v"]);
 }
+
+#[test]
+fn wal_of_another_cluster_without_any_database_has_a_remedy() {
+    let broken = break_cluster("3.6", &[CorruptDatabase, CorruptDatabase, OwnCluster]);
+    let cluster = &broken.cluster;
+    cluster.kill(&["infra3"]);
+    let data = cluster.member("infra3").data_dir();
+    std::fs::write(data.join("member/snap/db"), vec![0xa5; 1 << 17]).unwrap();
+    let refused = broken.recover(json!({})).unwrap_err();
+    assert_eq!(refused.code(), "histories_differ", "{refused}");
+    assert!(refused.help().unwrap().contains("--lost infra3"), "{refused}");
+    std::fs::rename(&data, data.with_extension("aside")).unwrap();
+    assert_eq!(broken.recover(json!({})).unwrap()["ok"], true);
+}
+
+#[test]
+fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let profile = etcdsh_core::profile::Profile { cluster_id: None, ..cluster.profile() };
+    cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
+    cluster.kill(&["infra1", "infra3"]);
+    // A check reads the disks only within its time limit, which a busy machine may exceed.
+    for (command, column, value) in [("health", "verdict", "degraded"), ("doctor", "code", "member_unhealthy")] {
+        etcdsh_tests::wait_until("the member is reported", || {
+            let rows = cluster.call_with_profile(&profile, command, json!({})).map_err(|error| error.to_string())?;
+            get_column(&rows, column).contains(&&json!(value)).then_some(()).ok_or_else(|| rows.to_string())
+        });
+    }
+}

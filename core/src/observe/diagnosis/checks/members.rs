@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::codes;
 use crate::endpoint::Endpoint;
+use crate::observe::diagnosis::describe_wrong_cluster;
 use crate::observe::diagnosis::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
 use crate::observe::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::observe::refusal::MAX_LAG;
-use crate::observe::state::MemberState;
+use crate::observe::state::{MemberState, RECOVER_ADVICE};
 use crate::observe::unreachable_cluster::has_running_quorum;
 use crate::observe::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use crate::releases::ReleaseSeverity::{Error, Info, Warning};
@@ -115,6 +116,10 @@ fn check_health(
         let severity = if found.state == MemberState::OtherCluster { Error } else { severity };
         let finding = ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, message, &found.remedy);
         return Some(finding.with_evidence("state", found.state.word()));
+    }
+    if let Some(reason) = describe_wrong_cluster(&facts.view, member) {
+        let message = format!("the member responds, but {reason}");
+        return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, message, RECOVER_ADVICE));
     }
     if let Some(failure) = member.first_failure().filter(|failure| failure.code == codes::CLUSTER_MISMATCH) {
         let remedy = failure.help.clone().unwrap_or_default();

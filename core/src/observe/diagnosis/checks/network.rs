@@ -49,10 +49,13 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 }
 
 /// Diagnoses a cluster in which no endpoint responds. That implies a lost quorum only if all members were queried.
-pub(crate) fn diagnose_no_response(error: &crate::Error, has_queried_all: bool) -> ClusterFinding {
+pub(crate) fn diagnose_no_response(error: &crate::Error, has_queried_all: bool, has_hosts: bool) -> ClusterFinding {
     let why = error.to_single_line();
     if has_queried_all {
         let remedy = match error.code() {
+            _ if has_hosts => {
+                "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
+            }
             codes::TIMEOUT => {
                 "the members may be running: etcd accepts connections and stays silent until it has a quorum. Read their logs, and check \
                  that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
