@@ -330,7 +330,7 @@ impl BackupCatalog {
     pub(crate) fn list_omissions(&self, route: &RecoveryRoute) -> Vec<String> {
         let mut omissions = self.logs.problems.clone();
         let log = self.find_log(route.history_id);
-        omissions.extend(log.and_then(ChangeLog::describe_unnamed));
+        omissions.extend(log.into_iter().flat_map(ChangeLog::list_unused));
         if let Some(tip) = log.and_then(|log| log.manifest.chains.last()).filter(|tip| tip.revision > route.revision) {
             omissions.push(format!(
                 "the change log had reached revision {}, but revisions after {} cannot be restored because a segment or base \

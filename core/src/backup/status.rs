@@ -235,7 +235,7 @@ fn find_missing_copy(
             .filter(|(from, _)| *from < time)
             .map(|(_, to)| time.min(*to).0 - 60 * SECOND)
             .max();
-        let copied = catalog.find_log(history).and_then(|copy| copy.manifest.find_last_time());
+        let copied = catalog.find_log(history).and_then(|copy| copy.summarize(now).spans.pop()).map(|(_, to)| to);
         copied.map(|time| time.0) >= wanted
     };
     let has_copy = |backup: &BackupFile| {

@@ -4,6 +4,7 @@ mod segments;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::OnceLock;
 
 use self::segments::{HistoryOutput, StoredHistory, add_skip_advice, list_location_routes};
 use super::keys::check_limit;
@@ -206,8 +207,8 @@ impl Operation for HistoryOperation {
                   that prefix, in revision order.\n\n\
                   A compaction keeps only the last version before the compacted revision, and only if the key \
                   existed at that point. If older events have been compacted, a warning states the revision from \
-                  which the result is complete, and how to find missing keys in a backup. There is no such warning \
-                  for an existing key with a limit of up to 100.\n\n\
+                  which the result is complete, and how to find missing keys in a backup. Versions that are read \
+                  one by one, as described below, have no such warning.\n\n\
                   If `backup follow` writes to the profile's `backups` location, or to the location given in \
                   `--db`, the history extends beyond the compaction and includes times. The whole change log is \
                   read unless you pass `--since` or `--limit`.\n\n\
@@ -384,37 +385,21 @@ async fn read_history(
             .await
         }
         ReadSource::Cluster(cluster) => {
-            if stored.and_then(StoredHistory::last_revision).is_none() {
-                warn_of_compacted_key(ctx, cluster, &filter, newest.limit).await?;
+            let compacted = Arc::new(OnceLock::new());
+            let (source, dirs, found) = (Arc::clone(cluster), ctx.caller_dirs().clone(), Arc::clone(&compacted));
+            let read = move |pages| async move {
+                HistoryReader::open(source, &dirs, key, newest, pages).await?.read_all(&found).await
+            };
+            // This waits for the first page, and the reader finds a compaction before that.
+            let rows = ctx.stream_rows(read).await?;
+            if stored.and_then(StoredHistory::last_revision).is_none()
+                && let Some((compacted, cluster_id)) = compacted.get().zip(cluster.cluster_id())
+            {
+                ctx.send_event(&warn_compacted(ctx, cluster_id, &filter, *compacted).await);
             }
-            let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
-            ctx.stream_rows(move |pages| async move {
-                HistoryReader::open(cluster, &dirs, key, newest, pages).await?.read_all().await
-            })
-            .await
+            Ok(rows)
         }
     }
-}
-
-/// Warns if a compaction may have removed versions of a key. An existing key with a low limit is read without a watch, which finding the
-/// compacted revision would need; its column `version` shows what is missing.
-async fn warn_of_compacted_key(
-    ctx: &CallContext<'_>,
-    cluster: &Arc<Cluster>,
-    filter: &EventFilter,
-    limit: Option<usize>,
-) -> Result<()> {
-    let (node, key) = (find_reader(cluster, ReadConsistency::Linearizable).await?, filter.keys.first_key());
-    if limit.is_some_and(|limit| limit <= MAX_SINGLE_READS)
-        && !node.read_range(&build_version_query(key, 0), cluster.call_deadline()).await?.items.is_empty()
-    {
-        return Ok(());
-    }
-    let compacted = node.compacted_revision(key, cluster.call_deadline()).await?;
-    if let Some((compacted, cluster_id)) = compacted.zip(cluster.cluster_id()) {
-        ctx.send_event(&warn_compacted(ctx, cluster_id, filter, compacted).await);
-    }
-    Ok(())
 }
 
 /// Warns if a file has no events before a compaction. The read of the history reports a corrupt file.
@@ -760,7 +745,7 @@ impl HistoryReader {
     }
 
     /// Reads the whole history. After an interruption, another member continues, unless there was no progress since the last one.
-    async fn read_all(mut self) -> Result<()> {
+    async fn read_all(mut self, found_compaction: &OnceLock<Revision>) -> Result<()> {
         if self.read_single_versions().await? {
             return self.pages.send_page(self.newest.into_rows()).await;
         }
@@ -770,6 +755,7 @@ impl HistoryReader {
                 Ok(None) => return self.pages.send_page(self.newest.into_rows()).await,
                 // The first watch finds the compacted revision this way.
                 Ok(Some(compacted)) if from == FIRST_REVISION && compacted <= self.revision => {
+                    found_compaction.get_or_init(|| compacted);
                     if !self.read_compacted_version(compacted).await? {
                         return self.pages.send_page(self.newest.into_rows()).await;
                     }

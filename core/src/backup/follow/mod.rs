@@ -12,6 +12,7 @@ mod housekeeping;
 mod leases;
 #[cfg(test)]
 mod model;
+mod mounted_files;
 mod ownership;
 mod recorder;
 pub(crate) mod settings;
@@ -33,6 +34,7 @@ use crate::observe::diagnosis::facts::RecoveryWindow;
 use crate::observe::{ObserveDepth, observe_members};
 use crate::wait::{MAX_PAUSE, sleep};
 use housekeeping::Housekeeper;
+use mounted_files::{MountedFiles, POD_VARIABLE};
 use ownership::ClaimOutcome;
 use settings::{FollowOptions, FollowSettings, reread_profile};
 use state::{FollowShared, RepeatedFailure};
@@ -81,7 +83,7 @@ pub(crate) async fn follow_cluster(
                 biased;
                 Some(event) = received.recv() => ctx.send_event(&event),
                 done = &mut work => break done,
-                never = &mut reload => match never {},
+                error = &mut reload => break Err(error),
             }
         }
     };
@@ -110,21 +112,28 @@ pub(crate) async fn plan_follow(
     Ok((outcome, expiry::list_expired(ctx, &catalog, log.manifest.history_id, &settings)))
 }
 
-/// Applies changes of the profile and of the files of keys. Encryption is never turned off this way.
+/// Applies changes of the profile and of the files of keys. Encryption is never turned off this way. It returns only if a pod has to
+/// restart to see a file; the next process sends the spool.
 async fn reload_settings(
     ctx: &CallContext<'_>,
     shared: &FollowShared,
     options: &FollowOptions,
     repository: &BackupRepository,
-) -> std::convert::Infallible {
+) -> Error {
     let (first, mut failure) = (shared.cluster.profile(), RepeatedFailure::default());
     // Settings from Nushell's configuration are in no file.
     let is_stored = reread_profile(ctx, first).is_ok_and(|it| {
         (&it.name, &it.encrypt_to, &it.maintain, &it.backups)
             == (&first.name, &first.encrypt_to, &first.maintain, &first.backups)
     });
+    let (mut mounted, mut stale) = (MountedFiles::list(first, options), RepeatedFailure::default());
     loop {
         sleep(SETTINGS_INTERVAL).await;
+        match mounted.check_current() {
+            Err(error) if ctx.caller_dirs().variables.read(POD_VARIABLE).is_some() => return error,
+            Err(error) => stale.report(shared, "the changed settings are not applied", &error),
+            Ok(()) => {}
+        }
         let (old, profile) =
             (shared.settings(), if is_stored { reread_profile(ctx, first) } else { Ok(first.clone()) });
         let new = profile

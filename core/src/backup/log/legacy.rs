@@ -176,6 +176,18 @@ impl LegacyFiles {
         Some((chain, LogSegment::from_sealed(tip, &self.directory, file)))
     }
 
+    /// Returns true if a segment continues a base snapshot, in a chain that was not found to be invalid.
+    fn is_needed(&self, name: &SealedName) -> bool {
+        self.markers.iter().any(|marker| marker.id == name.id && marker.base.revision < name.range.last_revision)
+            && self.ends.iter().all(|(id, _)| *id != name.id)
+    }
+
+    /// Returns true if a complete segment of the same chain reaches as far.
+    fn has_segment(&self, name: &SealedName) -> bool {
+        let segments = self.segments.get(&name.id).into_iter().flatten();
+        segments.rev().any(|(other, _)| other.range.last_revision >= name.range.last_revision)
+    }
+
     /// Adds the segments of a manifest's chains: one line for each, from its end backwards.
     pub(super) fn add_segments(&self, manifest: &LogManifest, listing: &mut SegmentListing) {
         if manifest.history_id != HistoryId(manifest.cluster_id) {
@@ -184,6 +196,12 @@ impl LegacyFiles {
         for (name, file) in self.files.iter().filter(|(name, _)| name.id.cluster_id == manifest.cluster_id) {
             let (chain, range, directory) = (name.id.chain, name.range, self.directory.clone());
             listing.files.push(LogFile { chain, range, directory, name: file.clone() });
+            // Without a manifest, only what is left of its files shows that a chain went further.
+            let is_beyond =
+                range.last_revision > manifest.find_chain(chain).map_or(range.after_revision, |it| it.revision);
+            if is_beyond && self.is_needed(name) && !self.has_segment(name) {
+                listing.lost_ends.insert((Revision(range.after_revision.0.saturating_add(1)), range.last_revision));
+            }
         }
         let own = self
             .segments

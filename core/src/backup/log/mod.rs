@@ -49,6 +49,8 @@ pub(crate) struct ChangeLog {
     files: Vec<LogFile>,
     /// The highest revision of the files that the manifest should have named by now.
     stored_revision: Option<Revision>,
+    /// The ranges of revisions after the end of a chain whose segments are incomplete.
+    lost_ends: BTreeSet<(Revision, Revision)>,
     /// The names and sizes of the location's snapshots.
     snapshots: Arc<BTreeMap<String, u64>>,
 }
@@ -153,7 +155,8 @@ impl ChangeLog {
         };
         let stored_revision = listing.ends.iter().filter(is_due).map(|(_, revision, _)| *revision).max();
         let (entry, lines, files) = ((number, modified), BTreeMap::new(), listing.files);
-        let mut log = ChangeLog { manifest, entry, location, lines, files, stored_revision, snapshots };
+        let lost_ends = listing.lost_ends;
+        let mut log = ChangeLog { manifest, entry, location, lines, files, stored_revision, lost_ends, snapshots };
         log.add_segments(listing.segments);
         Ok(log)
     }

@@ -201,28 +201,37 @@ impl ChangeLog {
                 self.list_reaches(chain).map(|reach| reach.revision).filter(|it| *it < chain.revision).collect();
             missing.extend(ends.iter().map(|end| format!("the segment after revision {end} is missing or corrupt")));
         }
-        missing.extend(self.describe_unnamed());
+        missing.extend(self.list_unused());
         missing
     }
 
-    /// Lists the ranges of revisions that the manifest names, and that a copy of this log cannot restore.
+    /// Lists the ranges of revisions that this log had, and that a copy of it cannot restore.
     pub(crate) fn list_lacking_in(&self, copy: Option<&ChangeLog>) -> Vec<(Revision, Revision)> {
         let routes = copy.map(ChangeLog::list_whole_routes).unwrap_or_default();
         let restorable: BTreeSet<_> = routes.iter().map(|route| (route.base.revision, route.revision)).collect();
         let mut lacking = Vec::new();
-        for chain in &self.manifest.chains {
-            let Some(mut next) = chain.bases.iter().map(|base| base.revision).min() else { continue };
-            for (first, last) in restorable.iter().filter(|(first, _)| *first <= chain.revision) {
+        let find_range = |chain: &LogChain| Some((chain.bases.iter().map(|base| base.revision).min()?, chain.revision));
+        for (mut next, end) in self.manifest.chains.iter().filter_map(find_range).chain(self.lost_ends.iter().copied())
+        {
+            for (first, last) in restorable.iter().filter(|(first, _)| *first <= end) {
                 lacking.extend((*first > next).then(|| (next, Revision(first.0 - 1))));
                 next = next.max(Revision(last.0.saturating_add(1)));
             }
-            lacking.extend((next <= chain.revision).then_some((next, chain.revision)));
+            lacking.extend((next <= end).then_some((next, end)));
         }
         lacking
     }
 
+    /// Describes the segments beyond what the manifest names.
+    pub(crate) fn list_unused(&self) -> Vec<String> {
+        let describe = |(first, last): &(Revision, Revision)| {
+            format!("the segment with the revisions {first} to {last} is missing or corrupt")
+        };
+        self.lost_ends.iter().map(describe).chain(self.describe_unnamed()).collect()
+    }
+
     /// Reports segments with later revisions than the manifest knows of.
-    pub(crate) fn describe_unnamed(&self) -> Option<String> {
+    fn describe_unnamed(&self) -> Option<String> {
         let known = self
             .manifest
             .chains

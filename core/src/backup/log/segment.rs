@@ -182,6 +182,8 @@ pub(super) struct SegmentListing {
     pub(super) files: Vec<LogFile>,
     /// The chain and last revision of each file, whether or not the manifest names it, and the time at which it was written.
     pub(super) ends: Vec<(u32, Revision, UtcTimestamp)>,
+    /// The revisions at the end of a chain of an earlier version whose segment lacks a file or has the wrong size.
+    pub(super) lost_ends: BTreeSet<(Revision, Revision)>,
 }
 
 impl SegmentListing {

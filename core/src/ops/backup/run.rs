@@ -364,8 +364,8 @@ impl SnapshotJob<'_> {
         }
         drop(target);
         if let Some((_, source, _)) = saved.source.as_ref().filter(|(from, ..)| from.location != *location) {
-            let unnamed = source.logs.logs.iter().filter_map(|log| log.describe_unnamed());
-            for problem in source.logs.problems.iter().cloned().chain(unnamed) {
+            let unused = source.logs.logs.iter().flat_map(|log| log.list_unused());
+            for problem in source.logs.problems.iter().cloned().chain(unused) {
                 ctx.warn(format!("the copy in {location} may be incomplete: {problem}"));
             }
         }

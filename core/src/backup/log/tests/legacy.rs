@@ -179,3 +179,16 @@ async fn a_merged_segment_replaces_its_parts_and_keeps_their_hashes() {
         assert_eq!(segment.read_sealed(&merged.name).await.unwrap_err().code(), codes::CHAIN_BROKEN);
     }
 }
+
+#[tokio::test]
+async fn the_loss_of_the_last_segment_is_reported() {
+    for lose_metadata in [false, true] {
+        let location = TestLocation::new();
+        let line = location.write_line(&[], &[(10, 5), (20, 9)]);
+        location.write_marked_base(0, 1);
+        assert_eq!(location.read_log().await.list_missing(), [""; 0]);
+        location.remove(&if lose_metadata { line[1].name.metadata_file() } else { line[1].name.data_file() });
+        let log = location.read_log().await;
+        assert_eq!((log.list_missing().len(), log.list_lacking_in(Some(&log))), (1, vec![(Revision(6), Revision(9))]));
+    }
+}

@@ -104,3 +104,18 @@ fn copy_fails_if_the_target_lacks_what_the_source_has_lost(
     }
     host.save_backup(&format!("--also {early}"));
 }
+
+#[test]
+fn copy_of_a_change_log_without_its_base_snapshot_is_a_finding() {
+    let member = SingleMember::start();
+    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    host.write_profile(&format!("backups_also = [{copy:?}]"));
+    let process = host.start_follow("");
+    host.wait_until_stored(&member.put("/k", "1"));
+    let base = std::path::PathBuf::from(host.list_snapshots().remove(0));
+    process.stop();
+    host.save_backup("");
+    assert_eq!(host.find_finding("backup_copy_missing"), None);
+    std::fs::remove_file(std::path::Path::new(&copy).join(base.file_name().unwrap())).unwrap();
+    assert!(host.find_finding("backup_copy_missing").is_some());
+}

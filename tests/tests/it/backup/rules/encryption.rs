@@ -74,3 +74,27 @@ fn running_process_takes_new_recipients_from_the_profile_and_never_drops_them() 
     }
     readers[0].expect_error(&format!("keys --db {} --revision {}", host.location, last.revision), "identity_wrong");
 }
+
+/// A path through a file descriptor stays on the old file after a rename, as the mount of a single file does.
+#[cfg(target_os = "linux")]
+#[test]
+fn pod_restarts_if_its_file_of_recipients_was_replaced_on_the_node() {
+    let member = SingleMember::start();
+    let [old, new] = ["old.txt", "new.txt"].map(|name| AgeKeyPair::generate(&member.home, name));
+    let host = BackupHost::for_dir(&member).with_variables([("KUBERNETES_SERVICE_HOST", "127.0.0.1".to_owned())]);
+    let [path, next] = ["recipients", "next"].map(|name| member.home.path().join(name));
+    std::fs::write(&path, &old.recipient).unwrap();
+    let file = std::fs::File::open(&path).unwrap();
+    let mount = format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&file));
+    let process = host.start_follow(&format!("--encrypt-to {mount}"));
+    std::fs::write(&next, &new.recipient).unwrap();
+    std::fs::rename(&next, &path).unwrap();
+    etcdsh_tests::wait_until("the process fails", || {
+        (process.count("code: mount_outdated") == 1).then_some(()).ok_or_else(|| process.read_log())
+    });
+    let state = member.put("/k", "after the rotation");
+    let restarted = host.start_follow(&format!("--encrypt-to {}", path.display()));
+    let reader = BackupHost::without_profile(&host.location).with_identity(&new.file);
+    restarted.stop();
+    assert_eq!(reader.read_keys(""), state.keys);
+}
