@@ -128,7 +128,8 @@ pub(crate) async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<Cluste
         |host: &HostObservation| matches!(host.view.data, DataOwner::Member { cluster, .. } if cluster == cluster_id);
     let reads =
         drivers.iter().zip(&hosts).filter(|(_, host)| has_own_data(host)).map(|(host, _)| host.read_stored_state(ctx));
-    let stored = join_all(reads).await.into_iter().flatten();
+    // A start that fails can leave an empty database.
+    let stored = join_all(reads).await.into_iter().flatten().filter(|state| !state.members.is_empty());
     let Some(newest) = stored.max_by_key(|state| state.applied_index) else { return Ok(None) };
     let is_tls = profile.tls.is_set();
     let mut members: Vec<_> =

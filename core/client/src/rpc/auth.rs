@@ -57,6 +57,25 @@ impl Node {
         self.token.ensure_token(Box::pin(authenticate)).await.map_err(|failed| self.select_error(&failed))
     }
 
+    /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own.
+    ///
+    /// A simple token ends with the raft index at which it was issued, and a member waits until it has applied that index (etcd's
+    /// server/auth/simple_token.go). Within one cluster, a later login has a higher index. A member of a restored cluster has a lower one,
+    /// and would look unresponsive.
+    pub(super) async fn replace_foreign_token(&self, generation: u64, deadline: Instant) {
+        if let Some((user, index)) = self.token.user().zip(self.token.find_unproven_index()) {
+            sleep(LOGIN_HEDGE_DELAY.min(deadline.saturating_duration_since(Instant::now()) / 3)).await;
+            match self.request_token(user, deadline).await {
+                Ok(Some(own)) if parse_token_index(&own).is_some_and(|own| own < index) => {
+                    return self.token.replace_with_own(generation, own);
+                }
+                Ok(_) => self.token.mark_proven(generation),
+                Err(_) => {}
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Selects the most specific error of an attempt. Among equally specific ones it is this endpoint's own: calls to several endpoints share
     /// the attempt, and would otherwise all report the same endpoint.
     fn select_error(&self, failed: &[RpcError]) -> RpcError {
@@ -112,6 +131,11 @@ impl Node {
 /// Returns true if the server rejected the token, not the user.
 pub(super) fn is_token_rejected(error: &RpcError) -> bool {
     matches!(error.failure(), RpcFailure::ServerError { answer, .. } if answer.about_token)
+}
+
+/// Returns the raft index of a simple token; none for a JWT.
+fn parse_token_index(token: &HeaderValue) -> Option<u64> {
+    token.to_str().ok()?.split_once('.')?.1.parse().ok()
 }
 
 // Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every endpoint
@@ -179,6 +203,8 @@ struct EndpointState {
     token: AuthToken,
     /// The endpoint rejects tokens up to this generation.
     refused: u64,
+    /// The generation of a token that a login has shown to be from this endpoint's cluster. A response does not: some calls ignore tokens.
+    proven: u64,
 }
 
 impl EndpointToken {
@@ -221,6 +247,22 @@ impl EndpointToken {
         self.user().is_some()
     }
 
+    fn mark_proven(&self, generation: u64) {
+        self.state.write().unwrap_or_else(PoisonError::into_inner).proven = generation;
+    }
+
+    /// Returns the raft index of the endpoint's token, unless it is known to be from the endpoint's cluster.
+    fn find_unproven_index(&self) -> Option<u64> {
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        parse_token_index(state.token.header.as_ref().filter(|_| state.proven != state.token.generation)?)
+    }
+
+    fn replace_with_own(&self, generation: u64, own: HeaderValue) {
+        self.mark_rejected(generation);
+        self.shared.replace_token(Some(own));
+        self.choose_token();
+    }
+
     /// Returns true if the endpoint has rejected a token. It may reject other endpoints' tokens too.
     fn has_rejected_token(&self) -> bool {
         self.state.read().unwrap_or_else(PoisonError::into_inner).refused > 0
@@ -257,6 +299,18 @@ mod tests {
 
     async fn unasked() -> Result<Option<HeaderValue>, Vec<RpcError>> {
         panic!("a token was requested")
+    }
+
+    #[tokio::test]
+    async fn only_an_unproven_simple_token_may_be_foreign() {
+        let token = EndpointToken::new(&shared());
+        let first = token.ensure_token(answer("abc.57")).await.unwrap();
+        assert_eq!(token.find_unproven_index(), Some(57));
+        token.replace_with_own(first, HeaderValue::from_static("def.6"));
+        let second = token.ensure_token(unasked()).await.unwrap();
+        assert_eq!(token.find_unproven_index(), Some(6));
+        token.mark_proven(second);
+        assert_eq!((token.find_unproven_index(), parse_token_index(&HeaderValue::from_static("a.1.2"))), (None, None));
     }
 
     #[tokio::test]

@@ -1,12 +1,13 @@
 //! The one way to send a request: authenticate, connect, send and wait, all within one deadline, with one entry in the log.
 
 use std::any::Any;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcd_client::Error as EtcdError;
 use etcd_client::proto::{PbRangeResponse, PbResponseHeader};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, pending, select};
 use futures_util::{FutureExt, TryFutureExt};
 use http::uri::PathAndQuery;
 use tokio::time::timeout_at;
@@ -112,7 +113,19 @@ impl Node {
             let token = self.prepare_within(deadline, timeout, "a token", self.ensure_token(deadline)).await;
             let generation = token.map_err(|error| error.into_authentication_failure(self.endpoint()))?;
             let connection = self.connect_within(deadline, timeout).await?;
-            let error = match self.call_once(method, deadline, timeout, &connection, send()).await {
+            let done = {
+                let call = pin!(self.call_once(method, deadline, timeout, &connection, send()));
+                // A change that is only slow must not be sent twice.
+                let replaced = match kind {
+                    CallKind::Read if self.token.user().is_some() => {
+                        self.replace_foreign_token(generation, deadline).boxed().left_future()
+                    }
+                    _ => pending().right_future(),
+                };
+                let Either::Left((done, _)) = select(call, replaced).await else { continue };
+                done
+            };
+            let error = match done {
                 Ok(answer) => return Ok((answer, connection)),
                 Err(error) => error,
             };

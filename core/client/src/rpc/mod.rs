@@ -322,8 +322,7 @@ impl Cluster {
         let nodes: Vec<_> = endpoints.iter().map(|endpoint| self.node(endpoint)).collect();
         let is_final = |error: &Error| is_user_error(error.code());
         try_in_order(nodes.into_iter(), HEDGE_DELAY, ask, is_final).await.inspect_err(|failed| {
-            // A token contains the raft index at which it was issued, and a member waits until it has applied that index (etcd's
-            // server/auth/simple_token.go). A cluster restored since then would never respond.
+            // A cluster that was restored since it accepted a token would never respond; see `replace_foreign_token`.
             if failed.iter().any(|error| error.code() == codes::TIMEOUT) {
                 self.context.token.drop_issued_tokens();
             }

@@ -173,8 +173,8 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
         diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let message = format!("no disk has a valid database, and no backup is known ({})", reasons.join("; "));
     let remedy = "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, \
-                  `snapshot verify DATA_DIR` shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1, \
-                  etcd recreates the database from the WAL once `member/snap/db` is moved away";
+                  `snapshot verify DATA_DIR` shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 \
+                  and shows no snapshot above index 0, etcd recreates the database from the WAL once `member/snap/db` is moved away";
     refusal(RefusalCode::NoCopy, message, remedy)
 }
 

@@ -253,7 +253,10 @@ impl<'e> ClusterDiagnosis<'e> {
             source.is_none() && evidence.members.iter().all(|it| it.copy().is_none_or(|copy| copy.log.owner.is_none()));
         let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
             let (state, reason) = match lost.contains(&member.name) {
-                true => (MemberState::Unknown, "it was declared lost".to_owned()),
+                true => {
+                    let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
+                    (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
+                }
                 false if is_wal_missing && member.may_have_wal_elsewhere => (
                     MemberState::Unknown,
                     "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned(),

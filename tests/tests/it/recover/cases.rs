@@ -288,13 +288,20 @@ fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
     assert_eq!(get_column(&keys["kvs"], "version"), [1; 3], "{keys}");
 }
 
-#[test]
-fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster() {
-    let broken = break_cluster("3.6", &[Killed; 3]);
+/// The rebuilt member is the last endpoint, so the old cluster issues the first token.
+#[rstest]
+#[case("3.6", false)]
+#[case("3.5", true)]
+#[case("3.7", true)]
+fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] version: &str, #[case] auth: bool) {
+    let options = SandboxOptions { auth, ..SandboxOptions::default() };
+    let broken = BrokenCluster::start_with(version, options, 0, &[Killed.into(); 3]).unwrap();
     let cluster = &broken.cluster;
-    broken.recover(json!({ "lost": ["infra2", "infra3"] })).unwrap();
-    cluster.run_etcdctl_on("infra1", &["put", "/new", "v"]);
-    for member in ["infra2", "infra3"] {
+    let dry = broken.recover(json!({ "lost": ["infra1", "infra2"], "dry_run": true })).unwrap();
+    assert!(read_summary(&dry).contains("declared lost, so its data (revision "), "{dry:#}");
+    broken.recover(json!({ "lost": ["infra1", "infra2"] })).unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/new", "v"]);
+    for member in ["infra1", "infra2"] {
         cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
     }
     cluster.run_etcdctl_on("infra2", &["put", "/old", "v"]);
@@ -303,10 +310,22 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster() {
         if get_row(&health, "infra2")["state"] == "removed" { Ok(()) } else { Err(health.to_string()) }
     });
     assert_eq!(broken.recover(json!({})).unwrap_err().code(), "histories_differ");
-    broken.recover(json!({ "source": "infra1" })).unwrap();
-    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/new", "--print-value-only"]), "v\n");
+    broken.recover(json!({ "source": "infra3" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new", "--print-value-only"]), "v\n");
     let rows = cluster.sandbox.member_rows().unwrap();
     assert_eq!(rows.iter().filter(|row| row.pid.is_some()).count(), 1, "{rows:?}");
+}
+
+#[test]
+fn empty_database_is_not_a_cluster_without_members() {
+    let broken = break_cluster("3.5", &[CorruptWal]);
+    let cluster = &broken.cluster;
+    broken.recover(json!({})).unwrap();
+    cluster.kill(&["infra1"]);
+    std::fs::remove_file(cluster.member("infra1").data_dir().join("member/snap/db")).unwrap();
+    // etcd creates a database, and exits because that is behind the raft snapshot.
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap_err();
+    assert_eq!(cluster.call("health", json!({})).unwrap_err().code(), "unreachable");
 }
 
 #[test]

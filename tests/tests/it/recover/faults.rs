@@ -103,8 +103,8 @@ impl BrokenCluster {
                     .find(|(name, _)| find_bytes(&cluster.member(name).data_dir().join(DATABASE), key).is_empty());
                 lacking.map_or(Ok(()), |(name, _)| Err(name))
             });
-            // A commit ends with its meta page. Hashing waits for that.
-            cluster.run_etcdctl(&["endpoint", "hashkv"]);
+            // A commit ends with its meta page. Hashing waits for that. A follower may not know etcdctl's new token yet.
+            wait_until("every member has committed", || cluster.run_etcdctl_with_input(&["endpoint", "hashkv"], ""));
         };
         let rows = cluster.sandbox.member_rows().unwrap();
         let signal = |name: &str, signal| {
