@@ -14,7 +14,6 @@ Version: @VERSION@
 Release: 1
 Summary: Maintenance operations for etcd
 License: MIT OR Apache-2.0
-URL: https://github.com/etcdsh/etcdsh
 AutoReqProv: no
 Requires: glibc >= @GLIBC@
 
