@@ -4,6 +4,8 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -20,6 +22,8 @@ const TRAILER_LEN: usize = 32;
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// The page size of etcd's database, and so its length, is a multiple of this.
 const PAGE_SIZE_FACTOR: u64 = 512;
+/// The bytes of a new file that are handed to the disk at a time.
+pub const WRITEBACK_SIZE: u64 = 4 << 20;
 
 /// Name of the temporary copy of standard input.
 pub const INPUT_COPY: &str = "standard-input";
@@ -167,6 +171,9 @@ impl NewFile {
             let (doing, path) = if self.has_part_file() { ("write", &self.part) } else { ("write to", &self.path) };
             self.file.write_all(bytes).map_err(|source| FileWriteError::from_io(doing, path, source))?;
         }
+        if self.has_part_file() {
+            start_writeback(&self.file, self.size - bytes.len() as u64..self.size);
+        }
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.tail.extend_from_slice(bytes);
         let sure = self.tail.len().saturating_sub(TRAILER_LEN);
@@ -256,6 +263,19 @@ impl Drop for PartFileGuard {
     fn drop(&mut self) {
         // A finished file has its real name, so this deletes nothing.
         delete_part_file(&self.0);
+    }
+}
+
+/// Lets the disk write each [`WRITEBACK_SIZE`] that the last write has completed, without waiting. Otherwise the final sync would write the
+/// whole file. A sync in between is no alternative: a mounted bucket would upload the file each time.
+pub fn start_writeback(file: &File, written: Range<u64>) {
+    let [start, end] = [written.start, written.end].map(|offset| offset - offset % WRITEBACK_SIZE);
+    if let Some(length) = NonZeroU64::new(end - start) {
+        // Linux starts to write the pages, and keeps them in the cache because they are not written yet.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(file, start, Some(length), rustix::fs::Advice::DontNeed);
+        #[cfg(not(target_os = "linux"))]
+        let _ = (file, length);
     }
 }
 

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::mpsc::sync_channel;
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 
@@ -12,13 +11,12 @@ use super::bolt::BoltFile;
 use super::read_ahead::{GateOpener, ReadGate, finish_digest};
 use super::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 use super::trailer;
+use crate::file::start_writeback;
 
 /// The bytes hashed at a time. They fit the cache of one core.
 const HASH_CHUNK_SIZE: usize = 256 << 10;
 /// The bytes that the system copies at once, before the next check for cancellation.
 const COPY_CHUNK_SIZE: u64 = 4 << 20;
-/// The bytes after which a flush begins beside the copy. Otherwise, the system would write only at the end.
-const FLUSH_INTERVAL: u64 = 32 << 20;
 
 /// Copies the data of a file, and returns the SHA-256 that [`trailer::check_hash`] expects. The system makes the copy. The hash is
 /// read from the new file, so that it covers what was written.
@@ -82,40 +80,28 @@ pub(crate) fn copy_without_hash(image: &BoltFile, to: &File, path: &Path) -> Res
 fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, passed: &dyn Fn(u64)) -> Result<()> {
     let failed = |error| StorageError::new(FileLocation::for_file(path), StorageFileError::Write(error));
     let (from, data) = (image.reopen_file()?, image.active_meta().data_length());
-    std::thread::scope(|scope| {
-        let (flush, flushing) = sync_channel::<()>(1);
-        let flusher = std::thread::Builder::new().name("flush".to_owned());
-        // A write error is reported to only one flush, so the final flush would miss it.
-        let flusher = flusher.spawn_scoped(scope, move || flushing.iter().try_for_each(|()| to.sync_data()));
-        let flusher = flusher.map_err(failed)?;
-        let mut offset = 0;
-        while offset < data {
-            if image.read_control().is_stopped() {
-                return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
-            }
-            let length = COPY_CHUNK_SIZE.min(data - offset);
-            let copied = match &from {
-                Some(from) => std::io::copy(&mut from.take(length), &mut to).map_err(failed)?,
-                None => {
-                    let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
-                    image.read_sequential(&mut piece, offset)?;
-                    std::io::Write::write_all(&mut to, &piece).map(|()| length).map_err(failed)?
-                }
-            };
-            offset += copied;
-            if copied != length {
-                return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Changed));
-            }
-            passed(offset);
-            if offset % FLUSH_INTERVAL == 0 {
-                // If a flush is running, it will be followed by the next one.
-                let _ = flush.try_send(());
-            }
+    let mut offset = 0;
+    while offset < data {
+        if image.read_control().is_stopped() {
+            return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
         }
-        drop(flush);
-        let broken = |_| failed(std::io::Error::other("the thread that flushes the file panicked"));
-        flusher.join().map_err(broken)?.map_err(failed)
-    })
+        let length = COPY_CHUNK_SIZE.min(data - offset);
+        let copied = match &from {
+            Some(from) => std::io::copy(&mut from.take(length), &mut to).map_err(failed)?,
+            None => {
+                let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
+                image.read_sequential(&mut piece, offset)?;
+                std::io::Write::write_all(&mut to, &piece).map(|()| length).map_err(failed)?
+            }
+        };
+        offset += copied;
+        if copied != length {
+            return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Changed));
+        }
+        passed(offset);
+        start_writeback(to, offset - length..offset);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
