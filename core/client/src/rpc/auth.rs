@@ -39,7 +39,11 @@ impl Node {
             loop {
                 let nodes = endpoints.iter().filter_map(|endpoint| cluster.node(endpoint).ok()).map(Ok);
                 let ask = |node: std::sync::Arc<Node>| async move { node.request_token(user, deadline).await };
-                let is_final = |error: &RpcError| is_user_error(error.code());
+                // Endpoints of another cluster are expected if the ID is set, and they may have another password.
+                let is_final = |error: &RpcError| {
+                    is_user_error(error.code())
+                        && (error.code() != codes::UNAUTHENTICATED || cluster.profile.cluster_id.is_none())
+                };
                 let failed =
                     match try_in_order(nodes.collect::<Vec<_>>().into_iter(), LOGIN_HEDGE_DELAY, ask, is_final).await {
                         Ok(token) => return Ok(token),
@@ -57,19 +61,21 @@ impl Node {
         self.token.ensure_token(Box::pin(authenticate)).await.map_err(|failed| self.select_error(&failed))
     }
 
-    /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own.
+    /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own or has refused the password.
     ///
     /// A simple token ends with the raft index at which it was issued, and a member waits until it has applied that index (etcd's
     /// server/auth/simple_token.go). Within one cluster, a later login has a higher index. A member of a restored cluster has a lower one,
     /// and would look unresponsive.
-    pub(super) async fn replace_foreign_token(&self, generation: u64, deadline: Instant) {
+    pub(super) async fn replace_foreign_token(&self, generation: u64, deadline: Instant) -> Result<(), RpcError> {
         if let Some((user, index)) = self.token.user().zip(self.token.find_unproven_index()) {
             sleep(LOGIN_HEDGE_DELAY.min(deadline.saturating_duration_since(Instant::now()) / 3)).await;
             match self.request_token(user, deadline).await {
                 Ok(Some(own)) if parse_token_index(&own).is_some_and(|own| own < index) => {
-                    return self.token.replace_with_own(generation, own);
+                    self.token.replace_with_own(generation, own);
+                    return Ok(());
                 }
                 Ok(_) => self.token.mark_proven(generation),
+                Err(error) if error.code() == codes::UNAUTHENTICATED => return Err(error),
                 Err(_) => {}
             }
         }

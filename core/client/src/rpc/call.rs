@@ -122,8 +122,11 @@ impl Node {
                     }
                     _ => pending().right_future(),
                 };
-                let Either::Left((done, _)) = select(call, replaced).await else { continue };
-                done
+                match select(call, replaced).await {
+                    Either::Left((done, _)) => done,
+                    Either::Right((Ok(()), _)) => continue,
+                    Either::Right((Err(error), _)) => return Err(error.into_authentication_failure(self.endpoint())),
+                }
             };
             let error = match done {
                 Ok(answer) => return Ok((answer, connection)),

@@ -272,11 +272,11 @@ async fn save_best_copy(
                 diagnosis.members.iter().find(|it| Some(&it.name) == backup.later_log.as_ref()).ok_or(DisksChanged)?;
             let own = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
             // Without later writes, the backup itself would be taken for a local copy, and be moved.
-            log.copy.filter(|tail| tail.count_writes_after(&own) > 0).ok_or(DisksChanged)?;
+            log.log_copy().filter(|tail| tail.count_writes_after(&own) > 0).ok_or(DisksChanged)?;
             (log, log, backup.file.clone(), own, format!("{} is the best database", backup.file.display()))
         }
     };
-    let (count, start) = (log.copy.ok_or(DisksChanged)?.count_writes_after(&own), own.find_replay_start());
+    let (count, start) = (log.log_copy().ok_or(DisksChanged)?.count_writes_after(&own), own.find_replay_start());
     let staging = StagingDir::create_beside(file)?;
     if count > 0 {
         let wal = files(log)?.wal.clone().ok_or(DisksChanged)?;

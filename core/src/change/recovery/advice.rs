@@ -247,9 +247,9 @@ pub(super) fn refuse_orphaned_log(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let message = format!(
-        "the database of {} is corrupt, and its WAL shows later writes than the best copy has, but does not continue it: {}",
+        "the database of {} is corrupt or outdated, and its WAL shows later writes than the best copy has, but does not continue it: {}",
         orphaned.name,
-        describe_holdings([best, orphaned].into_iter())
+        describe_holdings([best].into_iter().chain((orphaned.at != best.at).then_some(orphaned)))
     );
     let remedy = format!(
         "pass a recent backup with `cluster recover --backup LOCATION`. To go on without those writes, run {}",

@@ -69,7 +69,7 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
                      neither start nor replace {host}, and copy its directory. Only `cluster recover` with `hosts` compares the disks"
                 ),
                 format!(
-                    "on {host}, unless the data is missing or corrupt, run `systemctl restart etcd`, and skip its other steps \
+                    "on {host}, unless the data is missing, corrupt or at revision 0, run `systemctl restart etcd`, and skip its other steps \
                      unless the log shows that it is outdated"
                 ),
             ]);
@@ -78,7 +78,9 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
         remove.push(format!("here, run `member remove {}`", quote_argument(host)));
         join.push(format!("here, run `member add {name} --peer-urls {urls}`"));
         join.push(format!("on {host}, start etcd with the settings that this prints"));
-        join.extend(member.is_voter().then(|| format!("here, run `member promote {name}`")));
+        join.extend(
+            member.is_voter().then(|| format!("here, run `member promote {name}`, again if it is still catching up")),
+        );
     }
     if !join.is_empty() && diagnosis.members.iter().filter(|it| it.is_voter() && !needs_steps_by_hand(it)).count() > 1 {
         remove.push(

@@ -119,11 +119,7 @@ fn build_copy(disk: &ModelDisk) -> DataCopy {
         problem: (!disk.has_wal).then(String::new),
         ..RaftLog::default()
     };
-    DataCopy {
-        database: if disk.has_database { Ok(database) } else { Err(String::new()) },
-        log,
-        is_other_history: false,
-    }
+    DataCopy::new(if disk.has_database { Ok(database) } else { Err(String::new()) }, log)
 }
 
 impl ModelCluster {

@@ -162,8 +162,8 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         let ahead =
             request.backup.as_ref().filter(|backup| request.source.is_none() && planner.is_ahead(backup) == Some(true));
         let doubt = ahead.and_then(|backup| advice::refuse_doubtful_backup(backup, best, request));
-        let orphaned =
-            diagnosis.find_orphaned_log().map(|orphaned| advice::refuse_orphaned_log(orphaned, best, request));
+        let orphaned = diagnosis.find_orphaned_log().filter(|_| request.source.is_none());
+        let orphaned = orphaned.map(|orphaned| advice::refuse_orphaned_log(orphaned, best, request));
         let refusals: Vec<_> = doubt.into_iter().chain(orphaned).collect();
         if !refusals.is_empty() {
             return RecoveryPlan { refusals, ..RecoveryPlan::default() };
@@ -331,6 +331,7 @@ impl<'d> Planner<'d> {
                 repaired = [running, stopped].concat();
                 repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
             }
+            repaired.extend(superseded.into_iter().filter(is_harmful));
         }
         let is_left = |it: &DiagnosedMember<'_>| {
             let is_relevant = it.view.is_some() || it.process == ProcessFact::Running;

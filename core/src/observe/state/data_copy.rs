@@ -29,13 +29,21 @@ pub(crate) struct DataCopy {
     pub(crate) log: RaftLog,
     /// True if its keys show another history than that of the quorum. Their logs may have no entry in common that would show it.
     pub(crate) is_other_history: bool,
+    /// If the log begins after the database ends, the log as a copy of its own. Its writes may continue another database.
+    pub(crate) later_log: Option<Box<DataCopy>>,
 }
 
 impl DataCopy {
+    pub(crate) fn new(database: Result<DatabaseFacts, String>, log: RaftLog) -> Self {
+        let is_outdated = database.as_ref().is_ok_and(|database| database.applied < log.start);
+        let later_log = is_outdated.then(|| Box::new(Self::new(Err("it is outdated".to_owned()), log.clone())));
+        DataCopy { database, log, is_other_history: false, later_log }
+    }
+
     /// Returns a copy that is a database without a log.
     pub(crate) fn of_snapshot(database: DatabaseFacts) -> Self {
         // A log that ends before the database does not continue it.
-        DataCopy { database: Ok(database), log: RaftLog::default(), is_other_history: false }
+        Self::new(Ok(database), RaftLog::default())
     }
 
     /// Returns the database, if the log does not continue it. The copy is then the database alone.
@@ -129,6 +137,7 @@ impl DataCopy {
         let Ok(database) = &self.database else { return format!("a WAL up to entry {}", self.log.last_index()) };
         let keys = database.keys.map(|keys| format!(" with {keys} {}", if keys == 1 { "key" } else { "keys" }));
         let later = match self.count_writes_after(self) {
+            0 if self.later_log.is_some() => format!(", and after a gap a WAL up to entry {}", self.log.last_index()),
             0 => String::new(),
             1 => ", and 1 later write in its WAL".to_owned(),
             count => format!(", and {count} later writes in its WAL"),

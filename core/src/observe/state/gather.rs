@@ -209,10 +209,8 @@ async fn gather_for(
     let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..ctx.require_cluster()?.profile().clone() })?);
     let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
     ctx.run_cancellable(find_other_members(ctx)).await?;
-    let is_running = |host: &&HostObservation| {
-        host.view.process == HostProcessState::Running && find_owner(host).map(|owner| owner.cluster) == id
-    };
-    let running = hosts.iter().filter(is_running).count();
+    let has_data = |host: &&HostObservation| find_owner(host).map(|owner| owner.cluster) == id;
+    let running = hosts.iter().filter(has_data).filter(|host| host.view.process == HostProcessState::Running).count();
     let observed = loop {
         let observed = ctx.run_cancellable(observe_cluster(&cluster, ObserveDepth::Reads)).await;
         let serving = observed.iter().flat_map(|view| &view.members).filter(|member| member.is_serving()).count();
@@ -226,6 +224,10 @@ async fn gather_for(
         Err(error)
             if hosts.is_empty() && cluster.remembered_members().is_none() || error.code() == CallInterrupted::CODE =>
         {
+            return Err(error);
+        }
+        // Only a quorum checks a password.
+        Err(error) if error.code() == codes::UNAUTHENTICATED && running * 2 > hosts.iter().filter(has_data).count() => {
             return Err(error);
         }
         Ok(view) => view,
@@ -337,9 +339,13 @@ async fn read_evidence(
     for (member, host) in members.iter_mut().zip(&hosts) {
         member.view = find_member(&view.members, host).cloned();
         let list_later = |old: ClusterId| descendants(ctx.caller_dirs(), vec![old.to_string()]);
+        // Without a record of the rebuild, a host that was left out still lists the others as its peers.
+        let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
+        let was_left_out =
+            member.view.is_none() && member.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));
         member.is_superseded = member
             .find_other_cluster(view.cluster_id)
-            .is_some_and(|old| list_later(old).contains(&view.cluster_id.to_string()));
+            .is_some_and(|old| was_left_out || list_later(old).contains(&view.cluster_id.to_string()));
         member.peer_urls = member.view.as_ref().map_or(&member.peer_urls, |view| &view.member.peer_urls).clone();
     }
     let has_host = |it: &MemberView| {
@@ -392,7 +398,7 @@ fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
         version: Version::parse(&status.version),
     };
     let log = RaftLog { start: index, last_term: term, commit: index, ..RaftLog::default() };
-    Ok(Some(DataCopy { database: Ok(database), log, is_other_history: false }))
+    Ok(Some(DataCopy::new(Ok(database), log)))
 }
 
 fn describe_member(name: String, member: Option<&MemberView>) -> MemberEvidence {
@@ -594,6 +600,10 @@ async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<Dat
             return Ok(None);
         }
     }
+    // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
+    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|it| it.is_unused && it.applied == 0) {
+        database = Err("the file is empty, and the WAL has only the later writes".to_owned());
+    }
     // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
     let is_foreign = |database: &DatabaseFacts| {
         let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
@@ -604,7 +614,7 @@ async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<Dat
     if database.as_ref().is_ok_and(is_foreign) {
         database = Err("it belongs to another cluster than the WAL".to_owned());
     }
-    Ok(Some(DataCopy { database, log, is_other_history: false }))
+    Ok(Some(DataCopy::new(database, log)))
 }
 
 /// Returns the members that a copy knows: those in its database, with the committed changes in its log.

@@ -98,6 +98,11 @@ impl<'e> DiagnosedMember<'e> {
         self.copy.filter(|copy| copy.database.is_ok() && self.state != MemberState::Diverged)
     }
 
+    /// Returns the copy that has the writes of its WAL.
+    pub(crate) fn log_copy(&self) -> Option<&'e DataCopy> {
+        self.copy.map(|copy| copy.later_log.as_deref().unwrap_or(copy))
+    }
+
     /// Changes the state, unless the member already needs new data for another reason.
     fn condemn(&mut self, state: MemberState, reason: String) {
         if !self.state.needs_new_data() {
@@ -271,6 +276,7 @@ impl<'e> ClusterDiagnosis<'e> {
         let mut diagnosis = ClusterDiagnosis { evidence, members, best: None, conflict: None };
         let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
+        diagnosis.prefer_later_logs(source);
         source.into_iter().for_each(|source| diagnosis.follow_source(source));
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
@@ -294,6 +300,23 @@ impl<'e> ClusterDiagnosis<'e> {
 
     fn list_valid(&self) -> impl Iterator<Item = (&DiagnosedMember<'e>, &'e DataCopy)> + Clone {
         self.members.iter().filter_map(|member| Some((member, member.valid_copy()?)))
+    }
+
+    /// Lets the WAL beside an outdated database count in its place, if another member has all that this database has.
+    fn prefer_later_logs(&mut self, source: Option<usize>) {
+        let (evidence, valid): (_, Vec<_>) =
+            (self.evidence, self.list_valid().map(|(it, copy)| (it.at, copy)).collect());
+        for member in self.members.iter_mut().filter(|member| Some(member.at) != source) {
+            let Some(own) = member.copy.filter(|copy| copy.later_log.is_some()) else { continue };
+            let has_more = |(at, other): &(usize, &DataCopy)| {
+                other.position().1 > own.position().1
+                    && other.covers(own)
+                    && evidence.is_same(*at, member.at) != Some(false)
+            };
+            if valid.iter().any(has_more) {
+                member.copy = member.log_copy();
+            }
+        }
     }
 
     /// Gives up the data that contradict those of the chosen member.
@@ -430,13 +453,13 @@ impl<'e> ClusterDiagnosis<'e> {
         None
     }
 
-    /// Finds a member with a corrupt database whose WAL has writes that the best copy lacks, and cannot get from any WAL.
+    /// Finds a member with a corrupt or outdated database whose WAL has writes that the best copy lacks, and cannot get from any WAL.
     pub(crate) fn find_orphaned_log(&self) -> Option<&DiagnosedMember<'e>> {
         let kept = [self.get(self.best).filter(|best| !best.is_serving)?.copy?, self.choose_log()?.copy?];
         let is_orphaned = |copy: &DataCopy| {
             copy.database.is_err() && !copy.continues(kept[0]) && kept.iter().all(|own| !own.covers(copy))
         };
-        self.members.iter().find(|member| member.copy.is_some_and(is_orphaned))
+        self.members.iter().find(|member| member.log_copy().is_some_and(is_orphaned))
     }
 
     /// Returns the member whose WAL has the most writes for the database of the best copy.

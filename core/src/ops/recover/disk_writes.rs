@@ -24,9 +24,11 @@ pub(super) async fn find_doubt(
     own: &DatabaseFacts,
     (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
 ) -> Result<Option<&'static str>> {
-    let Some((at, log)) = diagnosis.choose_log().and_then(|it| Some((it.at, &it.copy?.log))) else { return Ok(None) };
+    let Some((at, copy)) = diagnosis.choose_log().and_then(|it| Some((it.at, it.copy?))) else { return Ok(None) };
+    // A WAL that does not continue its database is compared with the backup on its own.
+    let (log, is_continued) = (&copy.log, copy.later_log.is_none());
     let database = diagnosis.best.and_then(|best| gathered.files.get(best)?.database.as_deref());
-    let wal = gathered.files.get(at).and_then(|files| files.wal.as_deref());
+    let wal = gathered.files.get(at).and_then(|files| files.wal.as_deref()).filter(|_| is_continued);
     let is_known = |id| backup.members.iter().any(|member| member.id == id);
     let mut is_restored = !own.members.is_empty() && !own.members.iter().any(|member| is_known(member.id));
     // A restore may keep the IDs. It begins a new WAL, which lacks the last put of the database until there is another one.
@@ -39,7 +41,7 @@ pub(super) async fn find_doubt(
     }
     // A state from a change log has the term of its base snapshot.
     let term = backup.term.filter(|_| split_point_in_time(file).is_none());
-    let last_write = log.list_writes().next().and_then(|index| log.get(index));
+    let last_write = log.list_writes().next().and_then(|index| log.get(index)).filter(|_| is_continued);
     let has_writes = term.zip(last_write).is_none_or(|(term, write)| term >= write.term)
         && has_disk_writes(ctx, file, (own, database), wal).await?;
     Ok((!has_writes).then_some("it may lack the last writes or users of that disk"))

@@ -37,7 +37,7 @@ pub(super) async fn add_later_writes(
         None => SnapshotSigns { is_built: true, is_encrypted: false, last_put: None },
     };
     let mut later = Vec::new();
-    for (member, copy) in diagnosis.members.iter().filter_map(|member| Some((member, member.copy?))) {
+    for (member, copy) in diagnosis.members.iter().filter_map(|member| Some((member, member.log_copy()?))) {
         let (Some(last), Some(wal)) =
             (copy.log.list_writes().next(), gathered.files.get(member.at).and_then(|it| it.wal.as_deref()))
         else {

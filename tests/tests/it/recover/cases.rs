@@ -310,22 +310,79 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] versio
         if get_row(&health, "infra2")["state"] == "removed" { Ok(()) } else { Err(health.to_string()) }
     });
     assert_eq!(broken.recover(json!({})).unwrap_err().code(), "histories_differ");
+    // Another host has no record of the rebuild, and the passwords may differ by now.
+    std::fs::remove_dir_all(cluster.dirs.state.join("beacons")).unwrap();
+    if auth {
+        let mut change = cluster.etcdctl_for_profile(&cluster.profile_of_members(&["infra2"]));
+        etcdsh_tests::run_command(change.args(["user", "passwd", "root", "--interactive=false"]), "old\n").unwrap();
+        let error = broken.recover(json!({ "source": "infra1", "dry_run": true })).unwrap_err();
+        assert_eq!(error.code(), "unauthenticated");
+    }
+    let dry = broken.recover(json!({ "source": "infra3", "dry_run": true })).unwrap();
+    assert!(list_steps(&dry) == ["fence_members"] && !read_summary(&dry).contains("left alone"), "{dry:#}");
     broken.recover(json!({ "source": "infra3" })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new", "--print-value-only"]), "v\n");
     let rows = cluster.sandbox.member_rows().unwrap();
     assert_eq!(rows.iter().filter(|row| row.pid.is_some()).count(), 1, "{rows:?}");
 }
 
-#[test]
-fn empty_database_is_not_a_cluster_without_members() {
-    let broken = break_cluster("3.5", &[CorruptWal]);
-    let cluster = &broken.cluster;
+#[rstest]
+fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4", "3.5", "3.7")] version: &str) {
+    let Some(broken) = BrokenCluster::start(version, 0, &[CorruptWal.into()]) else { return };
+    let (cluster, backups) = (&broken.cluster, broken.cluster.home().join("later"));
     broken.recover(json!({})).unwrap();
+    cluster.call("backup run", json!({ "folder": backups })).unwrap();
+    cluster.run_etcdctl(&["put", "/new", "v"]);
+    let read_keys = || cluster.run_etcdctl(&["get", "--prefix", ""]);
+    let before = read_keys();
     cluster.kill(&["infra1"]);
     std::fs::remove_file(cluster.member("infra1").data_dir().join("member/snap/db")).unwrap();
     // etcd creates a database, and exits because that is behind the raft snapshot.
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap_err();
     assert_eq!(cluster.call("health", json!({})).unwrap_err().code(), "unreachable");
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "no_copy");
+    cluster.call("cluster recover", json!({ "backup": backups })).unwrap();
+    assert_eq!(read_keys(), before);
+}
+
+/// infra1 catches up by a snapshot, so its WAL does not reach back to its old database.
+#[rstest]
+#[case::other_database(false, false)]
+#[case::backup(true, true)]
+#[case::nothing(true, false)]
+fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[case] has_backup: bool) {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();
+    let cluster = TestCluster::start("3.6", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    let data = |name: &str| cluster.member(name).data_dir().join("member");
+    let (database, backups) = (data("infra1").join("snap/db"), cluster.home().join("backups"));
+    cluster.wait_for_storage_version();
+    cluster.run_etcdctl_on("infra1", &["put", "/first", "v"]);
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    let old = std::fs::read(&database).unwrap();
+    (0..25).for_each(|number| drop(cluster.run_etcdctl_on("infra2", &["put", &format!("/{number}"), "v"])));
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
+    cluster.run_etcdctl_on("infra2", &["put", "/second", "v"]);
+    cluster.call("backup run", json!({ "folder": backups })).unwrap();
+    cluster.kill(&["infra2"]);
+    cluster.run_etcdctl_on("infra1", &["put", "/last", "v"]);
+    let read_keys = || cluster.run_etcdctl_on("infra1", &["get", "--prefix", "/", "--keys-only"]);
+    let before = read_keys();
+    cluster.kill(&["infra1", "infra3"]);
+    std::fs::write(&database, old).unwrap();
+    ["infra3"]
+        .into_iter()
+        .chain(is_alone.then_some("infra2"))
+        .for_each(|it| std::fs::remove_dir_all(data(it)).unwrap());
+    let recovered = cluster.call("cluster recover", json!({ "backup": has_backup.then_some(backups) }));
+    if is_alone && !has_backup {
+        assert_eq!(recovered.unwrap_err().code(), "writes_missing");
+        cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
+        assert_eq!(read_keys().trim(), "/first");
+    } else {
+        recovered.unwrap();
+        assert_eq!(read_keys(), before);
+    }
 }
 
 #[test]

@@ -22,6 +22,8 @@ pub struct RaftLog {
     /// The index before the first entry.
     pub start: u64,
     pub entries: Vec<LogEntry>,
+    /// True if its cluster was restored from a snapshot, whose data no entry has.
+    pub is_restored: bool,
     /// The term of the last entry, or of the snapshot that has replaced all entries.
     pub last_term: u64,
     /// The stored commit index. etcd does not sync it, so later entries are usually committed too.
@@ -61,6 +63,8 @@ impl RaftLog {
                 },
             }
         }
+        // Only a restore writes a snapshot before the first election.
+        log.is_restored = snapshots.iter().any(|&(index, term)| index > 0 && term == 1);
         // A snapshot from the leader replaces the entries.
         if let Some(&(index, term)) = snapshots.iter().rfind(|(index, _)| *index <= log.commit)
             && (index > log.last_index() || log.get(index).is_some_and(|entry| entry.term != term))
