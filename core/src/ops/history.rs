@@ -1,5 +1,6 @@
 //! The operation `history`.
 
+mod key_leases;
 mod segments;
 
 use std::collections::hash_map::Entry;
@@ -36,9 +37,6 @@ use crate::wait::MAX_PAUSE;
 const PAGE_BYTES: usize = 1 << 20;
 /// Approximate size in bytes of a row without its value.
 const ROW_OVERHEAD: usize = 256;
-
-/// Number of keys whose last lease is kept, to explain their deletion.
-const MAX_KNOWN_KEYS: usize = 100_000;
 
 args! {
     pub struct Args(
@@ -472,24 +470,27 @@ struct RowBuffer {
     shows_objects: bool,
     /// True if puts only explain the deletions, and are not shown.
     hides_puts: bool,
-    /// Lease of the last put of each key.
-    leases: HashMap<Vec<u8>, Option<LeaseId>>,
+    leases: key_leases::KeyLeases,
 }
 
 impl RowBuffer {
     fn new(limit: Option<i64>, shows_objects: bool) -> Self {
         let limit = limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
-        RowBuffer { limit, rows: VecDeque::new(), bytes: 0, shows_objects, hides_puts: false, leases: HashMap::new() }
+        RowBuffer {
+            limit,
+            rows: VecDeque::new(),
+            bytes: 0,
+            shows_objects,
+            hides_puts: false,
+            leases: key_leases::KeyLeases::default(),
+        }
     }
 
     fn push(&mut self, mut row: HistoryRow) {
-        match (row.change, self.leases.remove(&row.key.0)) {
-            (KeyChangeKind::Delete, Some(None)) => row.cause = Some(DeletionCause::Client),
-            (KeyChangeKind::Delete, lease) => row.previous_lease = lease.flatten(),
-            (KeyChangeKind::Put, _) => {
-                if self.leases.len() < MAX_KNOWN_KEYS {
-                    self.leases.insert(row.key.0.clone(), row.lease);
-                }
+        match row.change {
+            KeyChangeKind::Delete => self.leases.explain_deletion(&mut row),
+            KeyChangeKind::Put => {
+                self.leases.add_put(&row.key.0, row.lease);
                 if self.hides_puts {
                     return;
                 }
@@ -867,6 +868,30 @@ mod tests {
     fn compaction_during_the_read_can_be_retried() {
         assert_eq!((CompactedDuringRead.code(), CompactedDuringRead.is_retryable()), ("compacted", true));
         assert!(CompactedDuringRead.help().is_some());
+    }
+
+    #[test]
+    fn deletions_are_explained_after_any_number_of_keys() {
+        let put = |key: u32, lease| {
+            let (key, revision) = (key.to_be_bytes().into(), Revision(2));
+            let item = KeyValue {
+                key,
+                value: Vec::new(),
+                create_revision: revision,
+                mod_revision: revision,
+                version: 1,
+                lease,
+            };
+            HistoryRow::from_put(item)
+        };
+        let (mut rows, lease) = (RowBuffer { hides_puts: true, ..RowBuffer::new(None, false) }, Some(LeaseId(7)));
+        (3..110_000).for_each(|key| rows.push(put(key, None)));
+        [(0, lease), (0, None), (1, None), (1, lease)].into_iter().for_each(|(key, lease)| rows.push(put(key, lease)));
+        for key in [0, 1, 2, 0] {
+            rows.push(HistoryRow { change: KeyChangeKind::Delete, ..put(key, None) });
+        }
+        let found: Vec<_> = rows.into_rows().iter().map(|row| (row.cause.is_some(), row.previous_lease)).collect();
+        assert_eq!(found, [(true, None), (false, lease), (false, None), (false, None)]);
     }
 
     #[test]
