@@ -4,7 +4,7 @@ use super::measure::CommandCost;
 use super::report::{
     BenchTable, compute_memory_target, format_count, format_memory, format_ratio, format_time, format_with_target,
 };
-use super::run::BenchRun;
+use super::run::{BenchRun, read_trimmed};
 use super::servers::BenchCluster;
 use crate::error::Result;
 use crate::setup::print_progress;
@@ -12,7 +12,7 @@ use crate::setup::print_progress;
 /// The most that ten times the keys may cost.
 const FACTOR: f64 = 12.0;
 
-const COMMANDS: [&str; 21] = [
+const COMMANDS: [&str; 23] = [
     "backup run out",
     "snapshot verify a.db",
     "snapshot status a.db",
@@ -34,6 +34,8 @@ const COMMANDS: [&str; 21] = [
     "keys --db log",
     "history --prefix / --db log",
     "usage --db log",
+    "keys --db a.db.age",
+    "usage --db encrypted-log",
 ];
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
@@ -44,7 +46,8 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let [low, high] = targets.map(format_memory);
     let setup = format!(
         "The keys are Kubernetes objects of 100 bytes, written in no order. `a.db` is their snapshot, and `log` a continuous backup\n\
-         with one event for each. `b.db` is a snapshot after a tenth of them were changed and the history was compacted.\n\n\
+         with one event for each. `b.db` is a snapshot after a tenth of them were changed and the history was compacted.\n\
+         `a.db.age` and `encrypted-log` are encrypted copies.\n\n\
          CPU times are the means of {small_runs} and of {large_runs} runs. Ten times the keys may cost {FACTOR} times the CPU time. The target for memory is\n\
          64 MB plus 24 bytes per key, which is {low} and {high}."
     );
@@ -77,19 +80,26 @@ fn measure_size(bench: &BenchRun, keys: u32, runs: usize) -> Result<Vec<CommandC
     cluster.run(&format!("./load -keys {} -size 101 -content kube", keys / 10))?;
     cluster.run(&format!("etcdctl compact --physical {}", cluster.read_revision()?))?;
     cluster.run("etcdctl snapshot save b.db")?;
+    bench.run("age-keygen -o scaling-key.txt")?;
+    let recipient = bench.run("age-keygen -y scaling-key.txt")?;
+    bench.run(&format!("age -r {recipient} -o a.db.age a.db"))?;
+    read_trimmed(
+        cluster.command_on_other_host(&format!("etcdsh backup copy log encrypted-log --encrypt-to {recipient}")),
+    )?;
     let mut costs = Vec::new();
     for line in COMMANDS {
         let words = format!("etcdsh {line} -o jsonl");
-        let command = if line.starts_with("backup run") {
+        let mut command = if line.starts_with("backup run") {
             cluster.command(&words)
         } else {
             cluster.command_on_other_host(&words)
         };
+        command.env("ETCDSH_IDENTITY", "scaling-key.txt");
         // No run may find what an earlier one has cached.
         let [cost, _] = bench.measure(runs, [command, bench.command("rm -rf out other-host")])?;
         print_progress("scaling", &format!("{line}: {}", format_time(cost.mean_cpu_time())));
         costs.push(cost);
     }
-    bench.run("rm -r a.db b.db extracted.db log")?;
+    bench.run("rm -r a.db a.db.age b.db extracted.db log encrypted-log scaling-key.txt")?;
     Ok(costs)
 }
