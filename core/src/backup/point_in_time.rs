@@ -5,8 +5,6 @@
 //! snapshot stands for that name. So no operation knows of segments, and reports and journals have a name that can be passed again. A
 //! base snapshot in place of the location fixes the file byte for byte, which all members of a restored cluster need.
 
-use std::fs::File;
-
 use super::catalog::BackupCatalog;
 use super::check::{SNAPSHOT_CORRUPTION_CODES, has_stored_sum};
 use super::identity::{HistoryId, LiveCluster, find_live_log};
@@ -20,7 +18,6 @@ use crate::caller_dirs::is_bucket_url;
 use crate::change::engine::journal::list_runs;
 use crate::context::PointInTime;
 use crate::data_source::{DbFile, name_point_in_time, split_point_in_time};
-use crate::file::{FileWriteError, check_free_space};
 use crate::file_source;
 use crate::format::archive::DatabaseFile;
 use crate::format::bolt::BoltFile;
@@ -466,7 +463,7 @@ async fn open_route(
     if !route.is_snapshot() {
         let file =
             DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
-        let (snapshot, mut losses) = write_route(ctx, route, file.data_path(), PastCompaction::Keep, false).await?;
+        let (snapshot, mut losses) = write_route(ctx, route, &file, PastCompaction::Keep, false).await?;
         losses.extend(super::hints::describe_successor(ctx, catalog, route.history_id));
         losses.extend(catalog.describe_move(route.history_id));
         revision = Revision(snapshot.revision);
@@ -495,24 +492,23 @@ async fn open_route(
 pub(crate) async fn write_route(
     ctx: &CallContext<'_>,
     route: &RecoveryRoute,
-    to: &Path,
+    to: &DatabaseFile,
     compaction: PastCompaction,
     is_marked: bool,
 ) -> Result<(PastSnapshot, Vec<String>)> {
     let segments = route.fetch_segments(ctx).await?;
     warn_of_pause(ctx, route.limit, &segments);
-    let file = File::options().read(true).write(true).truncate(true).open(to);
-    let file = file.map_err(|source| FileWriteError::from_io("write", to, source))?;
+    let (file, path) = (to.open_for_writing()?, to.data_path().to_owned());
     if compaction == PastCompaction::Keep {
         // The rows of the events are larger still, but a base snapshot may have free pages.
         let sizes = route.segments.iter().map(|segment| segment.file.size);
-        check_free_space(&file, to, sizes.fold(route.base.size, u64::saturating_add))?;
+        file.check_room(&path, 0, sizes.fold(route.base.size, u64::saturating_add))?;
     }
-    let (until, path, base_time) = (route.limit, to.to_owned(), route.base.time);
+    let (until, base_time) = (route.limit, route.base.time);
     let is_exact = route.is_snapshot() && route.time <= base_time;
     let write = move |base: &BoltFile| {
         let snapshot =
-            PastStore { base, segments: &segments.files, until }.write_snapshot(&file, &path, compaction, is_marked)?;
+            PastStore { base, segments: &segments.files, until }.write_snapshot(file, &path, compaction, is_marked)?;
         let losses = if is_exact {
             Vec::new()
         } else {

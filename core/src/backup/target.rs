@@ -77,7 +77,7 @@ fn explain_work_file(ctx: &CallContext<'_>, source: Error) -> Error {
 fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result<(DatabaseFile, File)> {
     let state = &ctx.caller_dirs().state;
     let work = if in_memory {
-        DatabaseFile::create_temporary(state, state, true)?
+        DatabaseFile::create_in_memory(state)?
     } else {
         let unnamed = create_unnamed_file(ctx.caller_dirs()).map_err(|error| explain_work_file(ctx, error))?;
         let handles = Path::new(if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" });

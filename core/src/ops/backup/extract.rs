@@ -113,8 +113,8 @@ impl Operation for BackupExtract {
                 .output
                 .map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted()))
                 .transpose()?;
-            let to = whole.as_ref().map_or(file.part_path(), DatabaseFile::data_path);
-            Ok((write_route(ctx, &route, to, compaction, !route.is_snapshot()).await?, route, whole))
+            let to = whole.clone().unwrap_or_else(|| DatabaseFile::from(&file.part_path()));
+            Ok((write_route(ctx, &route, &to, compaction, !route.is_snapshot()).await?, route, whole))
         };
         let write = async || {
             let (mut catalog, base) = read_catalog_of(ctx, &location).await?;
@@ -178,7 +178,7 @@ impl Args {
 /// Copies a snapshot to a stream. Its first pages are written last, so it cannot go there directly.
 fn send_file(whole: &DatabaseFile, mut stream: NewFile, size: u64) -> Result<()> {
     let failed = |source| FileWriteError::from_io("read", whole.data_path(), source);
-    let (mut file, mut buffer) = (std::fs::File::open(whole.data_path()).map_err(failed)?, vec![0; 1 << 20]);
+    let (mut file, mut buffer) = (whole.open_data()?, vec![0; 1 << 20]);
     while let read @ 1.. = file.read(&mut buffer).map_err(failed)? {
         stream.write(buffer.get(..read).unwrap_or_default())?;
     }

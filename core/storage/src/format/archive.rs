@@ -1,6 +1,5 @@
 //! Compressed snapshots: gzip, zstd, and zip archives with one database. A database is read in the order of its tree, so it is
-//! first unpacked to a temporary file, which is removed with its last reader. The content of an encrypted archive is unpacked to
-//! memory.
+//! first unpacked to a temporary file, which is removed with its last reader.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -15,6 +14,7 @@ use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 use ruzstd::decoding::StreamingDecoder;
 
 use super::bolt::MetaPage;
+use super::data_file::{DataFile, MIN_FREE_SPACE, TemporaryKey};
 use super::encryption::{self, DecryptedFile, DecryptionError, Identities};
 use super::read_ahead::ReadControl;
 use crate::codes;
@@ -27,8 +27,6 @@ const MAX_UNPACKED_SIZE: u64 = 64 << 30;
 const MAX_SIZE_IN_MEMORY: u64 = 8 << 30;
 /// The bytes unpacked at a time.
 const UNPACK_CHUNK_SIZE: usize = 1 << 20;
-/// The disk space to keep free, in bytes: an etcd may use the same disk. Few archives state their unpacked size in advance.
-pub const MIN_FREE_SPACE: u64 = 256 << 20;
 /// The number of first bytes that identify a database.
 const DATABASE_HEAD_SIZE: usize = 80;
 
@@ -48,7 +46,7 @@ type ChunkHandler<'t> = &'t mut dyn FnMut(&[u8]) -> Result<bool>;
 impl ArchiveKind {
     /// Detects the compression format from the first bytes of a file.
     pub fn detect_format(path: &Path) -> Option<Self> {
-        Self::from_head(&read_head(path))
+        Self::from_head(&DatabaseFile::from(&path).read_head())
     }
 
     fn from_head(head: &[u8]) -> Option<Self> {
@@ -89,11 +87,11 @@ impl ArchiveKind {
 }
 
 /// Reads the only file of a zip archive, or its only database. RKE stores its cluster state next to the snapshot.
-fn read_zip(path: &Path, file: File, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
+fn read_zip(path: &Path, file: DataFile, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
     let corrupt = |source| Error::from(ArchiveError::Corrupt { path: path.to_owned(), source });
     let wrong = |error| corrupt(io::Error::other::<rawzip::Error>(error));
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
-    let archive = ZipArchive::from_file(file, &mut buffer).map_err(wrong)?;
+    let archive = ZipArchive::from_seekable(file, &mut buffer).map_err(wrong)?;
     let (mut entries, mut files) = (archive.entries(&mut buffer), Vec::new());
     while let Some(entry) = entries.next_entry().map_err(wrong)? {
         if !entry.is_dir() {
@@ -128,16 +126,6 @@ fn begins_like_database(read: impl FnOnce(ChunkHandler<'_>) -> Result<()>) -> bo
         Ok(head.len() < DATABASE_HEAD_SIZE)
     });
     MetaPage::parse(&head).is_ok()
-}
-
-/// Returns the first bytes of a regular file.
-fn read_head(path: &Path) -> Vec<u8> {
-    let mut head = Vec::new();
-    // Opening a pipe would wait for its writer.
-    if let Some(file) = path.metadata().ok().filter(|meta| meta.is_file()).and_then(|_| File::open(path).ok()) {
-        let _ = file.take(encryption::HEAD_SIZE as u64).read_to_end(&mut head);
-    }
-    head
 }
 
 /// Passes on the content of a reader. Returns true if it has reached the end.
@@ -195,38 +183,56 @@ impl<P: AsRef<Path>> From<&P> for DatabaseFile {
 impl DatabaseFile {
     /// Wraps the local copy of a downloaded object. The file stays open, so that it stays locked.
     pub fn from_copy(address: &Path, copy: PathBuf, file: File) -> Self {
-        Self::from_local(
-            address,
-            LocalFile { path: copy, file, kind: LocalKind::Kept, is_corrupt: AtomicBool::default() },
-        )
+        Self::from_local(address, LocalFile::new(copy, file, LocalKind::Kept))
     }
 
     fn from_local(path: &Path, local: LocalFile) -> Self {
         DatabaseFile { path: path.to_owned(), local: Some(Arc::new(local)), identities: None }
     }
 
-    /// Creates an empty file that stands for `shown_path`: in a directory, or in memory if its content was encrypted.
+    /// Creates an empty file in a directory, which stands for `shown_path`. Secret content is encrypted; if the directory is read-only or
+    /// its disk is almost full, it is kept in memory instead.
     ///
     /// # Errors
     /// The file cannot be created.
     pub fn create_temporary(shown_path: &Path, directory: &Path, is_secret: bool) -> Result<Self> {
-        let local = if is_secret { LocalFile::create_in_memory(shown_path)? } else { LocalFile::create_in(directory)? };
+        let has_room = |local: &LocalFile| check_free_space(&local.file, directory, 2 * MIN_FREE_SPACE).is_ok();
+        let local = match LocalFile::create_in(directory) {
+            local if !is_secret => local?,
+            Ok(mut local) if has_room(&local) => {
+                local.key = Some(TemporaryKey::generate().map_err(Error::internal)?);
+                local
+            }
+            _ => return Self::create_in_memory(shown_path),
+        };
         Ok(Self::from_local(shown_path, local))
+    }
+
+    /// Creates an empty file in memory, which stands for `shown_path`.
+    ///
+    /// # Errors
+    /// The file cannot be created.
+    pub fn create_in_memory(shown_path: &Path) -> Result<Self> {
+        LocalFile::create_in_memory(shown_path).map(|local| Self::from_local(shown_path, local))
     }
 
     /// Returns true if the data is encrypted and no keys have been attached yet.
     pub fn needs_key(&self) -> bool {
-        self.identities.is_none() && encryption::is_encrypted(&read_head(self.data_path()))
+        self.identities.is_none() && encryption::is_encrypted(&self.read_head())
     }
 
     /// Returns true if the data is encrypted or compressed.
     pub fn is_wrapped(&self) -> bool {
-        self.needs_key() || ArchiveKind::detect_format(self.data_path()).is_some()
+        self.needs_key() || ArchiveKind::from_head(&self.read_head()).is_some()
     }
 
-    /// Returns true if the content was encrypted, so that no copy of it may reach a disk.
+    /// Returns true if the content was encrypted, so that no plain copy of it may reach a disk.
     pub fn is_secret(&self) -> bool {
-        self.identities.is_some() || self.local.as_ref().is_some_and(|local| local.kind == LocalKind::Memory)
+        self.identities.is_some() || self.is_in_memory() || self.local.as_ref().is_some_and(|local| local.key.is_some())
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.local.as_ref().is_some_and(|local| local.kind == LocalKind::Memory)
     }
 
     /// Returns the database within an encrypted or compressed file. `control` shows the progress, and can stop it.
@@ -251,17 +257,17 @@ impl DatabaseFile {
 
     fn read_wrapped(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
         let file = if self.needs_key() { self.decrypt(identities, directory, control)? } else { self };
-        let Some(kind) = ArchiveKind::detect_format(file.data_path()) else { return Ok(file) };
+        let Some(kind) = ArchiveKind::from_head(&file.read_head()) else { return Ok(file) };
         file.copy_content(directory, file.is_secret(), |take| kind.read_content(&file, control, take))
     }
 
-    /// Adds the keys to a file that can be read in place. Any other is decrypted to memory.
+    /// Adds the keys to a file that can be read in place. Any other is decrypted to a temporary file.
     fn decrypt(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
         let explain = |error| match encryption::is_corruption(&error) {
             true => Error::from(DecryptionError::Corrupt { path: self.path.clone() }),
             false => FileWriteError::from_io("read", &self.path, error).into(),
         };
-        if encryption::has_random_access(&read_head(self.data_path())) {
+        if encryption::has_random_access(&self.read_head()) {
             let (content, length) = DecryptedFile::open(&self.path, self.open_data()?, identities)?;
             let mut head = [0; 4];
             if length < 4
@@ -285,19 +291,18 @@ impl DatabaseFile {
         is_secret: bool,
         read: impl FnOnce(ChunkHandler<'_>) -> Result<()>,
     ) -> Result<Self> {
-        let mut copy =
-            if is_secret { LocalFile::create_in_memory(&self.path)? } else { LocalFile::create_in(directory)? };
-        let (mut size, limit) = (0_u64, if is_secret { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE });
+        let copy = Self::create_temporary(&self.path, directory, is_secret)?;
+        let limit = if copy.is_in_memory() { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE };
+        let (mut file, mut size) = (copy.open_for_writing()?, 0_u64);
         read(&mut |piece| {
             size = size.saturating_add(piece.len() as u64);
             if size > limit {
                 return Err(ArchiveError::TooLarge { path: self.path.clone(), limit }.into());
             }
-            check_free_space(&copy.file, &copy.path, MIN_FREE_SPACE)?;
-            copy.file.write_all(piece).map_err(|source| FileWriteError::from_io("write", &copy.path, source))?;
+            file.write_all(piece).map_err(|source| FileWriteError::from_io("write", copy.data_path(), source))?;
             Ok(true)
         })?;
-        Ok(Self::from_local(&self.path, copy))
+        Ok(copy)
     }
 
     /// Returns the path that the user passed.
@@ -305,13 +310,45 @@ impl DatabaseFile {
         &self.path
     }
 
-    /// Returns the path of the data on this host.
+    /// Returns the path of the data on this host. The bytes of a secret temporary file make sense only through [`Self::open_data`].
     pub fn data_path(&self) -> &Path {
         self.local.as_ref().map_or(&self.path, |local| &local.path)
     }
 
-    fn open_data(&self) -> Result<File, FileWriteError> {
-        File::open(self.data_path()).map_err(|source| FileWriteError::from_io("read", &self.path, source))
+    /// Opens the data for reading.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub fn open_data(&self) -> Result<DataFile, FileWriteError> {
+        let file =
+            File::open(self.data_path()).map_err(|source| FileWriteError::from_io("read", &self.path, source))?;
+        Ok(self.wrap_open_file(file))
+    }
+
+    /// Empties the file, and opens it for reading and writing.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub fn open_for_writing(&self) -> Result<DataFile, FileWriteError> {
+        let file = File::options().read(true).write(true).truncate(true).open(self.data_path());
+        Ok(self.wrap_open_file(file.map_err(|source| FileWriteError::from_io("write", self.data_path(), source))?))
+    }
+
+    pub(super) fn wrap_open_file(&self, file: File) -> DataFile {
+        match self.local.as_ref().filter(|local| local.kind == LocalKind::Temporary) {
+            Some(local) => DataFile::for_temporary(file, local.key.clone()),
+            None => file.into(),
+        }
+    }
+
+    /// Returns the first bytes of a regular file.
+    fn read_head(&self) -> Vec<u8> {
+        let mut head = Vec::new();
+        // Opening a pipe would wait for its writer.
+        if let Some(file) = self.data_path().is_file().then(|| self.open_data().ok()).flatten() {
+            let _ = file.take(encryption::HEAD_SIZE as u64).read_to_end(&mut head);
+        }
+        head
     }
 
     pub(super) fn identities(&self) -> Option<&Identities> {
@@ -326,6 +363,7 @@ struct LocalFile {
     /// Locked while it is in use, so that other calls do not remove it.
     file: File,
     kind: LocalKind,
+    key: Option<TemporaryKey>,
     is_corrupt: AtomicBool,
 }
 
@@ -338,6 +376,10 @@ enum LocalKind {
 }
 
 impl LocalFile {
+    fn new(path: PathBuf, file: File, kind: LocalKind) -> Self {
+        LocalFile { path, file, kind, key: None, is_corrupt: AtomicBool::default() }
+    }
+
     /// Creates a temporary file, and removes those that killed processes left.
     fn create_in(directory: &Path) -> Result<Self> {
         let failed = |source| FileWriteError::from_io("create", directory, source);
@@ -352,7 +394,7 @@ impl LocalFile {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         // On a file system without locks, no other process could see one.
         let _ = file.try_lock_shared();
-        Ok(LocalFile { path, file, kind: LocalKind::Temporary, is_corrupt: AtomicBool::default() })
+        Ok(LocalFile::new(path, file, LocalKind::Temporary))
     }
 
     /// Creates an anonymous file, which disappears when the process exits.
@@ -363,12 +405,7 @@ impl LocalFile {
         let file = Err::<File, _>(rustix::io::Errno::NOSYS);
         let file =
             file.map_err(|error| FileWriteError::from_io("create an in-memory copy of", shown_path, error.into()))?;
-        Ok(LocalFile {
-            path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
-            file,
-            kind: LocalKind::Memory,
-            is_corrupt: AtomicBool::default(),
-        })
+        Ok(LocalFile::new(format!("/proc/self/fd/{}", file.as_raw_fd()).into(), file, LocalKind::Memory))
     }
 }
 

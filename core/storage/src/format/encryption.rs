@@ -1,7 +1,6 @@
 //! Encrypted backups, in the format of the tool `age`. Only this file uses the age library, which calls public keys
 //! recipients and private keys identities.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,6 +10,7 @@ use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor};
 use zeroize::Zeroizing;
 
+use super::data_file::DataFile;
 use crate::error::{ErrorInfo, Result};
 use crate::text_file::read_text;
 
@@ -211,7 +211,7 @@ pub(super) fn is_corruption(error: &io::Error) -> bool {
 }
 
 /// An encrypted file that is read in place: each piece of 64 KiB is decrypted and checked when it is needed.
-pub(super) struct DecryptedFile(Mutex<StreamReader<BufReader<File>>>);
+pub(super) struct DecryptedFile(Mutex<StreamReader<BufReader<DataFile>>>);
 
 impl std::fmt::Debug for DecryptedFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -221,7 +221,11 @@ impl std::fmt::Debug for DecryptedFile {
 
 impl DecryptedFile {
     /// Returns the file and the length of its content. The last piece proves that length.
-    pub(super) fn open(shown_path: &Path, file: File, identities: &Identities) -> Result<(Self, u64), DecryptionError> {
+    pub(super) fn open(
+        shown_path: &Path,
+        file: DataFile,
+        identities: &Identities,
+    ) -> Result<(Self, u64), DecryptionError> {
         let stream = identities.open_stream(BufReader::new(file));
         let mut stream = stream.map_err(|error| identities.explain_error(shown_path, error))?;
         let length = stream.seek(SeekFrom::End(0)).map_err(|_| DecryptionError::Corrupt { path: shown_path.into() })?;

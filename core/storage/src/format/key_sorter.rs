@@ -182,6 +182,7 @@ pub(super) struct KeySorter {
     runs: Vec<SortedRun>,
     spilled_runs: Vec<SortedRun>,
     file: Option<SpillFile>,
+    has_failed_to_spill: bool,
 }
 
 impl KeySorter {
@@ -190,7 +191,12 @@ impl KeySorter {
         KeySorter { directory, budget, wanted_keys, ..KeySorter::default() }
     }
 
-    pub(super) fn has_spilled(&self) -> bool {
+    /// Returns false once the temporary file could not be created, so that all records stay in memory.
+    pub(super) fn may_spill(&self) -> bool {
+        self.has_spilled() || !self.has_failed_to_spill
+    }
+
+    fn has_spilled(&self) -> bool {
         self.file.is_some()
     }
 
@@ -247,7 +253,7 @@ impl KeySorter {
         self.file = self.file.take().or_else(|| SpillFile::create_in(&self.directory).ok());
         // A read must work on a host whose disk is full or read-only.
         let Some(file) = &mut self.file else {
-            self.budget = self.budget.saturating_mul(2);
+            (self.budget, self.has_failed_to_spill) = (self.budget.saturating_mul(2), true);
             self.runs.push(run);
             return Ok(());
         };

@@ -19,6 +19,7 @@ pub mod bolt;
 pub mod changes;
 pub mod check;
 pub mod copy;
+pub mod data_file;
 pub mod diff;
 pub mod encryption;
 pub(crate) mod go_json;

@@ -10,7 +10,7 @@ use std::path::Path;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
-use super::archive::MIN_FREE_SPACE;
+use super::data_file::MIN_FREE_SPACE;
 use crate::file::check_free_space;
 
 pub(super) struct SpillFile {

@@ -244,9 +244,9 @@ impl<'i> KeyView<'i> {
             data.clear();
             if !row.change.is_tombstone {
                 encode_record(&row.row, &pair, &mut data);
-                // Sorting a small value costs less than decrypting its chunk again, but is no reason to need a temporary file.
+                // Sorting a small value costs less than decrypting its chunk again for each page.
                 let is_small = (pair.value.len() as u64) < ENCRYPTED_CHUNK_BYTES / 4;
-                if self.image.is_encrypted() && is_small && sorter.has_spilled() && !self.wanted.keys_only {
+                if self.image.is_encrypted() && is_small && sorter.may_spill() && !self.wanted.keys_only {
                     data.extend_from_slice(pair.value);
                 }
             }

@@ -233,7 +233,7 @@ impl LocationChecker {
         let name = format!("{} {segments:?} {:?}", route.base.file, route.limit);
         if !self.restored.contains_key(&name) {
             std::fs::write(&path, "").unwrap();
-            let (snapshot, _) = write_route(&ctx, &route, &path, PastCompaction::Keep, false).await.unwrap();
+            let (snapshot, _) = write_route(&ctx, &route, &(&path).into(), PastCompaction::Keep, false).await.unwrap();
             let image = BoltFile::open(&path).unwrap();
             let keys = KeyView::new(&image, KeyQuery::default()).unwrap().into_keys().map(|key| key.unwrap()).collect();
             self.restored.insert(name.clone(), (snapshot.revision, keys));

@@ -18,6 +18,7 @@ use super::page::{META_FLAG, u32_at, u64_at};
 use crate::codes;
 use crate::error::ErrorInfo;
 use crate::format::archive::DatabaseFile;
+use crate::format::data_file::DataFile;
 use crate::format::encryption::{DecryptedFile, is_corruption};
 use crate::format::read_ahead::ReadControl;
 use crate::format::storage_error::{FileLocation, Result, SALVAGE_HELP, StorageError, StorageFileError};
@@ -77,28 +78,27 @@ pub struct BoltFile {
 /// An open file, and its decrypted content if it is encrypted.
 #[derive(Debug)]
 struct PageSource {
-    file: File,
+    data: DataFile,
     decrypted: Option<DecryptedFile>,
 }
 
 impl PageSource {
     /// Returns the file and the length of its content.
     fn open(source: &DatabaseFile, stamp: &FileStamp) -> Result<(Self, u64)> {
-        let file = reopen_file(source, stamp)?;
+        let open = || reopen_file(source, stamp).map(|file| source.wrap_open_file(file));
         let Some(identities) = source.identities() else {
-            return Ok((PageSource { file, decrypted: None }, stamp.length));
+            return Ok((PageSource { data: open()?, decrypted: None }, stamp.length));
         };
         // The file was decrypted successfully when its keys were attached, so a failure here means that it has changed.
         let changed = |_| StorageError::new(FileLocation::for_file(source.path()), StorageFileError::Changed);
-        let (decrypted, length) =
-            DecryptedFile::open(source.path(), reopen_file(source, stamp)?, identities).map_err(changed)?;
-        Ok((PageSource { file, decrypted: Some(decrypted) }, length))
+        let (decrypted, length) = DecryptedFile::open(source.path(), open()?, identities).map_err(changed)?;
+        Ok((PageSource { data: open()?, decrypted: Some(decrypted) }, length))
     }
 
     fn read_at(&self, path: &Path, buffer: &mut [u8], offset: u64) -> Result<()> {
         let read = match &self.decrypted {
             Some(decrypted) => decrypted.read_exact_at(buffer, offset),
-            None => self.file.read_exact_at(buffer, offset),
+            None => self.data.read_exact_at(buffer, offset),
         };
         read.map_err(|source| {
             let cause = match source.kind() {
@@ -251,8 +251,9 @@ impl BoltFile {
     pub(super) fn read_if_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
         let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
         !self.is_encrypted()
-            && rustix::io::preadv2(&self.file.file, &mut [std::io::IoSliceMut::new(buffer)], offset, flags)
+            && rustix::io::preadv2(&self.file.data.file, &mut [std::io::IoSliceMut::new(buffer)], offset, flags)
                 == Ok(length)
+            && self.file.data.apply_cipher(buffer, offset).is_ok()
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -262,7 +263,9 @@ impl BoltFile {
 
     /// Opens the file again for a reader that needs its own position. It returns none if the file is encrypted.
     pub(in crate::format) fn reopen_file(&self) -> Result<Option<File>> {
-        self.file.decrypted.is_none().then(|| reopen_file(&self.source, &self.file_stamp)).transpose()
+        (!self.is_encrypted() && !self.file.data.has_key())
+            .then(|| reopen_file(&self.source, &self.file_stamp))
+            .transpose()
     }
 
     /// Checks that no corrupt part was skipped, so that an empty result is not reported as the content of the file.
@@ -291,7 +294,7 @@ impl BoltFile {
     /// # Errors
     /// The file has changed.
     pub(crate) fn check_unchanged(&self) -> Result<()> {
-        let now = FileStamp::from_file(&self.file.file)
+        let now = FileStamp::from_file(&self.file.data.file)
             .map_err(|source| StorageError::new(self.file_location(), StorageFileError::Read(source)))?;
         if now == self.file_stamp {
             Ok(())

@@ -4,7 +4,6 @@
 //! Memory: up to 24 bytes for each key, a bit for each row if the result is compacted, and about 60 bytes for each lease.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, BufWriter};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -16,6 +15,7 @@ use crate::codes;
 use crate::error::{Error, Result};
 use crate::file::to_hex;
 use crate::format::bolt::{BoltFile, BoltWriter, BucketRows, DatabaseRewriter, PageSet, TreeWalk};
+use crate::format::data_file::DataFile;
 use crate::format::hashkv::{FileHashKv, RetainedRows, RowTaker, hash_rows};
 use crate::format::mvcc::{KEY_BUCKET, KeyMap, MvccRevision, RowError, RowKey, StoredKeyValue, for_each_row};
 use crate::format::proto::MessageWriter;
@@ -118,13 +118,14 @@ impl PastStore<'_> {
     /// The base snapshot or a segment is corrupt, a revision is missing, or the file cannot be written.
     pub fn write_snapshot(
         &self,
-        to: &File,
+        mut to: DataFile,
         path: &Path,
         compaction: PastCompaction,
         is_marked: bool,
     ) -> Result<PastSnapshot> {
         let retained = self.find_retained_rows(compaction)?;
-        let out = BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, to), path, self.base.active_meta().page_size)?;
+        let out =
+            BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, &mut to), path, self.base.active_meta().page_size)?;
         let mut database = DatabaseRewriter::new(self.base, out);
         if is_marked {
             database.transaction = EXTRACTED_MARK;
@@ -155,7 +156,7 @@ impl PastStore<'_> {
         }
         drop(database.finish()?);
         self.base.check_unchanged_content()?;
-        (snapshot.size, snapshot.sha256) = self.append_hash(to, path)?;
+        (snapshot.size, snapshot.sha256) = self.append_hash(&to, path)?;
         Ok(snapshot)
     }
 
@@ -251,7 +252,7 @@ impl PastStore<'_> {
 
     /// Appends the SHA-256 of a database, and returns the new size with the hash. The first pages are written last, so the file is read
     /// again.
-    fn append_hash(&self, file: &File, path: &Path) -> Result<(u64, String)> {
+    fn append_hash(&self, file: &DataFile, path: &Path) -> Result<(u64, String)> {
         let wrong = |cause: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), cause));
         let failed = |error: io::Error| wrong(StorageFileError::Write(error));
         let (mut digest, mut buffer, mut size) = (Digest::new(&SHA256), vec![0; BUFFER_SIZE], 0);

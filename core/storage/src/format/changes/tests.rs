@@ -67,7 +67,8 @@ impl TestChain {
 
     fn extract(&self, until: PastLimit, compaction: PastCompaction) -> Result<(PastSnapshot, BoltFile)> {
         let file = tempfile::NamedTempFile::new_in(self.directory.path()).unwrap();
-        let snapshot = self.open_store(until).write_snapshot(file.as_file(), file.path(), compaction, false)?;
+        let snapshot =
+            self.open_store(until).write_snapshot(file.reopen().unwrap().into(), file.path(), compaction, false)?;
         Ok((snapshot, BoltFile::open(&file.keep().unwrap().1).unwrap()))
     }
 
@@ -270,7 +271,7 @@ fn million_changes_by_the_clock() {
     for compaction in [PastCompaction::Keep, PastCompaction::All] {
         let (file, start) = (tempfile::NamedTempFile::new().unwrap(), std::time::Instant::now());
         let store = chain.open_store(PastLimit::Revision(800_002));
-        let snapshot = store.write_snapshot(file.as_file(), file.path(), compaction, false).unwrap();
+        let snapshot = store.write_snapshot(file.reopen().unwrap().into(), file.path(), compaction, false).unwrap();
         file.as_file().sync_all().unwrap();
         let (took, status) = (start.elapsed(), std::fs::read_to_string("/proc/self/status").unwrap());
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();

@@ -1,5 +1,7 @@
 //! Plain data do not follow encrypted data, and new recipients take effect at once.
 
+use std::io::Read;
+
 use etcdsh_tests::s3::S3Server;
 
 use super::fixtures::*;
@@ -73,6 +75,31 @@ fn running_process_takes_new_recipients_from_the_profile_and_never_drops_them() 
         assert_eq!(parse_keys(&readers[1].run(&format!("keys --db {location} -o json"))), last.keys);
     }
     readers[0].expect_error(&format!("keys --db {} --revision {}", host.location, last.revision), "identity_wrong");
+}
+
+/// Memory would not be enough for a large one.
+#[test]
+fn snapshot_of_an_encrypted_point_in_time_is_built_on_disk_and_encrypted() {
+    let member = SingleMember::start();
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    let host = BackupHost::for_dir(&member).with_identity(&key.file);
+    let process = host.start_follow(&format!("--encrypt-to {}", key.recipient));
+    // The snapshot does not fit into a pipe.
+    let states = ["/a", "/b", "/c"].map(|name| member.put(name, &"secret".repeat(15_000)));
+    host.wait_until_stored(&states[2]);
+    process.stop();
+    let mut extract = host.command("backup extract -").stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let (mut output, mut snapshot) = (extract.stdout.take().unwrap(), vec![0]);
+    output.read_exact(&mut snapshot).unwrap();
+    let [file] = &list_files(host.home.caller_dirs().state.join("unpacked"))[..] else {
+        panic!("there is no single file")
+    };
+    let stored = std::fs::read(file).unwrap();
+    output.read_to_end(&mut snapshot).unwrap();
+    assert!(extract.wait().unwrap().success() && !file.exists());
+    let has_secret = |bytes: &[u8]| bytes.windows(6).any(|part| part == b"secret");
+    assert_eq!((stored.len(), has_secret(&stored), has_secret(&snapshot)), (snapshot.len(), false, true));
+    assert_eq!(host.read_keys(""), states[2].keys);
 }
 
 /// A path through a file descriptor stays on the old file after a rename, as the mount of a single file does.
