@@ -573,14 +573,17 @@ pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<
         return Ok(Err(found.problem.error_kind().to_string()));
     }
     let (records, revision) = (checked.records, checked.span.newest_revision());
+    let version = records.cluster_version.as_deref().and_then(Version::parse);
+    // etcd 3.4 never updates the term that a restore or a later version has stored.
+    let has_term = version.is_some_and(|version| version >= Version::new(3, 5, 0));
     Ok(Ok(DatabaseFacts {
         revision: crate::id::Revision(revision),
         compacted: checked.span.compacted_revision().map(crate::id::Revision),
         applied: records.applied.consistent_index.unwrap_or(0),
-        term: records.applied.term.filter(|term| *term > 0),
+        term: records.applied.term.filter(|term| has_term && *term > 0),
         keys: Some(checked.stats.keys),
         is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
-        version: records.cluster_version.as_deref().and_then(Version::parse),
+        version,
         members: records.members,
     }))
 }

@@ -345,6 +345,16 @@ fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4"
     assert_eq!(read_keys(), before);
 }
 
+/// etcd 3.4 keeps the term that the restore has stored in its database.
+#[test]
+fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
+    let Some(broken) = BrokenCluster::start_restored("3.4", 1, &[CorruptWal, Killed, Wiped].map(Into::into)) else {
+        return;
+    };
+    broken.recover(json!({})).unwrap();
+    broken.check_recovered();
+}
+
 /// infra1 catches up by a snapshot, so its WAL does not reach back to its old database.
 #[rstest]
 #[case::other_database(false, false)]

@@ -42,6 +42,7 @@ impl From<Fault> for MemberFault {
 const VALUE: &str = "TRUE-VALUE-OF-THE-KEY";
 /// The keys from before the backup, from before the outdated copies, and from after them. The kill follows the last one.
 const KEYS: [&str; 6] = ["/key/backup", "/key/early", "/key/late1", "/key/late2", "/key/late3", "/key/last"];
+const RESTORED_KEY: &str = "/key/restored";
 
 pub(super) struct BrokenCluster {
     pub(super) cluster: TestCluster,
@@ -90,6 +91,24 @@ impl BrokenCluster {
         faults: &[MemberFault],
     ) -> Option<Self> {
         let cluster = TestCluster::start(version, SandboxOptions { members: faults.len(), ..options })?;
+        Some(Self::inject_faults(cluster, leader, faults))
+    }
+
+    /// Like [`start`](Self::start), for a cluster that was restored before. Its WALs do not have all of its data.
+    pub(super) fn start_restored(version: &str, leader: usize, faults: &[MemberFault]) -> Option<Self> {
+        let cluster =
+            TestCluster::start(version, SandboxOptions { members: faults.len(), ..SandboxOptions::default() })?;
+        let file = cluster.home().join("first.db");
+        cluster.wait_for_storage_version();
+        cluster.run_etcdctl(&["put", RESTORED_KEY, "v"]);
+        cluster.call("snapshot save", json!({ "path": file })).unwrap();
+        cluster.call("restore cluster", json!({ "file": file, "allow": ["cluster_serves"] })).unwrap();
+        let mut broken = Self::inject_faults(cluster, leader, faults);
+        broken.held.push(RESTORED_KEY);
+        Some(broken)
+    }
+
+    fn inject_faults(cluster: TestCluster, leader: usize, faults: &[MemberFault]) -> Self {
         cluster.wait_for_storage_version();
         cluster.call("leader move", json!({ "member": name_member(leader) })).unwrap();
         let (backups, members) =
@@ -136,7 +155,7 @@ impl BrokenCluster {
         members().for_each(|(name, fault)| start_broken(&cluster, &name, fault));
         let has_true_value = faults.iter().all(|it| it.kind != Fault::ChangedValue)
             || faults.iter().any(|it| has_log(*it) && it.kind != Fault::ChangedValue || it.kind == Fault::CorruptWal);
-        Some(BrokenCluster { cluster, backups, held, has_true_value, size: faults.len() })
+        BrokenCluster { cluster, backups, held, has_true_value, size: faults.len() }
     }
 
     pub(super) fn recover(&self, mut args: Json) -> Result<Json, Error> {

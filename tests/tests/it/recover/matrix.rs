@@ -1,5 +1,5 @@
 //! Every combination of faults on the members of a cluster. `ETCDSH_RECOVER_SEED` chooses the order of the members, the leader, the
-//! version, and which members are started on their bad data.
+//! version, whether the cluster was restored before, and which members are started on their bad data.
 
 use std::sync::Mutex;
 
@@ -57,8 +57,10 @@ fn run_case(number: usize, kinds: &[Fault]) {
     let (version, leader) =
         (ETCD_VERSIONS[roll((number, "version"), ETCD_VERSIONS.len())], roll((number, "leader"), kinds.len()));
     let expected = expect_outcome(&faults);
-    println!("case {number}: etcd {version}, leader {}, {faults:?}: {expected:?}", leader + 1);
-    let Some(broken) = BrokenCluster::start(version, leader, &faults) else { return };
+    let is_restored = roll((number, "restored"), 2) == 0;
+    println!("case {number}: etcd {version}, restored {is_restored}, leader {}, {faults:?}: {expected:?}", leader + 1);
+    let start_cluster = if is_restored { BrokenCluster::start_restored } else { BrokenCluster::start };
+    let Some(broken) = start_cluster(version, leader, &faults) else { return };
     let start = std::time::Instant::now();
     match broken.recover(json!({})) {
         Ok(report) => {
