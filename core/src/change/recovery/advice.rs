@@ -66,7 +66,8 @@ pub(super) fn refuse_conflict(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let members = || conflict.members.iter().filter_map(|at| diagnosis.members.get(*at));
-    let has_database = |member: &&DiagnosedMember<'_>| member.copy().is_some_and(|copy| copy.database.is_ok());
+    let has_database =
+        |member: &&DiagnosedMember<'_>| member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok());
     let choices: Vec<_> = members().filter(has_database).map(|it| format_source(request, it)).collect();
     let message = format!("{}: {}", conflict.problem, describe_holdings(members()));
     if choices.is_empty() {

@@ -1,7 +1,7 @@
 //! Gathers the evidence: it asks all members and hosts at the same time, and reads the disks of the members that do not serve.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,12 @@ use futures_util::future::{join, join_all};
 use super::compare::{compare_all, mark_other_histories};
 use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use super::read_copy::{read_copy, read_log};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::{CallInterrupted, Error, Result};
 use crate::file::StagingDir;
-use crate::file_source::read_file;
-use crate::format::check::{CorruptionSeverity, check_file};
 use crate::format::wal::{ConfChangeKind, RaftLog, WalMetadata};
 use crate::host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
 use crate::id::{ClusterId, MemberId};
@@ -545,79 +544,6 @@ async fn read_process(
         _ => ProcessFact::Running,
     };
     (process, port)
-}
-
-async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
-    let Some(directory) = directory else {
-        return Ok(RaftLog { problem: Some("its files are missing".to_owned()), ..RaftLog::default() });
-    };
-    Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
-}
-
-/// Checks a database. The inner error is its corruption.
-///
-/// # Errors
-/// The file cannot be read.
-pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<DatabaseFacts, String>> {
-    let checked = match read_file(ctx, "file", path, check_file).await {
-        Err(error)
-            if error.is_retryable() || [codes::FILE_UNREADABLE, CallInterrupted::CODE].contains(&error.code()) =>
-        {
-            return Err(error);
-        }
-        // The message would name the local copy.
-        Err(error) => return Ok(Err(error.to_single_line().replace(&*path.to_string_lossy(), "member/snap/db"))),
-        Ok(checked) => checked,
-    };
-    if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
-        return Ok(Err(found.problem.error_kind().to_string()));
-    }
-    let (records, revision) = (checked.records, checked.span.newest_revision());
-    let version = records.cluster_version.as_deref().and_then(Version::parse);
-    // etcd 3.4 never updates the term that a restore or a later version has stored.
-    let has_term = version.is_some_and(|version| version >= Version::new(3, 5, 0));
-    Ok(Ok(DatabaseFacts {
-        revision: crate::id::Revision(revision),
-        compacted: checked.span.compacted_revision().map(crate::id::Revision),
-        applied: records.applied.consistent_index.unwrap_or(0),
-        term: records.applied.term.filter(|term| has_term && *term > 0),
-        keys: Some(checked.stats.keys),
-        is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
-        version,
-        members: records.members,
-    }))
-}
-
-async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
-    let log = read_log(files.wal.clone()).await?;
-    let mut database = match &files.database {
-        Some(path) => read_database(ctx, path).await?,
-        None if files.wal.is_none() => return Ok(None),
-        None => Err("the file is missing".to_owned()),
-    };
-    // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
-    if let (Some(path), None) = (&files.database, &files.wal) {
-        let has_no_store =
-            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|it| it.code() == codes::STORE_MISSING);
-        if has_no_store || database.as_ref().is_ok_and(|database| database.is_unused) {
-            return Ok(None);
-        }
-    }
-    // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
-    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|it| it.is_unused && it.applied == 0) {
-        database = Err("the file is empty, and the WAL has only the later writes".to_owned());
-    }
-    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
-    let is_foreign = |database: &DatabaseFacts| {
-        let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
-        let mut known =
-            log.owner.iter().map(|owner| owner.member).chain(log.changes.iter().map(|(_, change)| change.member));
-        log.owner.is_some() && !log.changes.is_empty() && !database.members.is_empty() && !known.any(has_member)
-    };
-    if database.as_ref().is_ok_and(is_foreign) {
-        database = Err("it belongs to another cluster than the WAL".to_owned());
-    }
-    Ok(Some(DataCopy::new(database, log)))
 }
 
 /// Returns the members that a copy knows: those in its database, with the committed changes in its log.

@@ -1,10 +1,11 @@
-//! The state of each member, from all [`evidence`] together. Only [`gather`] and `compare` do I/O.
+//! The state of each member, from all [`evidence`] together. Only [`gather`], [`read_copy`] and `compare` do I/O.
 
 mod advice;
 mod compare;
 pub(crate) mod data_copy;
 pub(crate) mod evidence;
 pub(crate) mod gather;
+pub(crate) mod read_copy;
 pub(crate) mod states;
 
 pub use advice::ClusterAdvice;

@@ -276,7 +276,7 @@ impl<'e> ClusterDiagnosis<'e> {
         let mut diagnosis = ClusterDiagnosis { evidence, members, best: None, conflict: None };
         let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
-        diagnosis.prefer_later_logs(source);
+        diagnosis.prefer_later_logs();
         source.into_iter().for_each(|source| diagnosis.follow_source(source));
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
@@ -303,10 +303,10 @@ impl<'e> ClusterDiagnosis<'e> {
     }
 
     /// Lets the WAL beside an outdated database count in its place, if another member has all that this database has.
-    fn prefer_later_logs(&mut self, source: Option<usize>) {
+    fn prefer_later_logs(&mut self) {
         let (evidence, valid): (_, Vec<_>) =
             (self.evidence, self.list_valid().map(|(it, copy)| (it.at, copy)).collect());
-        for member in self.members.iter_mut().filter(|member| Some(member.at) != source) {
+        for member in &mut self.members {
             let Some(own) = member.copy.filter(|copy| copy.later_log.is_some()) else { continue };
             let has_more = |(at, other): &(usize, &DataCopy)| {
                 other.position().1 > own.position().1

@@ -9,7 +9,8 @@ use crate::format::proto::MessageWriter;
 use crate::format::storage_error;
 use crate::format::wal::read_store_requests;
 use crate::observe::state::data_copy::{DataCopy, DatabaseFacts};
-use crate::observe::state::gather::{GatheredEvidence, read_database};
+use crate::observe::state::gather::GatheredEvidence;
+use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::ops::prelude::*;
 

@@ -355,6 +355,30 @@ fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
     broken.check_recovered();
 }
 
+/// Only the content tells a backup from before a new bootstrap from a database whose WAL has lost its end.
+#[rstest]
+fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same_history: bool) {
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let (data, call) = (cluster.member("infra1").data_dir(), |name| cluster.call(name, json!({ "member": "infra1" })));
+    let (wal, backup) = (data.join(super::faults::WAL), cluster.home().join("backup.db"));
+    cluster.run_etcdctl(&["put", "/first", "v"]);
+    let short = std::fs::read(&wal).unwrap();
+    (0..10).for_each(|number| drop(cluster.run_etcdctl(&["put", "/old", &number.to_string()])));
+    cluster.call("snapshot save", json!({ "path": backup })).unwrap();
+    cluster.kill(&["infra1"]);
+    if is_same_history {
+        std::fs::write(&wal, short).unwrap();
+    } else {
+        std::fs::remove_dir_all(data.join("member")).unwrap();
+        call("sandbox restart").unwrap();
+        cluster.run_etcdctl(&["put", "/new", "v"]);
+        cluster.kill(&["infra1"]);
+    }
+    std::fs::copy(backup, data.join("member/snap/db")).unwrap();
+    let refusal = cluster.call("cluster recover", json!({})).err().map(|error| error.code());
+    assert_eq!(refusal, (!is_same_history).then_some("no_copy"));
+}
+
 /// infra1 catches up by a snapshot, so its WAL does not reach back to its old database.
 #[rstest]
 #[case::other_database(false, false)]
@@ -384,6 +408,10 @@ fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[ca
         .into_iter()
         .chain(is_alone.then_some("infra2"))
         .for_each(|it| std::fs::remove_dir_all(data(it)).unwrap());
+    if !is_alone {
+        let error = cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap_err();
+        assert_eq!(error.code(), "invalid_argument");
+    }
     let recovered = cluster.call("cluster recover", json!({ "backup": has_backup.then_some(backups) }));
     if is_alone && !has_backup {
         assert_eq!(recovered.unwrap_err().code(), "writes_missing");

@@ -378,12 +378,20 @@ pub(super) fn is_data_write(data: &[u8]) -> bool {
     ["put", "delete_range", "txn"].contains(&name) || (name.starts_with("auth_") && !ONLY_READ.contains(&name))
 }
 
+fn list_parts(message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
+    let parts = read_fields(message).flatten().filter(move |field| field.number == number);
+    parts.filter_map(|field| field.as_bytes().ok())
+}
+
+/// Lists the keys and values that a request puts, in a transaction if its comparisons hold.
+pub fn list_puts(data: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let of_txn = list_parts(data, 6).flat_map(|txn| list_parts(txn, 2)).flat_map(|operation| list_parts(operation, 2));
+    let read_part = |put, number| list_parts(put, number).next().unwrap_or_default();
+    list_parts(data, 4).chain(of_txn).map(move |put| (read_part(put, 1), read_part(put, 2)))
+}
+
 /// Returns whether a request can change no other keys than these.
 pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
-    fn list_parts(message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
-        let parts = read_fields(message).flatten().filter(move |field| field.number == number);
-        parts.filter_map(|field| field.as_bytes().ok())
-    }
     let has_key = |request: &[u8]| list_parts(request, 1).any(|key| keys.iter().any(|own| own.as_bytes() == key));
     let deletes_key = |request: &[u8]| has_key(request) && list_parts(request, 2).all(<[u8]>::is_empty);
     // An operation of a transaction is a range, a put, a deletion or another transaction.

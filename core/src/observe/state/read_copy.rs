@@ -1,0 +1,122 @@
+//! Reads the database and the WAL of a member, and checks that they belong together.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+use super::data_copy::{DataCopy, DatabaseFacts};
+use crate::codes;
+use crate::context::CallContext;
+use crate::error::{CallInterrupted, Error, Result};
+use crate::file_source::read_file;
+use crate::format::bolt::BoltFile;
+use crate::format::check::{CorruptionSeverity, check_file};
+use crate::format::mvcc::for_each_row;
+use crate::format::wal::{RaftLog, list_puts, read_store_requests};
+use crate::host::DiskCopy;
+use crate::id::MemberId;
+use crate::version::Version;
+
+/// The number of last writes of a WAL that are searched in a database. Any of them may have failed.
+const COMPARED_WRITES: usize = 100;
+
+pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
+    let Some(directory) = directory else {
+        return Ok(RaftLog { problem: Some("its files are missing".to_owned()), ..RaftLog::default() });
+    };
+    Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
+}
+
+/// Checks a database. The inner error is its corruption.
+///
+/// # Errors
+/// The file cannot be read.
+pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<DatabaseFacts, String>> {
+    let checked = match read_file(ctx, "file", path, check_file).await {
+        Err(error)
+            if error.is_retryable() || [codes::FILE_UNREADABLE, CallInterrupted::CODE].contains(&error.code()) =>
+        {
+            return Err(error);
+        }
+        // The message would name the local copy.
+        Err(error) => return Ok(Err(error.to_single_line().replace(&*path.to_string_lossy(), "member/snap/db"))),
+        Ok(checked) => checked,
+    };
+    if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
+        return Ok(Err(found.problem.error_kind().to_string()));
+    }
+    let (records, revision) = (checked.records, checked.span.newest_revision());
+    let version = records.cluster_version.as_deref().and_then(Version::parse);
+    // etcd 3.4 never updates the term that a restore or a later version has stored.
+    let has_term = version.is_some_and(|version| version >= Version::new(3, 5, 0));
+    Ok(Ok(DatabaseFacts {
+        revision: crate::id::Revision(revision),
+        compacted: checked.span.compacted_revision().map(crate::id::Revision),
+        applied: records.applied.consistent_index.unwrap_or(0),
+        term: records.applied.term.filter(|term| has_term && *term > 0),
+        keys: Some(checked.stats.keys),
+        is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
+        version,
+        members: records.members,
+    }))
+}
+
+pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
+    let log = read_log(files.wal.clone()).await?;
+    let mut database = match &files.database {
+        Some(path) => read_database(ctx, path).await?,
+        None if files.wal.is_none() => return Ok(None),
+        None => Err("the file is missing".to_owned()),
+    };
+    // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
+    if let (Some(path), None) = (&files.database, &files.wal) {
+        let has_no_store =
+            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|it| it.code() == codes::STORE_MISSING);
+        if has_no_store || database.as_ref().is_ok_and(|database| database.is_unused) {
+            return Ok(None);
+        }
+    }
+    // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
+    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|it| it.is_unused && it.applied == 0) {
+        database = Err("the file is empty, and the WAL has only the later writes".to_owned());
+    }
+    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
+    let is_foreign = |database: &DatabaseFacts| {
+        let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
+        let mut known =
+            log.owner.iter().map(|owner| owner.member).chain(log.changes.iter().map(|(_, change)| change.member));
+        log.owner.is_some() && !log.changes.is_empty() && !database.members.is_empty() && !known.any(has_member)
+    };
+    if database.as_ref().is_ok_and(is_foreign) {
+        database = Err("it belongs to another cluster than the WAL".to_owned());
+    }
+    if let (Ok(facts), Some((path, wal))) = (&database, files.database.as_deref().zip(files.wal.as_deref()))
+        && is_of_other_history(ctx, (path, facts), (wal, &log)).await?
+    {
+        database = Err("it is ahead of the WAL, but lacks its writes; it may be a backup from before them".to_owned());
+    }
+    Ok(Some(DataCopy::new(database, log)))
+}
+
+/// Returns true if a database with a higher index than an intact WAL has none of the last puts of that WAL. A cluster that is restored or
+/// bootstrapped again counts its entries from 1, and may have the same IDs.
+async fn is_of_other_history(
+    ctx: &CallContext<'_>,
+    (path, database): (&Path, &DatabaseFacts),
+    (wal, log): (&Path, &RaftLog),
+) -> Result<bool> {
+    let may_be_compacted = database.compacted.is_some() && !log.is_restored;
+    let is_suspect = database.applied > log.last_index() && log.problem.is_none() && !may_be_compacted;
+    let Some(first) = log.list_writes().take(COMPARED_WRITES).last().filter(|_| is_suspect) else { return Ok(false) };
+    let wal = wal.to_owned();
+    let lacks_all = move |image: &BoltFile| {
+        let requests = read_store_requests(&wal, first - 1)?;
+        let puts: HashSet<_> = requests.iter().flat_map(|request| list_puts(request)).collect();
+        let mut is_lacking = !puts.is_empty();
+        for_each_row(image, None, |_, _, pair| {
+            is_lacking &= !puts.contains(&(pair.key, pair.value));
+            is_lacking
+        })?;
+        Ok(is_lacking)
+    };
+    read_file(ctx, "file", path, lacks_all).await
+}
