@@ -83,7 +83,9 @@ pub(super) fn refuse_conflict(
     }
     let only_log =
         members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
-    let by_log = only_log.map(|it| {
+    let best = diagnosis.get(diagnosis.best).and_then(|best| best.copy);
+    let is_continued = |it: &&DiagnosedMember<'_>| it.copy.zip(best).is_some_and(|(log, best)| log.continues(best));
+    let by_log = only_log.filter(is_continued).map(|it| {
         format!("to apply the WAL of {} to another database, stop etcd on all members, and run `cluster recover`. Otherwise ", it.name)
     });
     let is_serving = members().filter(|member| member.is_serving).count() > 1;
@@ -248,7 +250,7 @@ pub(super) fn refuse_orphaned_log(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let message = format!(
-        "the database of {} is corrupt or outdated, and its WAL shows later writes than the best copy has, but does not continue it: {}",
+        "the database of {} does not fit its WAL, which has writes that the best copy may lack and cannot get: {}",
         orphaned.name,
         describe_holdings([best].into_iter().chain((orphaned.at != best.at).then_some(orphaned)))
     );

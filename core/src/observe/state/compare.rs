@@ -145,6 +145,10 @@ pub(super) async fn compare_all(
                 .filter(|(at, it, ..)| it.is_serving && member.is_serving && found.get(&(*at, *b)) == Some(&true));
             let known = like.filter_map(|(at, ..)| found.get(&(*a.min(at), *a.max(at)))).next().copied();
             let is_same = match file {
+                // A hash at the lower revision would not show that.
+                Some(_) if facts.has_more_from_fewer_entries(other) || other.has_more_from_fewer_entries(facts) => {
+                    Some(false)
+                }
                 Some(path) if a < b => compare_files(ctx, [own, (path, other)]).await,
                 None if known.is_none() => compare_with_serving(ctx, own, member).await,
                 _ => known,

@@ -22,6 +22,13 @@ pub(crate) struct DatabaseFacts {
     pub(crate) version: Option<Version>,
 }
 
+impl DatabaseFacts {
+    /// Returns true if it has a higher revision than another database, but has not applied more entries. One log cannot lead to both.
+    pub(crate) fn has_more_from_fewer_entries(&self, other: &DatabaseFacts) -> bool {
+        (1..=other.applied).contains(&self.applied) && self.revision > other.revision
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DataCopy {
     /// The error is the corruption.
@@ -29,7 +36,8 @@ pub(crate) struct DataCopy {
     pub(crate) log: RaftLog,
     /// True if its keys show another history than that of the quorum. Their logs may have no entry in common that would show it.
     pub(crate) is_other_history: bool,
-    /// If the log begins after the database ends, the log as a copy of its own. Its writes may continue another database.
+    /// The log as a copy of its own, if it has writes that the database may lack and cannot get: it begins after the database ends, or
+    /// may be of another history.
     pub(crate) later_log: Option<Box<DataCopy>>,
 }
 
@@ -127,6 +135,14 @@ impl DataCopy {
         if self.continues(base) { self.log.list_writes().take_while(|index| *index > start).count() } else { 0 }
     }
 
+    /// Returns true if it was restored from a snapshot, and has had no leader since.
+    pub(crate) fn is_newly_restored(&self) -> bool {
+        self.log.is_restored
+            && self.log.last_term == 1
+            && self.log.problem.is_none()
+            && self.find_lone_database().is_none()
+    }
+
     /// Returns true if no key, user or lease was ever written to it.
     pub(crate) fn holds_nothing(&self) -> bool {
         self.database.as_ref().is_ok_and(|database| database.is_unused) && self.log.list_writes().next().is_none()
@@ -137,7 +153,7 @@ impl DataCopy {
         let Ok(database) = &self.database else { return format!("a WAL up to entry {}", self.log.last_index()) };
         let keys = database.keys.map(|keys| format!(" with {keys} {}", if keys == 1 { "key" } else { "keys" }));
         let later = match self.count_writes_after(self) {
-            0 if self.later_log.is_some() => format!(", and after a gap a WAL up to entry {}", self.log.last_index()),
+            0 if self.later_log.is_some() => ", and a WAL that does not continue that".to_owned(),
             0 => String::new(),
             1 => ", and 1 later write in its WAL".to_owned(),
             count => format!(", and {count} later writes in its WAL"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::data_copy::DataCopy;
+use super::gather::RAISED_REVISION;
 use crate::format::wal::WalMetadata;
 use crate::host::ExitCause;
 use crate::id::ClusterId;
@@ -82,6 +83,43 @@ impl ClusterEvidence {
     /// Returns whether two members have the same data; none if they were not compared.
     pub(crate) fn is_same(&self, a: usize, b: usize) -> Option<bool> {
         if a == b { Some(true) } else { self.comparisons.get(&(a.min(b), a.max(b))).copied() }
+    }
+
+    /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of all clusters with the
+    /// same IDs are equal. A leader would apply its log to the wrong data. Only a raised revision shows that both come from one restore.
+    pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &MemberEvidence) -> Option<&'e MemberEvidence> {
+        let read = |it: &'e MemberEvidence| {
+            let copy = it.copy().filter(|_| it.find_other_cluster(self.view.cluster_id).is_none())?;
+            Some((it, copy, copy.database.as_ref().ok()?))
+        };
+        let own =
+            member.copy().filter(|copy| copy.is_newly_restored() && !member.is_serving)?.database.as_ref().ok()?;
+        let used = self
+            .members
+            .iter()
+            .filter_map(read)
+            .filter(|(_, copy, _)| !copy.is_newly_restored() && !copy.holds_nothing());
+        let (other, _, database) = used.max_by_key(|(.., database)| database.revision)?;
+        let raised = Some(own.revision).filter(|revision| revision.0 > RAISED_REVISION);
+        (raised.is_none() || own.compacted != raised || database.compacted != raised).then_some(other)
+    }
+
+    /// Marks the newly restored members that the operator may have meant to keep: they have other data than the used ones, or could form a
+    /// quorum. The others are replaced.
+    pub(super) fn mark_restored_histories(&mut self) {
+        let find_other = |(at, member)| Some((at, self.find(&self.find_log_beside_restored(member)?.name)?));
+        let apart: Vec<_> = self.members.iter().enumerate().filter_map(find_other).collect();
+        let revision = |at: usize| Some(self.members.get(at)?.copy()?.database.as_ref().ok()?.revision);
+        let is_meant = |(at, other): &&(usize, usize)| {
+            apart.len() >= self.view.quorum_size()
+                || revision(*at) > revision(*other)
+                || self.is_same(*at, *other) == Some(false)
+        };
+        for (at, _) in apart.iter().filter(is_meant).collect::<Vec<_>>() {
+            if let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = self.members.get_mut(*at) {
+                copy.is_other_history = true;
+            }
+        }
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<usize> {

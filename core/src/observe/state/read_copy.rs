@@ -1,6 +1,7 @@
 //! Reads the database and the WAL of a member, and checks that they belong together.
 
-use std::collections::HashSet;
+use std::cell::Cell;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use super::data_copy::{DataCopy, DatabaseFacts};
@@ -89,34 +90,45 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     if database.as_ref().is_ok_and(is_foreign) {
         database = Err("it belongs to another cluster than the WAL".to_owned());
     }
-    if let (Ok(facts), Some((path, wal))) = (&database, files.database.as_deref().zip(files.wal.as_deref()))
-        && is_of_other_history(ctx, (path, facts), (wal, &log)).await?
+    let mut copy = DataCopy::new(database, log);
+    if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.as_deref()))
+        && facts.applied > copy.log.last_index()
+        && copy.log.problem.is_none()
+        && let Some(first) = copy.log.list_writes().take(COMPARED_WRITES).last()
     {
-        database = Err("it is ahead of the WAL, but lacks its writes; it may be a backup from before them".to_owned());
+        // A cluster that is restored or bootstrapped again counts its entries from 1, and may have the same IDs.
+        let (found, missing) = count_puts_in_database(ctx, path, (wal, first)).await?;
+        let log_alone = DataCopy::new(
+            Err("it is ahead of the WAL, but lacks its writes; it may be a backup from before them".to_owned()),
+            copy.log.clone(),
+        );
+        if found == 0 && missing > 0 && facts.compacted.is_none() {
+            copy = log_alone;
+        } else if copy.log.is_restored && (found == 0 || missing > 0) {
+            // A compaction may have removed them, so the operator decides.
+            copy.later_log = Some(Box::new(DataCopy { is_other_history: true, ..log_alone }));
+        }
     }
-    Ok(Some(DataCopy::new(database, log)))
+    Ok(Some(copy))
 }
 
-/// Returns true if a database with a higher index than an intact WAL has none of the last puts of that WAL. A cluster that is restored or
-/// bootstrapped again counts its entries from 1, and may have the same IDs.
-async fn is_of_other_history(
+/// Counts the puts of a WAL, from an entry on, that a database has and that it lacks.
+async fn count_puts_in_database(
     ctx: &CallContext<'_>,
-    (path, database): (&Path, &DatabaseFacts),
-    (wal, log): (&Path, &RaftLog),
-) -> Result<bool> {
-    let may_be_compacted = database.compacted.is_some() && !log.is_restored;
-    let is_suspect = database.applied > log.last_index() && log.problem.is_none() && !may_be_compacted;
-    let Some(first) = log.list_writes().take(COMPARED_WRITES).last().filter(|_| is_suspect) else { return Ok(false) };
+    path: &Path,
+    (wal, first): (&Path, u64),
+) -> Result<(usize, usize)> {
     let wal = wal.to_owned();
-    let lacks_all = move |image: &BoltFile| {
+    let count = move |image: &BoltFile| {
         let requests = read_store_requests(&wal, first - 1)?;
-        let puts: HashSet<_> = requests.iter().flat_map(|request| list_puts(request)).collect();
-        let mut is_lacking = !puts.is_empty();
+        let puts = requests.iter().flat_map(|request| list_puts(request));
+        let puts: HashMap<_, _> = puts.map(|put| (put, Cell::new(false))).collect();
         for_each_row(image, None, |_, _, pair| {
-            is_lacking &= !puts.contains(&(pair.key, pair.value));
-            is_lacking
+            puts.get(&(pair.key, pair.value)).into_iter().for_each(|is_found| is_found.set(true));
+            true
         })?;
-        Ok(is_lacking)
+        let found = puts.values().filter(|is_found| is_found.get()).count();
+        Ok((found, puts.len() - found))
     };
-    read_file(ctx, "file", path, lacks_all).await
+    read_file(ctx, "file", path, count).await
 }

@@ -203,7 +203,13 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
         (_, _, exit) if copy.find_lone_database().is_some() || matches!(exit, Some((ExitCause::OldDatabase, _))) => {
             (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
         }
-        _ => return None,
+        _ => {
+            let (other, held) = (&all.find_log_beside_restored(member)?.name, copy.describe());
+            (
+                MemberState::StaleData,
+                format!("it was restored from a snapshot ({held}), which the log of {other} may not continue"),
+            )
+        }
     })
 }
 
@@ -307,7 +313,10 @@ impl<'e> ClusterDiagnosis<'e> {
         let (evidence, valid): (_, Vec<_>) =
             (self.evidence, self.list_valid().map(|(it, copy)| (it.at, copy)).collect());
         for member in &mut self.members {
-            let Some(own) = member.copy.filter(|copy| copy.later_log.is_some()) else { continue };
+            let Some(own) = member.copy.filter(|copy| copy.later_log.as_ref().is_some_and(|log| !log.is_other_history))
+            else {
+                continue;
+            };
             let has_more = |(at, other): &(usize, &DataCopy)| {
                 other.position().1 > own.position().1
                     && other.covers(own)

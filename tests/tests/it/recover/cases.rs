@@ -379,6 +379,55 @@ fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same
     assert_eq!(refusal, (!is_same_history).then_some("no_copy"));
 }
 
+/// With the same token, the restored members have the IDs and the first entries of the old ones.
+#[rstest]
+#[case::older_minority(&["infra1"], false, None)]
+#[case::older_majority(&["infra1", "infra2"], false, Some("infra3"))]
+#[case::newer(&["infra1"], true, Some("infra1"))]
+fn restore_by_hand_that_was_only_begun_loses_no_write(
+    #[case] restored: &[&str],
+    #[case] is_newer: bool,
+    #[case] source: Option<&str>,
+) {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let (file, rows) = (cluster.home().join("backup.db"), cluster.sandbox.member_rows().unwrap());
+    let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", rows[0].pid.unwrap())).unwrap();
+    let put = |value| cluster.run_etcdctl_on("infra1", &["put", "/key", value]);
+    cluster.wait_for_storage_version();
+    cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
+    put("old");
+    if is_newer {
+        cluster.run_etcdctl_on("infra2", &["get", "/key"]);
+        cluster.call("sandbox stop", json!({ "member": "infra2" })).unwrap();
+        put("new");
+    }
+    cluster.call("snapshot save", json!({ "path": file, "member": "infra1" })).unwrap();
+    (!is_newer).then(|| put("new"));
+    let read_key = |name| cluster.run_etcdctl_on(name, &["get", "/key", "-w", "fields"]);
+    let read_version =
+        |name| read_key(name).lines().filter(|it| it.contains("Version") || it.contains("Value")).collect::<String>();
+    let before = read_version("infra3");
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    for name in restored {
+        let (data, row) = (cluster.member(name).data_dir(), rows.iter().find(|row| row.name == *name).unwrap());
+        std::fs::remove_dir_all(&data).unwrap();
+        let mut restore = std::process::Command::new(cluster.tools.program("etcdutl"));
+        restore.args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(data);
+        restore.args(["--name", name, "--initial-advertise-peer-urls", &row.peer_url]);
+        restore.args(arguments.split('\0').filter(|it| it.starts_with("--initial-cluster=") || it.contains("-token=")));
+        etcdsh_tests::run_command(&mut restore, "").unwrap();
+    }
+    if is_newer {
+        std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
+    }
+    if source.is_some() {
+        let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+        assert!(["histories_differ", "data_differs"].contains(&refusal.code()), "{refusal:?}");
+    }
+    cluster.call("cluster recover", json!({ "source": source })).unwrap();
+    assert_eq!(["infra1", "infra2", "infra3"].map(read_version), [(); 3].map(|()| before.clone()));
+}
+
 /// infra1 catches up by a snapshot, so its WAL does not reach back to its old database.
 #[rstest]
 #[case::other_database(false, false)]
