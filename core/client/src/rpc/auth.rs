@@ -39,10 +39,9 @@ impl Node {
             loop {
                 let nodes = endpoints.iter().filter_map(|endpoint| cluster.node(endpoint).ok()).map(Ok);
                 let ask = |node: std::sync::Arc<Node>| async move { node.request_token(user, deadline).await };
-                // Endpoints of another cluster are expected if the ID is set, and they may have another password.
                 let is_final = |error: &RpcError| {
-                    is_user_error(error.code())
-                        && (error.code() != codes::UNAUTHENTICATED || cluster.profile.cluster_id.is_none())
+                    is_user_error(&cluster.profile, error.code())
+                        || error.code() == codes::UNAUTHENTICATED && self.token.has_rejected_token()
                 };
                 let failed =
                     match try_in_order(nodes.collect::<Vec<_>>().into_iter(), LOGIN_HEDGE_DELAY, ask, is_final).await {

@@ -320,7 +320,7 @@ impl Cluster {
             }
         };
         let nodes: Vec<_> = endpoints.iter().map(|endpoint| self.node(endpoint)).collect();
-        let is_final = |error: &Error| is_user_error(error.code());
+        let is_final = |error: &Error| is_user_error(self.profile(), error.code());
         try_in_order(nodes.into_iter(), HEDGE_DELAY, ask, is_final).await.inspect_err(|failed| {
             // A cluster that was restored since it accepted a token would never respond; see `replace_foreign_token`.
             if failed.iter().any(|error| error.code() == codes::TIMEOUT) {
@@ -406,9 +406,10 @@ where
     }
 }
 
-/// Returns true if the error depends on the user, not on the endpoint.
-fn is_user_error(code: &str) -> bool {
-    matches!(code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
+/// Returns true if the error depends on the user, not on the endpoint. If the cluster ID is set, some endpoints may belong to another
+/// cluster, with another password.
+fn is_user_error(profile: &Profile, code: &str) -> bool {
+    code == codes::PERMISSION_DENIED || code == codes::UNAUTHENTICATED && profile.cluster_id.is_none()
 }
 
 /// Most specific error codes, first to last. Codes in neither list rank between the two.

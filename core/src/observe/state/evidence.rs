@@ -90,21 +90,21 @@ impl ClusterEvidence {
     pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &MemberEvidence) -> Option<&'e MemberEvidence> {
         let read = |it: &'e MemberEvidence| {
             let copy = it.copy().filter(|_| it.find_other_cluster(self.view.cluster_id).is_none())?;
-            Some((it, copy, copy.database.as_ref().ok()?))
+            Some((it, copy, copy.database.as_ref().ok()))
         };
         let own =
             member.copy().filter(|copy| copy.is_newly_restored() && !member.is_serving)?.database.as_ref().ok()?;
-        let used = self
-            .members
-            .iter()
-            .filter_map(read)
-            .filter(|(_, copy, _)| !copy.is_newly_restored() && !copy.holds_nothing());
-        let (other, _, database) = used.max_by_key(|(.., database)| database.revision)?;
+        let used = self.members.iter().filter_map(read).filter(|(_, copy, database)| {
+            !copy.is_newly_restored()
+                && !copy.holds_nothing()
+                && (database.is_some() || copy.log.list_writes().next().is_some())
+        });
+        let (other, _, database) = used.max_by_key(|(.., database)| database.map(|it| it.revision))?;
         let raised = Some(own.revision).filter(|revision| revision.0 > RAISED_REVISION);
-        (raised.is_none() || own.compacted != raised || database.compacted != raised).then_some(other)
+        (raised.is_none() || own.compacted != raised || database.and_then(|it| it.compacted) != raised).then_some(other)
     }
 
-    /// Marks the newly restored members that the operator may have meant to keep: they have other data than the used ones, or could form a
+    /// Marks the newly restored members that the operator may have meant to keep: they may have other data than the used ones, or could form a
     /// quorum. The others are replaced.
     pub(super) fn mark_restored_histories(&mut self) {
         let find_other = |(at, member)| Some((at, self.find(&self.find_log_beside_restored(member)?.name)?));
@@ -113,6 +113,8 @@ impl ClusterEvidence {
         let is_meant = |(at, other): &&(usize, usize)| {
             apart.len() >= self.view.quorum_size()
                 || revision(*at) > revision(*other)
+                // Users and leases have no revision.
+                || revision(*at) == revision(*other) && self.members.get(*other).is_some_and(|it| !it.is_serving)
                 || self.is_same(*at, *other) == Some(false)
         };
         for (at, _) in apart.iter().filter(is_meant).collect::<Vec<_>>() {

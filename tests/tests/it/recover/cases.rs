@@ -407,7 +407,8 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
     let read_version =
         |name| read_key(name).lines().filter(|it| it.contains("Version") || it.contains("Value")).collect::<String>();
     let before = read_version("infra3");
-    cluster.kill(&["infra1", "infra2", "infra3"]);
+    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
+    cluster.kill(&["infra1", "infra2"]);
     for name in restored {
         let (data, row) = (cluster.member(name).data_dir(), rows.iter().find(|row| row.name == *name).unwrap());
         std::fs::remove_dir_all(&data).unwrap();
