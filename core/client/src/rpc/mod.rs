@@ -414,8 +414,8 @@ fn is_user_error(profile: &Profile, code: &str) -> bool {
 
 /// Most specific error codes, first to last. Codes in neither list rank between the two.
 const SPECIFIC_CODES: &[&str] = &[
-    codes::CLUSTER_MISMATCH,
     codes::UNAUTHENTICATED,
+    codes::CLUSTER_MISMATCH,
     codes::PERMISSION_DENIED,
     codes::PLAINTEXT_CREDENTIALS,
     codes::PLAIN_ENDPOINT,
