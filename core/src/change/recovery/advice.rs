@@ -250,12 +250,18 @@ pub(super) fn refuse_orphaned_log(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let message = format!(
-        "the database of {} does not fit its WAL, which has writes that the best copy may lack and cannot get: {}",
+        "the WAL of {} has no usable database, and may have writes that the best copy lacks and cannot get: {}",
         orphaned.name,
         describe_holdings([best].into_iter().chain((orphaned.at != best.at).then_some(orphaned)))
     );
+    let tried = request.backup.as_ref().map(|backup| {
+        let file = quote_argument(&backup.file.to_string_lossy());
+        format!("{file} (revision {}) is not shown to have or to get them either; ", backup.revision)
+    });
     let remedy = format!(
-        "pass a recent backup with `cluster recover --backup LOCATION`. To go on without those writes, run {}",
+        "{}pass a recent backup with `cluster recover --backup LOCATION`. `wal list DATA_DIR` shows the writes in a WAL. To go on \
+         without those writes, run {}",
+        tried.unwrap_or_default(),
         format_source(request, best)
     );
     refusal(RefusalCode::WritesMissing, message, remedy)

@@ -87,13 +87,12 @@ impl ClusterEvidence {
 
     /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of all clusters with the
     /// same IDs are equal. A leader would apply its log to the wrong data. Only a raised revision shows that both come from one restore.
-    pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &MemberEvidence) -> Option<&'e MemberEvidence> {
+    pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &'e MemberEvidence) -> Option<&'e MemberEvidence> {
         let read = |it: &'e MemberEvidence| {
             let copy = it.copy().filter(|_| it.find_other_cluster(self.view.cluster_id).is_none())?;
             Some((it, copy, copy.database.as_ref().ok()))
         };
-        let own =
-            member.copy().filter(|copy| copy.is_newly_restored() && !member.is_serving)?.database.as_ref().ok()?;
+        let own = read(member).filter(|(_, copy, _)| copy.is_newly_restored() && !member.is_serving)?.2?;
         let used = self.members.iter().filter_map(read).filter(|(_, copy, database)| {
             !copy.is_newly_restored()
                 && !copy.holds_nothing()

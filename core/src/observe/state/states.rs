@@ -398,8 +398,7 @@ impl<'e> ClusterDiagnosis<'e> {
         let differs =
             |one: &&DiagnosedMember<'_>| current().any(|it| self.evidence.is_same(it.at, one.at) == Some(false));
         let members: Vec<_> = current().filter(differs).map(|member| member.at).collect();
-        let problem =
-            "members have different data at the same revision, and no majority of the voters agrees".to_owned();
+        let problem = "the members' data contradict each other, and no majority of the voters agrees".to_owned();
         (!members.is_empty()).then(|| self.build_conflict(RefusalCode::DataDiffers, problem, members))
     }
 

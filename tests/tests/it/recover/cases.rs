@@ -379,7 +379,46 @@ fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same
     assert_eq!(refusal, (!is_same_history).then_some("no_copy"));
 }
 
-/// With the same token, the restored members have the IDs and the first entries of the old ones.
+/// Returns a function that replaces the data of a member as `etcdutl snapshot restore` does. With the same token, the restored members have
+/// the IDs and the first entries of the old ones.
+fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::Path) {
+    let rows = cluster.sandbox.member_rows().unwrap();
+    let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", rows[0].pid.unwrap())).unwrap();
+    move |name, file| {
+        let (data, row) = (cluster.member(name).data_dir(), rows.iter().find(|row| row.name == name).unwrap());
+        std::fs::remove_dir_all(&data).unwrap();
+        let mut restore = std::process::Command::new(cluster.tools.program("etcdutl"));
+        restore.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(data);
+        restore.args(["--name", name, "--initial-advertise-peer-urls", &row.peer_url]);
+        restore.args(arguments.split('\0').filter(|it| it.starts_with("--initial-cluster=") || it.contains("-token=")));
+        etcdsh_tests::run_command(&mut restore, "").unwrap();
+    }
+}
+
+/// The only newer data are a user, which has no revision. The old WAL of infra2 must not be applied to them, with or without its database.
+#[rstest]
+#[case::intact(false, "histories_differ")]
+#[case::corrupt(true, "writes_missing")]
+fn user_of_a_member_that_was_restored_by_hand_is_kept(#[case] is_corrupt: bool, #[case] code: &str) {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let (file, restore) = (cluster.home().join("backup.db"), prepare_restore_by_hand(&cluster));
+    cluster.wait_for_storage_version();
+    cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
+    cluster.run_etcdctl_on("infra2", &["put", "/key", "value"]);
+    cluster.call("sandbox stop", json!({ "member": "infra2" })).unwrap();
+    cluster.run_etcdctl_on("infra1", &["user", "add", "reader:password"]);
+    cluster.call("snapshot save", json!({ "path": file, "member": "infra1" })).unwrap();
+    cluster.kill(&["infra1", "infra3"]);
+    restore("infra1", &file);
+    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
+    if is_corrupt {
+        std::fs::write(cluster.member("infra2").data_dir().join("member/snap/db"), [7; 32_768]).unwrap();
+    }
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), code);
+    cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
+    assert!(cluster.run_etcdctl_on("infra3", &["user", "list"]).contains("reader"));
+}
+
 #[rstest]
 #[case::older_minority(&["infra1"], false, None)]
 #[case::older_majority(&["infra1", "infra2"], false, Some("infra3"))]
@@ -390,8 +429,7 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
     #[case] source: Option<&str>,
 ) {
     let cluster = TestCluster::start_three("3.6").unwrap();
-    let (file, rows) = (cluster.home().join("backup.db"), cluster.sandbox.member_rows().unwrap());
-    let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", rows[0].pid.unwrap())).unwrap();
+    let (file, restore) = (cluster.home().join("backup.db"), prepare_restore_by_hand(&cluster));
     let put = |value| cluster.run_etcdctl_on("infra1", &["put", "/key", value]);
     cluster.wait_for_storage_version();
     cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
@@ -409,15 +447,7 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
     let before = read_version("infra3");
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
     cluster.kill(&["infra1", "infra2"]);
-    for name in restored {
-        let (data, row) = (cluster.member(name).data_dir(), rows.iter().find(|row| row.name == *name).unwrap());
-        std::fs::remove_dir_all(&data).unwrap();
-        let mut restore = std::process::Command::new(cluster.tools.program("etcdutl"));
-        restore.args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(data);
-        restore.args(["--name", name, "--initial-advertise-peer-urls", &row.peer_url]);
-        restore.args(arguments.split('\0').filter(|it| it.starts_with("--initial-cluster=") || it.contains("-token=")));
-        etcdsh_tests::run_command(&mut restore, "").unwrap();
-    }
+    restored.iter().for_each(|name| restore(name, &file));
     if is_newer {
         std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
     }
