@@ -386,7 +386,9 @@ impl LocalFile {
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
         for left in std::fs::read_dir(directory).map_err(failed)?.flatten().map(|entry| entry.path()) {
             let is_ours = left.file_name().and_then(|name| name.to_str()).is_some_and(is_random_suffix);
-            if is_ours && is_abandoned(&left) && File::open(&left).is_ok_and(|file| file.try_lock().is_ok()) {
+            // A file is locked before its first byte is written.
+            let was_locked = left.metadata().is_ok_and(|meta| meta.len() > 0) || is_abandoned(&left);
+            if is_ours && was_locked && File::open(&left).is_ok_and(|file| file.try_lock().is_ok()) {
                 let _ = std::fs::remove_file(left);
             }
         }
@@ -463,6 +465,18 @@ mod tests {
 
     fn zstd(content: &[u8]) -> Vec<u8> {
         ruzstd::encoding::compress_to_vec(content, ruzstd::encoding::CompressionLevel::Fastest)
+    }
+
+    #[test]
+    fn next_temporary_file_removes_those_that_killed_processes_left() {
+        let home = tempfile::tempdir().unwrap();
+        let create = || DatabaseFile::create_temporary(Path::new("backup"), home.path(), false).unwrap();
+        let (used, left, unlocked) = (create(), home.path().join(random_suffix()), home.path().join(random_suffix()));
+        for (path, content) in [(used.data_path(), "data"), (&left, "data"), (&unlocked, "")] {
+            std::fs::write(path, content).unwrap();
+        }
+        create();
+        assert_eq!([used.data_path(), &left, &unlocked].map(Path::exists), [true, false, true]);
     }
 
     #[test]
