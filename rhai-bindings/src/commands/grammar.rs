@@ -35,8 +35,14 @@ pub(super) const OUTPUT_FILE: &str = "output-file";
 
 /// Builds the grammar of the whole command line.
 pub fn build_grammar(options: &GrammarOptions) -> Command {
+    build_partial_grammar(options, |_| true)
+}
+
+/// Builds the grammar with only those operations whose first word is wanted.
+pub(super) fn build_partial_grammar(options: &GrammarOptions, is_wanted: impl Fn(&str) -> bool) -> Command {
     first_words("")
         .into_iter()
+        .filter(|word| is_wanted(word))
         .fold(CliArgs::command(), |grammar, word| grammar.subcommand(build_command(word, word, options)))
         .subcommand(build_options_command(options))
 }

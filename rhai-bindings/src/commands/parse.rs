@@ -11,7 +11,7 @@ use etcdsh_core::spec::OperationEffect;
 
 use super::PROGRAM;
 use super::call::CliCall;
-use super::grammar::build_grammar;
+use super::grammar::{build_grammar, build_partial_grammar};
 use super::help::{OPTIONS_COMMAND, apply_help_layout};
 use super::params::GrammarOptions;
 use crate::render::cli_syntax::translate_text;
@@ -23,6 +23,14 @@ use crate::render::cli_syntax::translate_text;
 pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
     let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
+    // Only help and errors mention other commands, and building all of them takes longer than a simple call.
+    if !options.documented
+        && let Ok(matches) =
+            build_partial_grammar(&options, |name| words.iter().any(|word| word == name)).try_get_matches_from(words)
+        && matches.subcommand_name() != Some(OPTIONS_COMMAND)
+    {
+        return Ok(matches);
+    }
     let mut grammar = build_grammar(&options);
     if options.documented {
         grammar = apply_help_layout(grammar, !words.iter().any(|word| word == "-h"));
