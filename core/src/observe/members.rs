@@ -1,6 +1,7 @@
 //! Observation of a cluster. No other core module asks members about their health. All members are asked at once, so one that does not
 //! respond delays no other.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +19,9 @@ use crate::observe::diagnosis::metrics::MemberMetrics;
 use crate::observe::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView, PeerEvidence};
 use crate::rpc::{Alarm, AlarmKind, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
 use crate::wait::sleep;
+
+/// The time for two leaders to confirm their member lists.
+const SECOND_QUORUM_TIME: Duration = Duration::from_secs(1);
 
 /// The amount of data to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,6 +161,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         list = newer;
     }
     check_one_process_per_id(cluster, &answers).await?;
+    check_one_quorum(cluster, &answers).await?;
     let members = select_responses(cluster, &list.members, &answers);
     let mut view = ClusterView { confirmed: is_confirmed, ..ClusterView::unconfirmed(list.cluster_id, members) };
     add_peer_evidence(cluster, &mut view).await;
@@ -206,6 +211,44 @@ async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointRes
 struct SharedMemberId {
     id: MemberId,
     endpoints: String,
+}
+
+/// Checks that members with different leaders are only in an election. Otherwise each side confirms a member list of its own.
+async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), TwoQuorums> {
+    let sides = answers.iter().filter_map(|it| Some((it.status.as_ref().ok()?.leader?, &it.endpoint)));
+    let sides: BTreeMap<_, _> = sides.collect();
+    if sides.len() < 2 {
+        return Ok(());
+    }
+    // A leader that is cut off confirms nothing, and must not delay the observation for long.
+    let deadline = cluster.call_deadline().min(Instant::now() + SECOND_QUORUM_TIME);
+    let read_list = async |endpoint: &Endpoint| {
+        Some(cluster.node(endpoint).ok()?.list_members(ReadConsistency::Linearizable, deadline).await.ok()?.members)
+    };
+    let pairs = sides.iter().flat_map(|one| sides.iter().map(move |other| (one, other)));
+    let found = pairs.filter(|(one, other)| one != other).map(async |((_, one), (leader, other))| {
+        let has_leader = |members: &Vec<Member>| members.iter().any(|member| member.id == *leader);
+        // In this order, a leader that was just removed is in neither list.
+        let first = read_list(one).await.filter(|members| !has_leader(members))?;
+        let second = read_list(other).await.filter(has_leader)?;
+        let describe = |endpoint: &Endpoint, members: Vec<Member>| {
+            format!("{endpoint} lists {}", members.iter().map(Member::command_name).collect::<Vec<_>>().join(", "))
+        };
+        Some(TwoQuorums { one: describe(one, first), other: describe(other, second) })
+    });
+    join_all(found).await.into_iter().flatten().next().map_or(Ok(()), Err)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("two clusters with the same ID are serving, each with its own leader: {one}; {other}")]
+#[info(code = "cluster_mismatch")]
+#[help(
+    "a member has probably started on a disk from before the cluster grew; stop the side with the outdated list. With `hosts` from \
+     `profile init`, `cluster recover --dry-run` shows what each side holds, and how to join them"
+)]
+struct TwoQuorums {
+    one: String,
+    other: String,
 }
 
 /// Asks the members that are new or changed in the newer list.

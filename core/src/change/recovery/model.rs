@@ -236,6 +236,7 @@ impl ModelCluster {
                 exit: host.exit.map(|cause| (cause, String::new())),
                 peer_port: None,
                 is_superseded: false,
+                has_own_quorum: false,
                 may_have_wal_elsewhere: false,
             }
         };

@@ -170,7 +170,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         }
     }
     if !planner.needs_rebuild() {
-        return planner.plan_repair();
+        return planner.plan_stop_of_second_quorum().unwrap_or_else(|| planner.plan_repair());
     }
     match diagnosis.best.zip(diagnosis.choose_log()) {
         Some((database, log)) => planner.plan_new_cluster(NewData::Disk { database, log: log.at }),
@@ -278,6 +278,14 @@ impl<'d> Planner<'d> {
         let fence = RecoveryStep::fence(&stopped, true);
         plan.add_step(fence, format!("no old member may run while the disks are read again{why}"));
         RecoveryPlan { new_cluster: Some((data, members.iter().map(|member| member.at).collect())), ..plan }
+    }
+
+    /// Stops the members that may be serving beside the cluster. They can receive writes until then, so the next round plans the rest.
+    fn plan_stop_of_second_quorum(&self) -> Option<RecoveryPlan> {
+        let (mut plan, apart) = (RecoveryPlan::default(), self.select(|it| it.has_own_quorum && it.may_run()));
+        let reason = format!("{}; the members are then diagnosed again", list_reasons(&apart));
+        plan.add_step(RecoveryStep::fence(&apart, false), reason);
+        (!apart.is_empty()).then_some(plan)
     }
 
     /// Plans the steps that keep the cluster and its IDs.

@@ -136,7 +136,7 @@ pub(super) async fn compare_all(
     };
     let all = evidence.members.iter().zip(files).enumerate();
     let all: Vec<_> = all.filter_map(|(at, (member, file))| Some((at, member, file, find_facts(member)?))).collect();
-    for (a, _, file, facts) in &all {
+    for (a, one, file, facts) in &all {
         let Some(own) = file.as_deref().map(|path| (path, facts)) else { continue };
         for (b, member, file, other) in &all {
             // Hashing blocks the writes of a member, so one stands for those with the same data.
@@ -144,11 +144,11 @@ pub(super) async fn compare_all(
                 .iter()
                 .filter(|(at, it, ..)| it.is_serving && member.is_serving && found.get(&(*at, *b)) == Some(&true));
             let known = like.filter_map(|(at, ..)| found.get(&(*a.min(at), *a.max(at)))).next().copied();
+            // A hash at the lower revision would not show that. The logs of two quorums are known to differ, and are compared later.
+            let is_impossible = !(one.has_own_quorum || member.has_own_quorum)
+                && (facts.has_more_from_fewer_entries(other) || other.has_more_from_fewer_entries(facts));
             let is_same = match file {
-                // A hash at the lower revision would not show that.
-                Some(_) if facts.has_more_from_fewer_entries(other) || other.has_more_from_fewer_entries(facts) => {
-                    Some(false)
-                }
+                Some(_) if is_impossible => Some(false),
                 Some(path) if a < b => compare_files(ctx, [own, (path, other)]).await,
                 None if known.is_none() => compare_with_serving(ctx, own, member).await,
                 _ => known,

@@ -35,6 +35,8 @@ pub(crate) struct MemberEvidence {
     pub(crate) owner: Option<WalMetadata>,
     /// True if its data belong to a cluster that this one has replaced, in a rebuild or a restore.
     pub(crate) is_superseded: bool,
+    /// True if the member list on its disk lets it form a quorum beside that of the cluster.
+    pub(crate) has_own_quorum: bool,
     /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
     pub(crate) may_have_wal_elsewhere: bool,
     /// None for an empty data directory. The error is the reason why it is unknown.

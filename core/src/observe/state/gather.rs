@@ -10,13 +10,14 @@ use futures_util::future::{join, join_all};
 use super::compare::{compare_all, mark_other_histories};
 use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use super::member_lists::{choose_member_list, list_members_of};
 use super::read_copy::{read_copy, read_log};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
 use crate::error::{CallInterrupted, Error, Result};
 use crate::file::StagingDir;
-use crate::format::wal::{ConfChangeKind, RaftLog, WalMetadata};
+use crate::format::wal::{RaftLog, WalMetadata};
 use crate::host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
@@ -92,6 +93,12 @@ pub(crate) async fn gather_evidence(
         choose_cluster(ctx, gathered.evidence.members.iter().filter_map(claim).collect(), source, profile.cluster_id);
     if chosen != first {
         gathered = gather_for(ctx, chosen, &hosts).await?;
+    }
+    // The operator has chosen the other of two quorums, so the list of the serving one does not count.
+    let is_chosen = |it: &MemberEvidence| it.has_own_quorum && it.view.is_none() && Some(&*it.name) == source;
+    if gathered.evidence.view.confirmed && gathered.evidence.members.iter().any(is_chosen) {
+        let view = ClusterView::without_members(gathered.evidence.view.cluster_id);
+        return read_evidence(&ctx.with_cluster(gathered.cluster), view, hosts, EvidenceDepth::Full).await;
     }
     if !is_bootstrapped_alone(&gathered.evidence, profile) || pinned == Some(gathered.evidence.view.cluster_id) {
         return Ok(gathered);
@@ -354,6 +361,7 @@ async fn read_evidence(
     members.extend(join_all(others.map(|member| describe_without_host(ctx, &view, member, depth))).await);
     files.resize_with(members.len(), DiskCopy::default);
     let mut evidence = ClusterEvidence { view, members, comparisons: BTreeMap::new() };
+    evidence.mark_own_quorums();
     let databases: Vec<_> = files.iter().map(|copy| copy.database.clone()).collect();
     if depth == EvidenceDepth::Full || may_differ(&evidence.view) || databases.iter().any(Option::is_some) {
         evidence.comparisons = ctx.run_cancellable(compare_all(ctx, &evidence, &databases, depth)).await?;
@@ -411,6 +419,7 @@ fn describe_member(name: String, member: Option<&MemberView>) -> MemberEvidence 
         process: ProcessFact::Unknown,
         owner: None,
         is_superseded: false,
+        has_own_quorum: false,
         may_have_wal_elsewhere: false,
         disk: Err("the profile has no host for it".to_owned()),
         exit: None,
@@ -547,22 +556,6 @@ async fn read_process(
     (process, port)
 }
 
-/// Returns the members that a copy knows: those in its database, with the committed changes in its log.
-fn list_members_of(copy: &DataCopy) -> Vec<Member> {
-    let (mut members, applied) = copy.database.as_ref().map_or((Vec::new(), 0), |it| (it.members.clone(), it.applied));
-    for (_, change) in copy.log.changes.iter().filter(|(index, _)| (applied + 1..=copy.log.commit).contains(index)) {
-        let known = members.iter_mut().find(|member| member.id == change.member);
-        match (change.kind, known, &change.attributes) {
-            (ConfChangeKind::Remove, ..) => members.retain(|member| member.id != change.member),
-            (ConfChangeKind::Add, Some(known), _) => known.is_learner = false,
-            (ConfChangeKind::Update, Some(known), Some(new)) => known.peer_urls.clone_from(&new.peer_urls),
-            (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(new)) => members.push(new.clone()),
-            _ => {}
-        }
-    }
-    members
-}
-
 /// Replaces a member list that no quorum has confirmed by the newest one on a disk. Without any, the hosts are the members.
 fn list_stored_members(
     ctx: &CallContext<'_>,
@@ -570,10 +563,6 @@ fn list_stored_members(
     (read, hosts): (&[MemberEvidence], &[HostObservation]),
 ) -> Result<ClusterView> {
     let cluster = ctx.require_cluster()?;
-    let copies =
-        read.iter().filter(|it| it.find_other_cluster(view.cluster_id).is_none()).filter_map(MemberEvidence::copy);
-    let stored =
-        copies.filter(|copy| copy.database.is_ok()).max_by_key(|copy| (!copy.holds_nothing(), copy.position().1));
     let remembered =
         cluster.remembered_members().filter(|list| list.cluster_id == view.cluster_id).map(|list| list.members);
     let of_hosts = (1..).zip(hosts).map(|(number, host)| Member {
@@ -583,7 +572,7 @@ fn list_stored_members(
         client_urls: Vec::new(),
         is_learner: false,
     });
-    let members = match stored.map(list_members_of).filter(|members| !members.is_empty()) {
+    let members = match choose_member_list(read, view.cluster_id) {
         Some(members) => members,
         None if !view.members.is_empty() => return Ok(view),
         None => remembered.unwrap_or_else(|| of_hosts.collect()),

@@ -5,6 +5,7 @@ mod compare;
 pub(crate) mod data_copy;
 pub(crate) mod evidence;
 pub(crate) mod gather;
+mod member_lists;
 pub(crate) mod read_copy;
 pub(crate) mod states;
 

@@ -197,6 +197,13 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
             let (applied, last) = (database.applied, copy.log.last_index());
             (MemberState::CorruptWal, format!("its WAL ends with entry {last}, but its database has entry {applied}"))
         }
+        _ if member.has_own_quorum => (
+            MemberState::StaleData,
+            format!(
+                "it has an outdated member list, or ran with --force-new-cluster, so it can elect a second leader ({})",
+                copy.describe()
+            ),
+        ),
         (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
             (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
         }
@@ -241,6 +248,9 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
             "{}, and the profile has no host for it",
             failure.as_deref().unwrap_or("it does not respond")
         )),
+        (ProcessFact::Running, ..) if all.members.iter().any(|it| it.has_own_quorum && it.may_run()) => {
+            (MemberState::Waiting, format!("it is running{held}, and may be serving beside a second leader"))
+        }
         (ProcessFact::Running, ..) => {
             (MemberState::Waiting, format!("it is running{held}, but is not a part of a quorum"))
         }
@@ -420,7 +430,9 @@ impl<'e> ClusterDiagnosis<'e> {
     fn choose_best(&mut self) -> Option<DataConflict> {
         let members = self.members.clone();
         let valid = members.iter().filter_map(|member| Some((member, member.valid_copy()?)));
-        let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| (copy.position(), member.state.can_run());
+        let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| {
+            (!member.has_own_quorum, copy.position(), member.state.can_run())
+        };
         let serving = valid.clone().filter(|(member, _)| member.is_serving).max_by_key(rank);
         let covers_all =
             |(_, copy): &(&DiagnosedMember<'_>, &DataCopy)| valid.clone().all(|(_, other)| copy.covers(other));

@@ -3,4 +3,5 @@
 mod cases;
 mod faults;
 mod matrix;
+mod member_lists;
 mod oracle;

@@ -1,0 +1,90 @@
+//! The member lists on the disks. Raft counts votes by a member's own list, so a disk from before the cluster grew, or one that ran with
+//! `--force-new-cluster`, can elect a second leader under the same cluster ID. Everything here is pure.
+
+use std::collections::BTreeSet;
+
+use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence};
+use crate::format::wal::ConfChangeKind;
+use crate::id::{ClusterId, MemberId};
+use crate::member::Member;
+
+type Voters = BTreeSet<MemberId>;
+
+/// Returns the members that a copy knows: those in its database, with the committed changes in its log.
+pub(super) fn list_members_of(copy: &DataCopy) -> Vec<Member> {
+    let (mut members, applied) = copy.database.as_ref().map_or((Vec::new(), 0), |it| (it.members.clone(), it.applied));
+    for (_, change) in copy.log.changes.iter().filter(|(index, _)| (applied + 1..=copy.log.commit).contains(index)) {
+        let known = members.iter_mut().find(|member| member.id == change.member);
+        match (change.kind, known, &change.attributes) {
+            (ConfChangeKind::Remove, ..) => members.retain(|member| member.id != change.member),
+            (ConfChangeKind::Add, Some(known), _) => known.is_learner = false,
+            (ConfChangeKind::Update, Some(known), Some(new)) => known.peer_urls.clone_from(&new.peer_urls),
+            (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(new)) => members.push(new.clone()),
+            _ => {}
+        }
+    }
+    members
+}
+
+fn list_voters<'m>(members: impl IntoIterator<Item = &'m Member>) -> Voters {
+    members.into_iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
+}
+
+/// The disk of a member of this cluster that has a valid database.
+struct StoredList<'e> {
+    at: usize,
+    owner: Option<MemberId>,
+    copy: &'e DataCopy,
+    members: Vec<Member>,
+}
+
+fn read_lists(members: &[MemberEvidence], cluster: ClusterId) -> Vec<StoredList<'_>> {
+    let own = members.iter().enumerate().filter(|(_, member)| member.find_other_cluster(cluster).is_none());
+    let lists = own.filter_map(|(at, member)| {
+        let copy = member.copy().filter(|copy| copy.database.is_ok())?;
+        Some(StoredList { at, owner: member.owner.map(|owner| owner.member), copy, members: list_members_of(copy) })
+    });
+    lists.collect()
+}
+
+/// Selects the disks that form a majority of their own list, while the remaining `voters` are a majority too. Raft's membership changes
+/// never lead to that.
+fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l StoredList<'e>> {
+    let is_apart = |list: &&StoredList<'_>| {
+        let own = list_voters(&list.members);
+        let like = lists.iter().filter(|other| list_voters(&other.members) == own);
+        let group: Voters = like.filter_map(|other| other.owner).filter(|id| own.contains(id)).collect();
+        list.owner.is_some_and(|id| group.contains(&id))
+            && group.len() * 2 > own.len()
+            && voters.difference(&group).count() * 2 > voters.len()
+    };
+    lists.iter().filter(is_apart).collect()
+}
+
+/// Returns the newest member list on a disk, or a longer one whose members could form a second quorum beside it.
+pub(super) fn choose_member_list(members: &[MemberEvidence], cluster: ClusterId) -> Option<Vec<Member>> {
+    let lists = read_lists(members, cluster);
+    let rank = |list: &&StoredList<'_>| (!list.copy.holds_nothing(), list.copy.position().1);
+    let newest = lists.iter().max_by_key(rank)?;
+    let apart = select_apart(&lists, &list_voters(&newest.members)).into_iter();
+    let longer = apart.filter(|list| list.members.len() > newest.members.len() && !list.copy.holds_nothing());
+    Some(longer.max_by_key(rank).unwrap_or(newest).members.clone()).filter(|members| !members.is_empty())
+}
+
+impl ClusterEvidence {
+    /// Marks the members that could form a second quorum. No leader of the other side has decided about the last entries of a log then, so
+    /// all writes count as committed.
+    pub(super) fn mark_own_quorums(&mut self) {
+        let (lists, voters) = (read_lists(&self.members, self.view.cluster_id), self.view.members.iter());
+        let apart = select_apart(&lists, &list_voters(voters.map(|view| &view.member)));
+        let apart: Vec<_> = apart.iter().map(|list| list.at).collect();
+        for (at, member) in self.members.iter_mut().enumerate().filter(|_| !apart.is_empty()) {
+            member.has_own_quorum = apart.contains(&at);
+            if let (Ok(Some(copy)), false) = (&mut member.disk, member.is_serving) {
+                let last_write = copy.log.list_writes().next();
+                copy.log.commit = copy.log.commit.max(last_write.unwrap_or(0));
+            }
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Disks whose member lists allow two quorums.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{TestCluster, get_column, run_command, wait_until};
+use rstest::rstest;
+use serde_json::json;
+
+const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
+
+fn check_three_voters_have(cluster: &TestCluster, keys: &[&str]) {
+    assert_eq!(get_column(&cluster.call("health", json!({})).unwrap(), "state"), ["healthy"; 3]);
+    for name in NAMES {
+        let found = cluster.run_etcdctl_on(name, &["get", "/key", "--prefix", "--keys-only"]);
+        assert_eq!(found.split_whitespace().collect::<Vec<_>>(), keys, "{name}");
+    }
+}
+
+/// Grows a cluster from one member to three, and gives infra1 its disk from before. It is stopped afterwards.
+fn grow_and_revert(version: &str) -> Option<TestCluster> {
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })?;
+    let (data, old) = (cluster.member("infra1").data_dir(), cluster.home().join("old"));
+    cluster.run_etcdctl(&["put", "/key/1", "v"]);
+    cluster.pause("infra1");
+    run_command(Command::new("cp").arg("-a").arg(&data).arg(&old), "").unwrap();
+    cluster.resume("infra1");
+    for name in &NAMES[1..] {
+        let added = cluster.call("member add", json!({ "name": name, "peer_urls": [cluster.find_free_peer_url()] }));
+        let start = &added.unwrap()["start"]["ETCD_INITIAL_CLUSTER"];
+        cluster.call("sandbox join", json!({ "member": name, "initial_cluster": start })).unwrap();
+        cluster.call("member promote", json!({ "member": name })).unwrap();
+    }
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    cluster.run_etcdctl_on("infra2", &["put", "/key/2", "v"]);
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(old, data).unwrap();
+    Some(cluster)
+}
+
+#[test]
+fn disk_from_before_the_cluster_grew_is_not_started() {
+    let Some(cluster) = grow_and_revert("3.5") else { return };
+    cluster.kill(&NAMES[1..]);
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    let start = &report["steps"][0];
+    assert!(start["step"] == "start_with_data" && !start["target"].to_string().contains("infra1"), "{report:#}");
+    check_three_voters_have(&cluster, &["/key/1", "/key/2"]);
+}
+
+#[rstest]
+#[case::unused("3.6", false)]
+#[case::written("3.7", true)]
+fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_written: bool) {
+    let Some(cluster) = grow_and_revert(version) else { return };
+    // In a partition, infra1 elects itself before it hears of the other leader.
+    let members = cluster.run_etcdctl_on("infra2", &["member", "list"]);
+    let id = members.lines().find(|line| line.contains("infra1")).unwrap().split(',').next().unwrap();
+    cluster.run_etcdctl_on("infra2", &["member", "update", id, "--peer-urls", &cluster.find_free_peer_url()]);
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    wait_until("`health` fails", || match cluster.call("health", json!({})) {
+        Err(error) if error.code() == "cluster_mismatch" => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    if is_written {
+        cluster.run_etcdctl_on("infra1", &["put", "/key/other", "v"]);
+        let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+        assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
+    }
+    let report = cluster.call("cluster recover", json!({ "source": is_written.then_some("infra2") })).unwrap();
+    assert!(!get_column(&report["steps"], "step").contains(&&json!("choose_source")), "{report:#}");
+    check_three_voters_have(&cluster, &["/key/1", "/key/2"]);
+}
+
+/// Starts etcd once with these arguments and `--force-new-cluster`.
+fn force_new_cluster(cluster: &TestCluster, (program, arguments): (&Path, &str)) {
+    let mut etcd = Command::new(program);
+    etcd.args(arguments.split_terminator('\0').skip(1)).arg("--force-new-cluster").stderr(Stdio::null());
+    let mut etcd = etcd.spawn().unwrap();
+    let members = cluster.run_etcdctl_on("infra1", &["member", "list"]);
+    etcd.kill().unwrap();
+    etcd.wait().unwrap();
+    assert_eq!(members.lines().count(), 1);
+}
+
+/// The last write is above the commit index on the other disks.
+#[rstest]
+fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_serving: bool) {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
+    let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    cluster.run_etcdctl_on("infra2", &["put", "/key/2", "v"]);
+    cluster.kill(&NAMES[1..]);
+    force_new_cluster(&cluster, (&cluster.tools.program("etcd"), &arguments));
+    if is_serving {
+        cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+        assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
+    }
+    cluster.call("cluster recover", json!({ "source": is_serving.then_some("infra2") })).unwrap();
+    check_three_voters_have(&cluster, &["/key/1", "/key/2"]);
+}
