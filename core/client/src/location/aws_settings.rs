@@ -253,7 +253,8 @@ fn find_proxies(settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Matcher 
         Some(proxy) => Matcher::builder().all(proxy).no(direct).build(),
         None => {
             let proxies = Matcher::builder().http(variable("HTTP_PROXY")).https(variable("HTTPS_PROXY"));
-            proxies.no(format!("{},{direct}", variable("NO_PROXY"))).build()
+            // Loopback endpoints may use http, so their requests must not leave this host.
+            proxies.no(format!("{},{direct},localhost,127.0.0.0/8,::1", variable("NO_PROXY"))).build()
         }
     }
 }
@@ -358,6 +359,14 @@ mod tests {
         let access = resolve_access(&find_object_storage_settings("s3://etcd".as_ref(), None, &dirs)?, "etcd", &dirs);
         assert!(!format!("{access:?}").contains("SECRET\""), "{access:?}");
         access
+    }
+
+    #[test]
+    fn proxy_variables_do_not_apply_to_loopback() {
+        let variables = [KEYS[0], KEYS[1], ("HTTP_PROXY", "http://proxy:3128")];
+        let proxies = resolve("", &variables).unwrap().proxies;
+        let is_proxied = |host| proxies.intercept(&format!("http://{host}:9000").parse().unwrap()).is_some();
+        assert_eq!(["localhost", "127.0.0.2", "[::1]", "minio"].map(is_proxied), [false, false, false, true]);
     }
 
     fn describe(store: &str, variables: &[(&'static str, &'static str)]) -> String {
