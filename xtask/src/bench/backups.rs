@@ -15,7 +15,7 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     cluster.write_with_change_log(keys, "-size 300")?;
     cluster.run("etcdsh backup run local")?;
     let save = "etcdsh snapshot save alone.db --force";
-    let [snapshot] = bench.measure(runs, [cluster.command(save)])?;
+    cluster.run(save)?;
     let megabytes = read_megabytes("alone.db")?;
     let setup = format!(
         "One member has {} keys with 300-byte values, which is {megabytes:.0} MB. The object storage is versitygw, compiled without\n\
@@ -38,8 +38,8 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
         cluster.storage = Some(rate.map_or(Ok(storage), |rate| start_slow_link(storage, rate))?);
         let run = format!("etcdsh backup run s3://bucket/run {flags}");
         let copy = format!("etcdsh backup copy local s3://bucket/copy {flags}");
-        let lines = ["sync", &run, REMOVE_OBJECTS, "sync", &copy, REMOVE_OBJECTS];
-        let [_, both, _, _, upload, _] = bench.measure(runs, lines.map(|line| cluster.command(line)))?;
+        let lines = ["sync", &run, REMOVE_OBJECTS, "sync", &copy, REMOVE_OBJECTS, "sync", save];
+        let [_, both, _, _, upload, _, _, snapshot] = bench.measure(runs, lines.map(|line| cluster.command(line)))?;
         let (half, slower) =
             if upload.median_time() > snapshot.median_time() { ("upload", &upload) } else { ("snapshot", &snapshot) };
         let limit = rate.map_or_else(|| "without a limit".to_owned(), |rate| format!("at {rate} MB/s"));
@@ -59,8 +59,10 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     table.add_time(&what, extract.median_time(), Some(10.0));
     table.add_memory(&what, extract.memory, compute_memory_target(keys));
 
-    let what =
-        format!("`backup follow` while it saves base snapshots, and {} more keys are written", format_count(keys / 2));
+    let what = format!(
+        "`backup follow` while it saves unencrypted base snapshots, and {} more keys are written",
+        format_count(keys / 2)
+    );
     table.add_memory(&what, measure_follow_memory(&cluster, keys / 2)?, compute_memory_target(keys + keys / 2));
     bench.run("rm -r alone.db extracted.db key.txt local log slow")?;
     Ok(table)

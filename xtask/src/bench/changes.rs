@@ -13,8 +13,9 @@ const RESTART: &str = "etcdsh rolling-restart --settle 2s";
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let setup = format!(
-        "etcd's Go client sends {RATE} writes per second to all members. Each change runs once. A cell shows the longest pause between two\n\
-         acknowledged writes, and in parentheses the duration of the change and the rate of acknowledged writes. The replaced member is a\n\
+        "etcd's Go client sends {RATE} writes per second to all members, whose databases have nothing else. Each change runs once.\n\
+         A cell shows the longest pause between two acknowledged writes, and in parentheses the duration of the change and the rate of\n\
+         acknowledged writes. The replaced member is a \
          killed follower, and restarts use `--settle 2s`."
     );
     let columns = ["", "`member replace`", "`rolling-restart`", "`defrag`", "upgrade", "downgrade"];

@@ -24,7 +24,11 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let listing = String::from_utf8_lossy(&[listing.stdout, listing.stderr].concat()).into_owned();
     ensure(listing.contains("2023-11-01 00:00:00 to 2023-11-08 01:00:00"), &format!("the week is missing: {listing}"))?;
     let [cost] = bench.measure(bench.size.runs, [cluster.command(line)])?;
-    table.add_time("`backup list` with a week of change log", cost.median_time(), Some(2.0));
+    table.add_time(
+        "`backup list` with the file names of a week of change log from 0.1.0",
+        cost.median_time(),
+        Some(2.0),
+    );
     Ok(table)
 }
 
