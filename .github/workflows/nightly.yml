@@ -10,6 +10,7 @@ permissions:
 
 jobs:
   full:
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:

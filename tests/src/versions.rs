@@ -67,7 +67,8 @@ pub fn run_on_versions(versions: &[&str], test: impl Fn(VersionSetup) + Sync) ->
     std::thread::scope(|scope| {
         let start = |(number, version): (usize, &&'static str)| {
             let (setup, test) = (new_setup(number, version), &test);
-            let thread = std::thread::Builder::new().name(format!("etcd {version}"));
+            let name = format!("{} on etcd {version}", std::thread::current().name().unwrap_or("a test"));
+            let thread = std::thread::Builder::new().name(name);
             let run = move || {
                 let _slot = TestSlot::wait_for_one();
                 test(setup);
