@@ -302,6 +302,24 @@ pub(super) fn refuse_without_best(
     refusal(RefusalCode::WritesMissing, message, remedy)
 }
 
+pub(super) fn suggest_for_former_member(name: &str) -> String {
+    format!(
+        "`wal list DATA_DIR` shows its last writes. To archive its data and go on without them, add `writes_missing` to `--allow`; to \
+         keep its data instead of the cluster's, run `cluster recover --source {}`",
+        quote_argument(name)
+    )
+}
+
+/// Warns of the hosts that are no members, but could form a quorum of their own.
+pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
+    let former = diagnosis.members.iter().filter(|it| it.has_own_quorum && it.view.is_none());
+    let names = Some(former.map(|it| &*it.name).collect::<Vec<_>>().join(" and ")).filter(|names| !names.is_empty())?;
+    Some(format!(
+        "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
+         `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
+    ))
+}
+
 /// Suggests the repair of a member that cannot start.
 pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
     let (name, argument) = (&member.name, quote_argument(&member.name));

@@ -9,5 +9,5 @@ mod model;
 pub(crate) mod planner;
 mod remedies;
 
-pub(crate) use advice::advise_on_member;
+pub(crate) use advice::{advise_on_member, warn_of_former_members};
 pub(crate) use remedies::{add_diagnosis, observe_and_diagnose, refuse_last_copy};

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use futures_util::future::{Either, select};
 
-use super::advice::{advise_on_member, describe_plan, refuse_conflict, suggest_repair};
+use super::advice::{advise_on_member, describe_plan, refuse_conflict, suggest_for_former_member, suggest_repair};
 use super::endpoints::refuse_lone_cluster;
 use super::planner::{RecoveryRequest, plan_recovery};
 use crate::context::CallContext;
@@ -147,7 +147,13 @@ pub(crate) async fn refuse_last_copy(
         }
         _ => false,
     });
-    Ok(conflict.map(|conflict| refuse_conflict(&diagnosis, conflict, &RecoveryRequest::default())))
+    let mut refusal = conflict.map(|conflict| refuse_conflict(&diagnosis, conflict, &RecoveryRequest::default()));
+    // `cluster recover` replaces only members.
+    let is_former = diagnosis.get(at).is_some_and(|it| it.view.is_none());
+    if let Some(refusal) = refusal.as_mut().filter(|it| is_former && it.code == RefusalCode::WritesMissing) {
+        refusal.remedy = suggest_for_former_member(name);
+    }
+    Ok(refusal)
 }
 
 /// Makes an observation, and adds the diagnosis. While it waits for a member that hangs, the disks are already read.

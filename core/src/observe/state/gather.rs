@@ -81,7 +81,7 @@ pub(crate) async fn gather_evidence(
         Some(ClusterClaim { name, cluster, holds_data: true, members: hosts.len() })
     };
     let first = choose_cluster(ctx, hosts.iter().filter_map(claim).collect(), source, profile.cluster_id);
-    let mut gathered = gather_for(ctx, first, &hosts).await?;
+    let mut gathered = gather_for(ctx, first, &hosts, source).await?;
     let claim = |member: &MemberEvidence| {
         let stored = member.copy().and_then(|copy| copy.database.as_ref().ok()).filter(|_| !member.is_serving);
         let members = stored.map_or(hosts.len(), |database| database.members.len());
@@ -92,13 +92,13 @@ pub(crate) async fn gather_evidence(
     let chosen =
         choose_cluster(ctx, gathered.evidence.members.iter().filter_map(claim).collect(), source, profile.cluster_id);
     if chosen != first {
-        gathered = gather_for(ctx, chosen, &hosts).await?;
+        gathered = gather_for(ctx, chosen, &hosts, source).await?;
     }
     // The operator has chosen the other of two quorums, so the list of the serving one does not count.
     let is_chosen = |it: &MemberEvidence| it.has_own_quorum && it.view.is_none() && Some(&*it.name) == source;
     if gathered.evidence.view.confirmed && gathered.evidence.members.iter().any(is_chosen) {
         let view = ClusterView::without_members(gathered.evidence.view.cluster_id);
-        return read_evidence(&ctx.with_cluster(gathered.cluster), view, hosts, EvidenceDepth::Full).await;
+        return read_evidence(&ctx.with_cluster(gathered.cluster), view, hosts, EvidenceDepth::Full, source).await;
     }
     if !is_bootstrapped_alone(&gathered.evidence, profile) || pinned == Some(gathered.evidence.view.cluster_id) {
         return Ok(gathered);
@@ -116,6 +116,7 @@ pub(crate) async fn gather_evidence(
         list_hosts_as_members(id, &gathered.evidence, source),
         hosts,
         EvidenceDepth::Full,
+        source,
     )
     .await
 }
@@ -211,6 +212,7 @@ async fn gather_for(
     ctx: &CallContext<'_>,
     id: Option<ClusterId>,
     hosts: &[HostObservation],
+    source: Option<&str>,
 ) -> Result<GatheredEvidence> {
     let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..ctx.require_cluster()?.profile().clone() })?);
     let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
@@ -242,7 +244,7 @@ async fn gather_for(
             ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER))
         }
     };
-    read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full).await
+    read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full, source).await
 }
 
 /// Gathers the evidence about an observed cluster; none if that takes longer than a call may. Nothing is read if all members serve.
@@ -261,7 +263,7 @@ pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) ->
         true => Vec::new(),
         false => tokio::time::timeout(profile.timeout.max(QUICK_TIME), inspect_hosts(ctx, &off)).await.ok()?.ok()?,
     };
-    let read = Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Quick));
+    let read = Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Quick, None));
     // A check must work with a state directory that is full or read-only.
     Some(tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence)
 }
@@ -271,7 +273,8 @@ pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) ->
 /// # Errors
 /// The state directory cannot hold the copies of the disks, or the call was interrupted.
 pub(crate) async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterEvidence> {
-    Ok(Box::pin(read_evidence(ctx, view.clone(), inspect_hosts(ctx, &[]).await?, EvidenceDepth::Full)).await?.evidence)
+    let hosts = inspect_hosts(ctx, &[]).await?;
+    Ok(Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Full, None)).await?.evidence)
 }
 
 /// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile has no hosts.
@@ -324,6 +327,7 @@ async fn read_evidence(
     mut view: ClusterView,
     mut hosts: Vec<HostObservation>,
     depth: EvidenceDepth,
+    source: Option<&str>,
 ) -> Result<GatheredEvidence> {
     let staging =
         (!hosts.is_empty()).then(|| StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))).transpose()?;
@@ -339,7 +343,7 @@ async fn read_evidence(
     });
     let (mut members, mut files): (Vec<_>, Vec<_>) = join_all(read).await.into_iter().unzip();
     if !view.confirmed {
-        view = list_stored_members(ctx, view, (&members, &hosts))?;
+        view = list_stored_members(ctx, view, (&members, &hosts), source)?;
     }
     view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts.clone()) };
     for (member, host) in members.iter_mut().zip(&hosts) {
@@ -561,6 +565,7 @@ fn list_stored_members(
     ctx: &CallContext<'_>,
     view: ClusterView,
     (read, hosts): (&[MemberEvidence], &[HostObservation]),
+    source: Option<&str>,
 ) -> Result<ClusterView> {
     let cluster = ctx.require_cluster()?;
     let remembered =
@@ -572,7 +577,7 @@ fn list_stored_members(
         client_urls: Vec::new(),
         is_learner: false,
     });
-    let members = match choose_member_list(read, view.cluster_id) {
+    let members = match choose_member_list(read, view.cluster_id, source) {
         Some(members) => members,
         None if !view.members.is_empty() => return Ok(view),
         None => remembered.unwrap_or_else(|| of_hosts.collect()),

@@ -62,14 +62,24 @@ fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l
     lists.iter().filter(is_apart).collect()
 }
 
-/// Returns the newest member list on a disk, or a longer one whose members could form a second quorum beside it.
-pub(super) fn choose_member_list(members: &[MemberEvidence], cluster: ClusterId) -> Option<Vec<Member>> {
+/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `source`, the member that the operator has
+/// chosen, and then the longest.
+pub(super) fn choose_member_list(
+    members: &[MemberEvidence],
+    cluster: ClusterId,
+    source: Option<&str>,
+) -> Option<Vec<Member>> {
     let lists = read_lists(members, cluster);
-    let rank = |list: &&StoredList<'_>| (!list.copy.holds_nothing(), list.copy.position().1);
-    let newest = lists.iter().max_by_key(rank)?;
-    let apart = select_apart(&lists, &list_voters(&newest.members)).into_iter();
-    let longer = apart.filter(|list| list.members.len() > newest.members.len() && !list.copy.holds_nothing());
-    Some(longer.max_by_key(rank).unwrap_or(newest).members.clone()).filter(|members| !members.is_empty())
+    let newest = lists.iter().max_by_key(|list| (!list.copy.holds_nothing(), list.copy.position().1))?;
+    let source = lists.iter().find(|list| members.get(list.at).map(|member| &*member.name) == source);
+    let rank = |list: &&StoredList<'_>| {
+        let voters = list_voters(&list.members);
+        let has_source = source.and_then(|source| source.owner).is_some_and(|id| voters.contains(&id));
+        let is_of_source = source.is_some_and(|source| list_voters(&source.members) == voters);
+        (has_source, !list.copy.holds_nothing(), voters.len(), is_of_source, list.copy.position().1)
+    };
+    let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
+    Some(chosen.members.clone()).filter(|members| !members.is_empty())
 }
 
 impl ClusterEvidence {

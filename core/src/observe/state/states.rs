@@ -453,10 +453,12 @@ impl<'e> ClusterDiagnosis<'e> {
         self.best = Some(at);
         if !newer.is_empty() {
             let who = if is_serving { "the quorum that is serving" } else { "the majority of the voters" };
+            // etcd 3.4 can have a write in its database that --force-new-cluster has cut from its WAL.
+            let lacks = if self.members.iter().any(|it| it.has_own_quorum) { "may lack" } else { "lacks" };
             newer.push(at);
             return Some(self.build_conflict(
                 RefusalCode::WritesMissing,
-                format!("{who} lacks writes that another disk has"),
+                format!("{who} {lacks} writes that another disk has"),
                 newer,
             ));
         }

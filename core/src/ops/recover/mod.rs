@@ -18,10 +18,10 @@ use crate::change::engine::lock::LocalLock;
 use crate::change::engine::{ClusterChanged, run_on_hosts};
 use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
-use crate::change::recovery::advise_on_member;
 use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use crate::change::recovery::{advise_on_member, warn_of_former_members};
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
 use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
@@ -187,6 +187,8 @@ impl RecoveryRun {
                 Err(refused.into())
             };
         }
+        let former = warn_of_former_members(&diagnosis).filter(|line| !self.advice.contains(line));
+        self.advice.extend(former);
         if steps.is_empty() && (interrupted.is_none() || self.options.dry_run) {
             return self
                 .finish(ctx, report_dry_run(plan, view, &[]), (&diagnosis, &recovery, &request))
@@ -215,6 +217,12 @@ impl RecoveryRun {
                         .then(|| format!("the new cluster lacks the learners {learners}; see `member add`")),
                 );
                 self.has_new_cluster |= new.is_some();
+                // A source that was left out still has the old cluster, which the next round must not choose over the new one.
+                if let Some((_, members)) = &recovery.new_cluster {
+                    let is_member =
+                        |name: &String| gathered.evidence.find(name).is_some_and(|at| members.contains(&at));
+                    self.args.source = self.args.source.take().filter(is_member);
+                }
                 self.add_report(report);
                 self.plans.push((steps, None));
             }

@@ -1,6 +1,5 @@
 //! Disks whose member lists allow two quorums.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
@@ -10,11 +9,20 @@ use serde_json::json;
 
 const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
 
-fn check_three_voters_have(cluster: &TestCluster, keys: &[&str]) {
+fn check_voters_have(cluster: &TestCluster, names: [&str; 3], keys: &[&str]) {
     assert_eq!(get_column(&cluster.call("health", json!({})).unwrap(), "state"), ["healthy"; 3]);
-    for name in NAMES {
+    for name in names {
         let found = cluster.run_etcdctl_on(name, &["get", "/key", "--prefix", "--keys-only"]);
         assert_eq!(found.split_whitespace().collect::<Vec<_>>(), keys, "{name}");
+    }
+}
+
+fn add_voters(cluster: &TestCluster, names: &[&str]) {
+    for name in names {
+        let added = cluster.call("member add", json!({ "name": name, "peer_urls": [cluster.find_free_peer_url()] }));
+        let start = &added.unwrap()["start"]["ETCD_INITIAL_CLUSTER"];
+        cluster.call("sandbox join", json!({ "member": name, "initial_cluster": start })).unwrap();
+        cluster.call("member promote", json!({ "member": name })).unwrap();
     }
 }
 
@@ -26,12 +34,7 @@ fn grow_and_revert(version: &str) -> Option<TestCluster> {
     cluster.pause("infra1");
     run_command(Command::new("cp").arg("-a").arg(&data).arg(&old), "").unwrap();
     cluster.resume("infra1");
-    for name in &NAMES[1..] {
-        let added = cluster.call("member add", json!({ "name": name, "peer_urls": [cluster.find_free_peer_url()] }));
-        let start = &added.unwrap()["start"]["ETCD_INITIAL_CLUSTER"];
-        cluster.call("sandbox join", json!({ "member": name, "initial_cluster": start })).unwrap();
-        cluster.call("member promote", json!({ "member": name })).unwrap();
-    }
+    add_voters(&cluster, &NAMES[1..]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
     cluster.run_etcdctl_on("infra2", &["put", "/key/2", "v"]);
     std::fs::remove_dir_all(&data).unwrap();
@@ -46,7 +49,7 @@ fn disk_from_before_the_cluster_grew_is_not_started() {
     let report = cluster.call("cluster recover", json!({})).unwrap();
     let start = &report["steps"][0];
     assert!(start["step"] == "start_with_data" && !start["target"].to_string().contains("infra1"), "{report:#}");
-    check_three_voters_have(&cluster, &["/key/1", "/key/2"]);
+    check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
 #[rstest]
@@ -70,35 +73,52 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
     }
     let report = cluster.call("cluster recover", json!({ "source": is_written.then_some("infra2") })).unwrap();
     assert!(!get_column(&report["steps"], "step").contains(&&json!("choose_source")), "{report:#}");
-    check_three_voters_have(&cluster, &["/key/1", "/key/2"]);
+    check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
-/// Starts etcd once with these arguments and `--force-new-cluster`.
-fn force_new_cluster(cluster: &TestCluster, (program, arguments): (&Path, &str)) {
-    let mut etcd = Command::new(program);
+/// Stops infra1, writes a key to the others and kills them, and starts infra1 once with `--force-new-cluster`.
+fn force_beside_later_write(key: &str) -> TestCluster {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
+    let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
+    cluster.kill(&NAMES[1..]);
+    let mut etcd = Command::new(cluster.tools.program("etcd"));
     etcd.args(arguments.split_terminator('\0').skip(1)).arg("--force-new-cluster").stderr(Stdio::null());
     let mut etcd = etcd.spawn().unwrap();
     let members = cluster.run_etcdctl_on("infra1", &["member", "list"]);
     etcd.kill().unwrap();
     etcd.wait().unwrap();
     assert_eq!(members.lines().count(), 1);
+    cluster
 }
 
-/// The last write is above the commit index on the other disks.
 #[rstest]
 fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_serving: bool) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
-    let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
-    let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
-    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
-    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
-    cluster.run_etcdctl_on("infra2", &["put", "/key/2", "v"]);
-    cluster.kill(&NAMES[1..]);
-    force_new_cluster(&cluster, (&cluster.tools.program("etcd"), &arguments));
+    let cluster = force_beside_later_write("/key/2");
     if is_serving {
         cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
         assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
     }
     cluster.call("cluster recover", json!({ "source": is_serving.then_some("infra2") })).unwrap();
-    check_three_voters_have(&cluster, &["/key/1", "/key/2"]);
+    check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
+}
+
+/// infra1 is forced, and gets two new peers. Both lists have three members, and each side has a write of its own.
+#[rstest]
+#[case::old_side("infra2", ["infra1", "infra2", "infra3"], "/key/old")]
+#[case::new_side("infra4", ["infra1", "infra4", "infra5"], "/key/new")]
+fn source_chooses_between_two_lists(#[case] source: &str, #[case] members: [&str; 3], #[case] key: &str) {
+    let cluster = force_beside_later_write("/key/old");
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    add_voters(&cluster, &["infra4", "infra5"]);
+    cluster.run_etcdctl_on("infra4", &["put", "/key/new", "v"]);
+    cluster.kill(&["infra1", "infra4", "infra5"]);
+    cluster.call("cluster recover", json!({})).unwrap_err();
+    let report = cluster.call("cluster recover", json!({ "source": source })).unwrap();
+    assert!(!get_column(&report["steps"], "step").contains(&&json!("choose_source")), "{report:#}");
+    assert!(report["summary"].to_string().contains("never start"), "{report:#}");
+    check_voters_have(&cluster, members, &["/key/1", key]);
 }
