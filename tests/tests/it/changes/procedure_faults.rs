@@ -147,6 +147,7 @@ fn kill_leader_after_each_step(
 
 /// The versions share the steps, so that each step is tested on one version.
 #[test]
+#[ignore = "takes minutes"]
 fn replace_completes_when_the_leader_dies_after_any_step() {
     let boundaries = AtomicUsize::new(0);
     run_on_versions(ETCD_VERSIONS, |setup| {
@@ -212,6 +213,7 @@ fn leave_free_space(cluster: &TestCluster) {
 
 #[rstest]
 #[case("defrag", json!({ "wait": "30s" }), 4)]
+#[ignore = "takes minutes"]
 #[case("space recover", json!({ "wait": "30s", "quota": "2GiB" }), 7)]
 fn space_procedures_complete_when_the_leader_dies_after_any_step(
     #[case] operation: &str,

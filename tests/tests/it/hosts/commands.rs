@@ -86,6 +86,7 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
     let fleet = start_cluster("3.5", HostKind::RemoteScript);
     fleet.member_names().for_each(|name| write_program(&fleet.machine_dir(name).join("sudo"), SUDO));

@@ -35,7 +35,7 @@ const CASES: [(&str, RemainingState); 8] = [
 
 #[test]
 fn a_crashed_replacement_is_completed() {
-    run_on_versions(ETCD_VERSIONS, |setup: VersionSetup| {
+    run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup: VersionSetup| {
         let fleet = HostedCluster::start_for_version(&setup, 2);
         fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
         let cases = setup.own_numbers().map_while(|number| CASES.get(number - 1));

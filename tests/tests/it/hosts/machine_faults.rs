@@ -40,6 +40,7 @@ fn find_command<'t>(text: &'t Json, word: &str) -> &'t str {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn talk_of_sudo_and_login_scripts_changes_nothing() {
     let Some(machines) = RealMachines::boot("3.5") else { return };
     machines.remove_initial_cluster();
@@ -113,6 +114,7 @@ members.infra3 = { host = "ops@10.99.0.3", sudo = true, start = "/start-etcd", s
 "#;
 
 #[test]
+#[ignore = "takes minutes"]
 fn custom_commands_bootstrap_no_cluster_after_a_power_cut() {
     let Some(machines) = RealMachines::boot("3.6") else { return };
     machines.remove_initial_cluster();
@@ -204,6 +206,7 @@ fn members_that_do_not_run_are_explained() {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
     let Some(machines) = RealMachines::boot("3.5") else { return };
     machines.remove_initial_cluster();

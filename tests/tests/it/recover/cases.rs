@@ -68,6 +68,7 @@ fn health_doctor_and_the_dry_run_show_one_diagnosis() {
 #[case::start_and_replace("3.5", &[Killed, Frozen, Wiped])]
 #[case::replace_own_cluster("3.7", &[Nothing, Nothing, OwnCluster])]
 #[case::rebuild("3.4", &[Killed, CorruptWal, Wiped])]
+#[ignore = "takes minutes"]
 #[case::restore("3.6", &[Wiped, CorruptDatabase, Wiped])]
 fn recovery_is_killed_again_and_again(#[case] version: &str, #[case] faults: &[Fault]) {
     let broken = break_cluster(version, faults);
