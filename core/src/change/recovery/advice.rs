@@ -3,6 +3,7 @@
 use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 use crate::units::quote_argument;
 
@@ -97,7 +98,7 @@ pub(super) fn refuse_conflict(
         "`snapshot diff` compares the data directories of two stopped members"
     };
     let remedy = format!(
-        "{}choose the member whose data are kept: {}. The data that contradict them are archived, and their writes are not in the \
+        "{}choose the member whose data are kept: {}. The data that contradict them are not deleted, but their writes are not in the \
          cluster afterwards; {keys}",
         by_log.unwrap_or_default(),
         choices.join(" or ")
@@ -162,6 +163,11 @@ pub(super) fn refuse_unknown(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
             quote_argument(&member.name)
         ),
+        None if silent.iter().all(|member| member.process == ProcessFact::Running) => {
+            "if their files change while they are read, stop their clients or their etcd; otherwise make the files readable. Then run \
+             the command again"
+                .to_owned()
+        }
         None => format!(
             "make the hosts readable, and run the command again. If they are gone for good, run {}; those members must then never \
              start on their old data",
@@ -310,10 +316,14 @@ pub(super) fn suggest_for_former_member(name: &str) -> String {
     )
 }
 
-/// Warns of the hosts that are no members, but could form a quorum of their own.
-pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
+/// Warns of the hosts that are no members, but could form a quorum of their own, unless the operator has chosen that one.
+pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Option<String> {
     let former = diagnosis.members.iter().filter(|it| it.has_own_quorum && it.view.is_none());
-    let names = Some(former.map(|it| &*it.name).collect::<Vec<_>>().join(" and ")).filter(|names| !names.is_empty())?;
+    let names: Vec<_> = former.map(|it| &*it.name).collect();
+    if names.is_empty() || source.is_some_and(|source| names.contains(&source)) {
+        return None;
+    }
+    let names = names.join(" and ");
     Some(format!(
         "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
          `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
@@ -380,6 +390,10 @@ pub(crate) fn advise_on_member(
         }
         _ if needs_steps_by_hand(member) => {
             format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))
+        }
+        MemberState::Unknown if member.process == ProcessFact::Running && member.disk.is_err() => {
+            "if its files change while they are read, stop its clients or its etcd; otherwise make the files readable"
+                .to_owned()
         }
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",

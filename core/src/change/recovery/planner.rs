@@ -150,6 +150,9 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
             return RecoveryPlan::refused(advice::refuse_later_writes(&later, backup, request));
         }
     }
+    if let Some(plan) = planner.plan_stop_for_other_side() {
+        return plan;
+    }
     if let Some(conflict) = &diagnosis.conflict {
         return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));
     }
@@ -278,6 +281,19 @@ impl<'d> Planner<'d> {
         let fence = RecoveryStep::fence(&stopped, true);
         plan.add_step(fence, format!("no old member may run while the disks are read again{why}"));
         RecoveryPlan { new_cluster: Some((data, members.iter().map(|member| member.at).collect())), ..plan }
+    }
+
+    /// Stops the cluster if the operator has chosen a former member that has a quorum of its own. The next round takes its member list.
+    fn plan_stop_for_other_side(&self) -> Option<RecoveryPlan> {
+        let source = self.diagnosis.get(self.diagnosis.evidence.find(self.request.source.as_ref()?))?;
+        let running = self.select(|it| it.view.is_some() && it.may_run());
+        if !source.has_own_quorum || source.view.is_some() || running.is_empty() {
+            return None;
+        }
+        let mut plan = RecoveryPlan::default();
+        let reason = format!("the data of {} are kept; the members are then diagnosed again", source.name);
+        plan.add_step(RecoveryStep::fence(&running, false), reason);
+        Some(self.refuse_unknown().map_or(plan, RecoveryPlan::refused))
     }
 
     /// Stops the members that may be serving beside the cluster. They can receive writes until then, so the next round plans the rest.

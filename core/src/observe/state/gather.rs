@@ -94,12 +94,6 @@ pub(crate) async fn gather_evidence(
     if chosen != first {
         gathered = gather_for(ctx, chosen, &hosts, source).await?;
     }
-    // The operator has chosen the other of two quorums, so the list of the serving one does not count.
-    let is_chosen = |it: &MemberEvidence| it.has_own_quorum && it.view.is_none() && Some(&*it.name) == source;
-    if gathered.evidence.view.confirmed && gathered.evidence.members.iter().any(is_chosen) {
-        let view = ClusterView::without_members(gathered.evidence.view.cluster_id);
-        return read_evidence(&ctx.with_cluster(gathered.cluster), view, hosts, EvidenceDepth::Full, source).await;
-    }
     if !is_bootstrapped_alone(&gathered.evidence, profile) || pinned == Some(gathered.evidence.view.cluster_id) {
         return Ok(gathered);
     }

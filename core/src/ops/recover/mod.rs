@@ -187,8 +187,8 @@ impl RecoveryRun {
                 Err(refused.into())
             };
         }
-        let former = warn_of_former_members(&diagnosis).filter(|line| !self.advice.contains(line));
-        self.advice.extend(former);
+        let former = warn_of_former_members(&diagnosis, request.source.as_deref());
+        self.advice.extend(former.filter(|line| !self.advice.contains(line)));
         if steps.is_empty() && (interrupted.is_none() || self.options.dry_run) {
             return self
                 .finish(ctx, report_dry_run(plan, view, &[]), (&diagnosis, &recovery, &request))

@@ -108,17 +108,24 @@ fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_servi
 
 /// infra1 is forced, and gets two new peers. Both lists have three members, and each side has a write of its own.
 #[rstest]
-#[case::old_side("infra2", ["infra1", "infra2", "infra3"], "/key/old")]
-#[case::new_side("infra4", ["infra1", "infra4", "infra5"], "/key/new")]
-fn source_chooses_between_two_lists(#[case] source: &str, #[case] members: [&str; 3], #[case] key: &str) {
+#[case::old_side_beside_the_serving_one("infra2", ["infra1", "infra2", "infra3"], "/key/old", &[])]
+#[case::new_side("infra4", ["infra1", "infra4", "infra5"], "/key/new", &["infra1", "infra4", "infra5"])]
+fn source_chooses_between_two_lists(
+    #[case] source: &str,
+    #[case] members: [&str; 3],
+    #[case] key: &str,
+    #[case] killed: &[&str],
+) {
     let cluster = force_beside_later_write("/key/old");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     add_voters(&cluster, &["infra4", "infra5"]);
     cluster.run_etcdctl_on("infra4", &["put", "/key/new", "v"]);
-    cluster.kill(&["infra1", "infra4", "infra5"]);
+    cluster.kill(killed);
     cluster.call("cluster recover", json!({})).unwrap_err();
     let report = cluster.call("cluster recover", json!({ "source": source })).unwrap();
     assert!(!get_column(&report["steps"], "step").contains(&&json!("choose_source")), "{report:#}");
-    assert!(report["summary"].to_string().contains("never start"), "{report:#}");
+    let warnings: Vec<_> =
+        report["summary"].as_str().unwrap().lines().filter(|it| it.contains("never start")).collect();
+    assert!(matches!(warnings[..], [line] if !line.contains(source)), "{report:#}");
     check_voters_have(&cluster, members, &["/key/1", key]);
 }
