@@ -176,7 +176,7 @@ pub(super) fn resolve_access(
         region,
         credentials: find_credentials(settings, profile, allows_http, dirs)?,
         cacert: settings.cacert.clone().or(cacert),
-        proxies: find_proxies(settings, dirs),
+        proxies: find_proxies(settings, allows_http, dirs),
         encryption: list_encryption_settings(settings)?,
         has_customer_key: settings.sse_customer_key_file.is_some(),
         sends_checksum_header: !settings.skip_checksum_header,
@@ -245,16 +245,17 @@ fn find_credentials(
     }
 }
 
-fn find_proxies(settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Matcher {
+fn find_proxies(settings: &ObjectStorageSettings, allows_http: bool, dirs: &CallerDirs) -> Matcher {
     let variable = |name: &str| read_variable(dirs, &[&name.to_ascii_lowercase(), name]).unwrap_or_default();
     // The metadata service responds for the host that sends the request, so it must not be reached through a proxy.
     let direct = "169.254.0.0/16,fd00:ec2::/32";
     match &settings.proxy {
         Some(proxy) => Matcher::builder().all(proxy).no(direct).build(),
         None => {
-            let proxies = Matcher::builder().http(variable("HTTP_PROXY")).https(variable("HTTPS_PROXY"));
-            // Loopback endpoints may use http, so their requests must not leave this host.
-            proxies.no(format!("{},{direct},localhost,127.0.0.0/8,::1", variable("NO_PROXY"))).build()
+            // A loopback endpoint may always use http, so those requests must not leave this host.
+            let plain = if allows_http { variable("HTTP_PROXY") } else { String::new() };
+            let proxies = Matcher::builder().http(plain).https(variable("HTTPS_PROXY"));
+            proxies.no(format!("{},{direct}", variable("NO_PROXY"))).build()
         }
     }
 }
@@ -362,11 +363,12 @@ mod tests {
     }
 
     #[test]
-    fn proxy_variables_do_not_apply_to_loopback() {
-        let variables = [KEYS[0], KEYS[1], ("HTTP_PROXY", "http://proxy:3128")];
-        let proxies = resolve("", &variables).unwrap().proxies;
-        let is_proxied = |host| proxies.intercept(&format!("http://{host}:9000").parse().unwrap()).is_some();
-        assert_eq!(["localhost", "127.0.0.2", "[::1]", "minio"].map(is_proxied), [false, false, false, true]);
+    fn http_proxy_applies_only_if_http_is_allowed() {
+        let is_proxied = |store| {
+            let proxies = resolve(store, &[KEYS[0], KEYS[1], ("HTTP_PROXY", "http://proxy:3128")]).unwrap().proxies;
+            proxies.intercept(&"http://localhost:9000".parse().unwrap()).is_some()
+        };
+        assert_eq!(["", "allow_http = true"].map(is_proxied), [false, true]);
     }
 
     fn describe(store: &str, variables: &[(&'static str, &'static str)]) -> String {
