@@ -394,8 +394,8 @@ impl ClusterRestore {
         served.await.or_else(|error| match (error.code(), joined) {
             (WaitTimedOut::CODE, Some(joined)) => Ok(joined),
             (WaitTimedOut::CODE, None) => Err(error.with_help(
-                "check the members' logs. If the members are on new hosts, list them with `--initial-cluster`, and \
-                 pass their `--endpoints`",
+                "check the members' logs. If the members are on new hosts, list them with `restore cluster FILE --initial-cluster \
+                 MEMBERS`, and pass their `--endpoints`",
             )),
             _ => Err(error),
         })

@@ -163,10 +163,8 @@ pub(super) fn refuse_unknown(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
             quote_argument(&member.name)
         ),
-        None if silent.iter().all(|member| member.process == ProcessFact::Running) => {
-            "if their files change while they are read, stop their clients or their etcd; otherwise make the files readable. Then run \
-             the command again"
-                .to_owned()
+        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unusable_disk(diagnosis, member)) => {
+            remedy
         }
         None => format!(
             "make the hosts readable, and run the command again. If they are gone for good, run {}; those members must then never \
@@ -175,6 +173,23 @@ pub(super) fn refuse_unknown(
         ),
     };
     refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+/// Says what to do if the host of a member responds, but its disk decides nothing.
+fn suggest_for_unusable_disk(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> Option<String> {
+    let (name, owner) = (&member.name, member.owner.and_then(|owner| diagnosis.evidence.view.get(owner.member)));
+    if owner.zip(member.view.as_ref()).is_some_and(|(owner, own)| owner.member.id != own.member.id) {
+        return Some(format!(
+            "check the entry of {name} under `hosts` in the profile. If that is right, stop etcd on each host with the data of another \
+             member; move a copied data directory aside, and a swapped one back. Then run `cluster recover`"
+        ));
+    }
+    (member.process == ProcessFact::Running && member.disk.is_err()).then(|| {
+        format!(
+            "if the files of {name} change while they are read, stop its clients or its etcd; otherwise make the files readable. Then \
+             run `cluster recover`"
+        )
+    })
 }
 
 pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
@@ -391,10 +406,7 @@ pub(crate) fn advise_on_member(
         _ if needs_steps_by_hand(member) => {
             format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))
         }
-        MemberState::Unknown if member.process == ProcessFact::Running && member.disk.is_err() => {
-            "if its files change while they are read, stop its clients or its etcd; otherwise make the files readable"
-                .to_owned()
-        }
+        MemberState::Unknown if let Some(remedy) = suggest_for_unusable_disk(diagnosis, member) => remedy,
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
             format_lost(diagnosis, request, &[member])

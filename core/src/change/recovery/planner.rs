@@ -258,7 +258,12 @@ impl<'d> Planner<'d> {
         let is_backup = matches!(data, NewData::Backup(_));
         let runs = |it: &DiagnosedMember<'_>| match is_backup {
             true => it.is_serving || it.state == MemberState::Waiting,
-            false => it.process == ProcessFact::Running && it.copy.is_some() && !it.is_serving,
+            false => {
+                it.process == ProcessFact::Running
+                    && it.copy.is_some()
+                    && !it.is_serving
+                    && it.state != MemberState::Unknown
+            }
         };
         let is_chosen = self.request.allows_serving || is_resumed || !is_backup && self.request.source.is_some();
         let refusal = match () {

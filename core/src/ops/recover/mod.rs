@@ -28,12 +28,14 @@ use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, co
 use crate::codes;
 use crate::context::ResumeState;
 use crate::observe::diagnosis::finding::is_nearly_full;
+use crate::observe::hosts::find_driver;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+use crate::observe::view::same_urls;
 use crate::rpc::AlarmKind;
 
 args! {
@@ -386,7 +388,8 @@ impl RecoveryRun {
         let mut initial_cluster = Vec::new();
         for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
             let joining = request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
-            let mut peer_urls = joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone();
+            let mut peer_urls =
+                choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls))?;
             if let (true, NewData::Backup(backup)) = (peer_urls.is_empty(), data) {
                 let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
                 peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
@@ -564,6 +567,17 @@ fn describe_new_ids(ctx: &CallContext<'_>, id: ClusterId, revision: Option<Revis
         format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
     }));
     lines
+}
+
+/// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new address.
+fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) -> Result<Vec<String>> {
+    let configured = find_driver(ctx, name)?.and_then(|driver| driver.peer_urls());
+    let Some(new) = configured.filter(|urls| !stored.is_empty() && !same_urls(urls, stored)) else {
+        return Ok(stored.to_vec());
+    };
+    let (to, from) = (new.join(","), stored.join(","));
+    ctx.warn(format!("in the new cluster, {name} has the peer URLs {to} from the profile, instead of {from}"));
+    Ok(new)
 }
 
 fn warn_of_lost(lost: &[String]) -> Option<String> {

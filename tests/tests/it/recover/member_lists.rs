@@ -1,4 +1,4 @@
-//! Disks whose member lists allow two quorums.
+//! Disks whose member lists allow two quorums, or do not fit their hosts.
 
 use std::process::{Command, Stdio};
 
@@ -128,4 +128,35 @@ fn source_chooses_between_two_lists(
         report["summary"].as_str().unwrap().lines().filter(|it| it.contains("never start")).collect();
     assert!(matches!(warnings[..], [line] if !line.contains(source)), "{report:#}");
     check_voters_have(&cluster, members, &["/key/1", key]);
+}
+
+#[test]
+fn copies_of_one_data_directory_are_explained() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    let data = |name: &str| cluster.member(name).data_dir().join("member");
+    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
+    cluster.kill(&NAMES);
+    for name in &NAMES[1..] {
+        std::fs::remove_dir_all(data(name)).unwrap();
+        run_command(Command::new("cp").arg("-a").arg(data("infra1")).arg(data(name)), "").unwrap();
+    }
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.help().unwrap().contains("copied data directory aside"), "{refusal:?}");
+    NAMES[1..].iter().for_each(|name| std::fs::rename(data(name), cluster.home().join(name)).unwrap());
+    cluster.call("cluster recover", json!({})).unwrap();
+    check_voters_have(&cluster, NAMES, &["/key/1"]);
+}
+
+#[test]
+fn rebuild_takes_the_peer_urls_of_the_profile() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let (old, members) = (cluster.find_free_peer_url(), cluster.run_etcdctl(&["member", "list"]));
+    let id = members.lines().find(|line| line.contains("infra3")).unwrap().split(',').next().unwrap();
+    cluster.run_etcdctl_on("infra1", &["member", "update", id, "--peer-urls", &old]);
+    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
+    cluster.kill(&NAMES);
+    NAMES[1..].iter().for_each(|name| std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap());
+    cluster.call("cluster recover", json!({})).unwrap();
+    check_voters_have(&cluster, NAMES, &["/key/1"]);
+    assert!(cluster.run_etcdctl(&["member", "list"]).contains(cluster.member("infra3").peer_url()));
 }
