@@ -20,8 +20,6 @@ pub const CANARY: &str = "canary-8f3a";
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// The usual timeout of a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How late an error may be while other tests are running. `cargo xtask test --full` runs the tests of faults alone too.
-const DELAY_BESIDE_OTHERS: Duration = Duration::from_secs(5);
 
 /// Returns the profile that flags with these endpoints, the usual timeouts and the password make.
 pub fn test_profile(caller: &TestCaller, endpoints: &str, more: &[(&str, &str)]) -> Profile {
@@ -51,7 +49,7 @@ pub fn expect_error(
     bound: Duration,
 ) -> Error {
     let panics = count_panics();
-    let (mut attempts, is_alone) = (3, std::env::var("RUST_TEST_THREADS").is_ok_and(|threads| threads == "1"));
+    let mut attempts = 3;
     let error = loop {
         let start = Instant::now();
         let error = match caller.call_for_value(profile, name, json_to_record(args.clone())) {
@@ -59,7 +57,7 @@ pub fn expect_error(
             Ok(answer) => panic!("{name} did not fail, and answered {}", value_to_json(&answer)),
         };
         let took = start.elapsed();
-        if took <= bound + if is_alone { bound / 10 } else { DELAY_BESIDE_OTHERS } {
+        if took <= bound + bound / 10 {
             break error;
         }
         // A busy machine may be late now and then. A timeout that does not work fails every time.

@@ -21,8 +21,6 @@ const OTHER_GROUPS: &str = "other";
 /// The part whose tests run last, one at a time, and the words in their names.
 const TIMED: &str = "timed";
 const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
-/// Tests that check their time limits closely only if no other test is running.
-const TIMED_IF_ALONE: &str = "connection::faults::";
 
 /// The time without the end of any test after which the remaining ones count as hanging.
 const LONGEST_SILENCE: Duration = Duration::from_secs(600);
@@ -119,8 +117,7 @@ impl TestRun<'_> {
             self.run_tests(self.integration_command()?.args(filters))?;
         }
         if self.options.includes(TIMED) && args.is_empty() {
-            let names = TIMED_NAMES.into_iter().chain(self.options.is_full.then_some(TIMED_IF_ALONE));
-            self.run_tests(self.integration_command()?.args(names).env("RUST_TEST_THREADS", "1"))?;
+            self.run_tests(self.integration_command()?.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1"))?;
         }
         Ok(())
     }
