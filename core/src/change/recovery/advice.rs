@@ -181,7 +181,8 @@ fn suggest_for_unusable_disk(diagnosis: &ClusterDiagnosis<'_>, member: &Diagnose
     if owner.zip(member.view.as_ref()).is_some_and(|(owner, own)| owner.member.id != own.member.id) {
         return Some(format!(
             "check the entry of {name} under `hosts` in the profile. If that is right, stop etcd on each host with the data of another \
-             member; move a copied data directory aside, and a swapped one back. Then run `cluster recover`"
+             member. Such a process votes in place of that member, so the cluster may lose its quorum meanwhile. Move a copied data \
+             directory aside, and a swapped one back, and then run `cluster recover`"
         ));
     }
     (member.process == ProcessFact::Running && member.disk.is_err()).then(|| {

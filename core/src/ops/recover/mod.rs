@@ -389,7 +389,7 @@ impl RecoveryRun {
         for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
             let joining = request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
             let mut peer_urls =
-                choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls))?;
+                choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls)).await?;
             if let (true, NewData::Backup(backup)) = (peer_urls.is_empty(), data) {
                 let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
                 peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
@@ -569,12 +569,17 @@ fn describe_new_ids(ctx: &CallContext<'_>, id: ClusterId, revision: Option<Revis
     lines
 }
 
-/// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new address.
-fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) -> Result<Vec<String>> {
-    let configured = find_driver(ctx, name)?.and_then(|driver| driver.peer_urls());
-    let Some(new) = configured.filter(|urls| !stored.is_empty() && !same_urls(urls, stored)) else {
+/// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new address, unless
+/// the member's settings show that the profile is outdated.
+async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) -> Result<Vec<String>> {
+    let Some(driver) = find_driver(ctx, name)? else { return Ok(stored.to_vec()) };
+    let Some(new) = driver.peer_urls().filter(|urls| !stored.is_empty() && !same_urls(urls, stored)) else {
         return Ok(stored.to_vec());
     };
+    if driver.read_peer_urls(ctx).await.is_some_and(|urls| same_urls(&urls, stored)) {
+        ctx.warn(format!("{name} keeps the peer URLs {}; correct its `peer_urls` in the profile", stored.join(",")));
+        return Ok(stored.to_vec());
+    }
     let (to, from) = (new.join(","), stored.join(","));
     ctx.warn(format!("in the new cluster, {name} has the peer URLs {to} from the profile, instead of {from}"));
     Ok(new)
