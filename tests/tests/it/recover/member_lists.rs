@@ -26,6 +26,12 @@ fn add_voters(cluster: &TestCluster, names: &[&str]) {
     }
 }
 
+fn list_with_dead_peer_url(cluster: &TestCluster, name: &str) {
+    let members = cluster.run_etcdctl_on("infra2", &["member", "list"]);
+    let id = members.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();
+    cluster.run_etcdctl_on("infra2", &["member", "update", id, "--peer-urls", &cluster.find_free_peer_url()]);
+}
+
 /// Grows a cluster from one member to three, and gives infra1 its disk from before. It is stopped afterwards.
 fn grow_and_revert(version: &str) -> Option<TestCluster> {
     let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })?;
@@ -58,9 +64,7 @@ fn disk_from_before_the_cluster_grew_is_not_started() {
 fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_written: bool) {
     let Some(cluster) = grow_and_revert(version) else { return };
     // In a partition, infra1 elects itself before it hears of the other leader.
-    let members = cluster.run_etcdctl_on("infra2", &["member", "list"]);
-    let id = members.lines().find(|line| line.contains("infra1")).unwrap().split(',').next().unwrap();
-    cluster.run_etcdctl_on("infra2", &["member", "update", id, "--peer-urls", &cluster.find_free_peer_url()]);
+    list_with_dead_peer_url(&cluster, "infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     wait_until("`health` fails", || match cluster.call("health", json!({})) {
         Err(error) if error.code() == "cluster_mismatch" => Ok(()),
@@ -76,14 +80,16 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
-/// Stops infra1, writes a key to the others and kills them, and starts infra1 once with `--force-new-cluster`.
-fn force_beside_later_write(key: &str) -> TestCluster {
+/// Stops infra1, writes keys to the others and kills them, and starts infra1 once with `--force-new-cluster`.
+fn force_beside_later_write(keys: &[&str]) -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
-    cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
+    for key in keys {
+        cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
+    }
     cluster.kill(&NAMES[1..]);
     let mut etcd = Command::new(cluster.tools.program("etcd"));
     etcd.args(arguments.split_terminator('\0').skip(1)).arg("--force-new-cluster").stderr(Stdio::null());
@@ -97,7 +103,7 @@ fn force_beside_later_write(key: &str) -> TestCluster {
 
 #[rstest]
 fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_serving: bool) {
-    let cluster = force_beside_later_write("/key/2");
+    let cluster = force_beside_later_write(&["/key/2"]);
     if is_serving {
         cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
         assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
@@ -116,18 +122,35 @@ fn source_chooses_between_two_lists(
     #[case] key: &str,
     #[case] killed: &[&str],
 ) {
-    let cluster = force_beside_later_write("/key/old");
+    let cluster = force_beside_later_write(&["/key/old"]);
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     add_voters(&cluster, &["infra4", "infra5"]);
     cluster.run_etcdctl_on("infra4", &["put", "/key/new", "v"]);
     cluster.kill(killed);
-    cluster.call("cluster recover", json!({})).unwrap_err();
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
     let report = cluster.call("cluster recover", json!({ "source": source })).unwrap();
     assert!(!get_column(&report["steps"], "step").contains(&&json!("choose_source")), "{report:#}");
     let warnings: Vec<_> =
         report["summary"].as_str().unwrap().lines().filter(|it| it.contains("never start")).collect();
     assert!(matches!(warnings[..], [line] if !line.contains(source)), "{report:#}");
     check_voters_have(&cluster, members, &["/key/1", key]);
+}
+
+/// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.
+#[test]
+fn rebuild_from_a_former_member_is_not_undone() {
+    let cluster = force_beside_later_write(&["/key/2", "/key/3"]);
+    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);
+    cluster.kill(&["infra1"]);
+    let report = cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
+    let steps = get_column(&report["steps"], "step");
+    assert_eq!(steps.iter().filter(|step| ***step == "fence_members").count(), 1, "{report:#}");
+    assert!(report["summary"].to_string().contains(&cluster.observe().unwrap().cluster_id.to_string()), "{report:#}");
+    let found = cluster.run_etcdctl_on("infra1", &["get", "/key", "--prefix", "--keys-only"]);
+    assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["/key/1", "/key/2", "/key/3"]);
 }
 
 #[test]
@@ -141,7 +164,7 @@ fn copies_of_one_data_directory_are_explained() {
         run_command(Command::new("cp").arg("-a").arg(data("infra1")).arg(data(name)), "").unwrap();
     }
     let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(refusal.help().unwrap().contains("copied data directory aside"), "{refusal:?}");
+    assert!(refusal.help().unwrap().contains("Move a copied"), "{refusal:?}");
     NAMES[1..].iter().for_each(|name| std::fs::rename(data(name), cluster.home().join(name)).unwrap());
     cluster.call("cluster recover", json!({})).unwrap();
     check_voters_have(&cluster, NAMES, &["/key/1"]);
@@ -150,9 +173,7 @@ fn copies_of_one_data_directory_are_explained() {
 #[test]
 fn rebuild_takes_the_peer_urls_of_the_profile() {
     let cluster = TestCluster::start_three("3.6").unwrap();
-    let (old, members) = (cluster.find_free_peer_url(), cluster.run_etcdctl(&["member", "list"]));
-    let id = members.lines().find(|line| line.contains("infra3")).unwrap().split(',').next().unwrap();
-    cluster.run_etcdctl_on("infra1", &["member", "update", id, "--peer-urls", &old]);
+    list_with_dead_peer_url(&cluster, "infra3");
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.kill(&NAMES);
     NAMES[1..].iter().for_each(|name| std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap());
