@@ -388,7 +388,8 @@ pub(crate) fn advise_on_member(
         MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
         MemberState::Waiting if !closed.is_empty() => format!(
             "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
-             --listen-peer-urls, the firewall and the peer certificates",
+             --listen-peer-urls, the firewall and the peer certificates. For hosts with new addresses, see \"Addresses have changed\" \
+             in the manual",
             closed.join("; ")
         ),
         MemberState::Waiting

@@ -372,6 +372,7 @@ async fn read_evidence(
             evidence.members.iter_mut().enumerate().filter(|(_, member)| member.is_serving && member.has_host);
         join_all(serving.map(async |(at, member)| add_serving_log(ctx, member, &directory(at)).await)).await;
     }
+    evidence.commit_writes_of_two_sides();
     evidence.mark_restored_histories();
     ctx.check_cancelled()?;
     Ok(GatheredEvidence { evidence, cluster: Arc::clone(ctx.require_cluster()?), files, _staging: staging })

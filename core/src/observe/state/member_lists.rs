@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
-use crate::format::wal::ConfChangeKind;
+use crate::format::wal::{ConfChangeKind, RaftLog};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 
@@ -82,16 +82,37 @@ pub(super) fn choose_member_list(
     Some(chosen.members.clone()).filter(|members| !members.is_empty())
 }
 
+/// Returns true if `--force-new-cluster` has removed a member in one log, where the other log has another entry.
+fn is_forced_apart(own: &RaftLog, other: &RaftLog) -> bool {
+    let mut forced = own.changes.iter().filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request == 0);
+    forced.any(|change| other.get(change.0).is_some() && !other.changes.contains(change))
+}
+
 impl ClusterEvidence {
-    /// Marks the members that could form a second quorum. No leader of the other side has decided about the last entries of a log then, so
-    /// all writes count as committed.
+    /// Marks the members that could form a second quorum.
     pub(super) fn mark_own_quorums(&mut self) {
         let (lists, voters) = (read_lists(&self.members, self.view.cluster_id), self.view.members.iter());
         let apart = select_apart(&lists, &list_voters(voters.map(|view| &view.member)));
         let apart: Vec<_> = apart.iter().map(|list| list.at).collect();
-        for (at, member) in self.members.iter_mut().enumerate().filter(|_| !apart.is_empty()) {
-            member.has_own_quorum = apart.contains(&at);
-            if let (Ok(Some(copy)), false) = (&mut member.disk, member.is_serving) {
+        self.members.iter_mut().enumerate().for_each(|(at, member)| member.has_own_quorum = apart.contains(&at));
+    }
+
+    /// Returns true if the disks are not those of one Raft group: they allow two quorums, or show that there were two.
+    pub(super) fn has_two_sides(&self) -> bool {
+        let own = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
+        let copies: Vec<_> = own.filter_map(MemberEvidence::copy).filter(|copy| !copy.holds_nothing()).collect();
+        let is_apart = |a: &DataCopy, b: &DataCopy| {
+            is_forced_apart(&a.log, &b.log) || is_forced_apart(&b.log, &a.log) || a.contradicts(b) && b.contradicts(a)
+        };
+        self.members.iter().any(|member| member.has_own_quorum)
+            || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
+    }
+
+    /// Lets all writes count as committed if there are two sides. No leader of the one has decided about the last entries of the other.
+    pub(super) fn commit_writes_of_two_sides(&mut self) {
+        let has_two_sides = self.has_two_sides();
+        for member in self.members.iter_mut().filter(|member| has_two_sides && !member.is_serving) {
+            if let Ok(Some(copy)) = &mut member.disk {
                 let last_write = copy.log.list_writes().next();
                 copy.log.commit = copy.log.commit.max(last_write.unwrap_or(0));
             }

@@ -177,7 +177,10 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
         _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),
         _ if member.is_serving => return None,
         _ if owner != listed && owner.and_then(|id| all.view.get(id)).is_some() => {
-            let other = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
+            // A process on a copied data directory gives its own name to that member.
+            let original = all.members.iter().find(|it| it.owner == member.owner && it.name != member.name);
+            let other =
+                original.map(|it| it.name.clone()).or(owner.map(|id| all.view.member_label(id))).unwrap_or_default();
             let mut same_id = all.members.iter().filter(|it| it.owner == member.owner).filter_map(MemberEvidence::copy);
             match same_id.any(|it| it.contradicts(copy)) {
                 true => (

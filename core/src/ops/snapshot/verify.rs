@@ -665,7 +665,7 @@ fn check_v2_store(
 /// Applies a member change from the WAL, unless etcd rejected it. etcd validates changes when it applies them, so rejected ones stay in the
 /// WAL. Source: `ValidateConfigurationChange` in etcd's `membership/cluster.go`.
 fn apply_member_change(members: &mut BTreeMap<MemberId, Member>, change: ConfChange, stored: &BTreeSet<MemberId>) {
-    let ConfChange { kind, member: id, attributes } = change;
+    let ConfChange { kind, member: id, attributes, .. } = change;
     let urls = attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default();
     // The maximum number of learners is a server setting. Learners in the database were accepted.
     let is_full = kind == ConfChangeKind::AddLearner && !stored.contains(&id);

@@ -448,7 +448,8 @@ fn encode_wal(cluster: &NewCluster, requests: &[Vec<u8>]) -> Vec<u8> {
     writer.push_record(&RecordContent::Metadata(WalMetadata { member: cluster.local, cluster: cluster.id }));
     writer.push_record(&RecordContent::Snapshot(WalSnapshotRecord::default()));
     for (index, member) in (1..).zip(&cluster.members) {
-        let change = ConfChange { kind: ConfChangeKind::Add, member: member.id, attributes: Some(member.clone()) };
+        let change =
+            ConfChange { kind: ConfChangeKind::Add, member: member.id, attributes: Some(member.clone()), request: 0 };
         let data = change.encode_data();
         writer.push_record(&RecordContent::Entry(WalEntry {
             kind: EntryKind::ConfChange,

@@ -80,16 +80,28 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
-/// Stops infra1, writes keys to the others and kills them, and starts infra1 once with `--force-new-cluster`.
-fn force_beside_later_write(keys: &[&str]) -> TestCluster {
+/// Only infra2 is left of the three, and does not know that its last write is committed.
+#[test]
+fn last_write_of_the_grown_cluster_is_not_left_behind() {
+    let Some(cluster) = grow_and_revert("3.5") else { return };
+    cluster.kill(&NAMES[1..]);
+    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    for _ in 0..20 {
+        cluster.run_etcdctl_on("infra1", &["put", "/key/other", "v"]);
+    }
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
+}
+
+/// Stops infra1, writes a key to the others and kills them, and starts infra1 once with `--force-new-cluster`.
+fn force_beside_later_write(key: &str) -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
-    for key in keys {
-        cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
-    }
+    cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
     cluster.kill(&NAMES[1..]);
     let mut etcd = Command::new(cluster.tools.program("etcd"));
     etcd.args(arguments.split_terminator('\0').skip(1)).arg("--force-new-cluster").stderr(Stdio::null());
@@ -103,7 +115,7 @@ fn force_beside_later_write(keys: &[&str]) -> TestCluster {
 
 #[rstest]
 fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_serving: bool) {
-    let cluster = force_beside_later_write(&["/key/2"]);
+    let cluster = force_beside_later_write("/key/2");
     if is_serving {
         cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
         assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
@@ -122,7 +134,7 @@ fn source_chooses_between_two_lists(
     #[case] key: &str,
     #[case] killed: &[&str],
 ) {
-    let cluster = force_beside_later_write(&["/key/old"]);
+    let cluster = force_beside_later_write("/key/old");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     add_voters(&cluster, &["infra4", "infra5"]);
     cluster.run_etcdctl_on("infra4", &["put", "/key/new", "v"]);
@@ -140,17 +152,19 @@ fn source_chooses_between_two_lists(
 /// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.
 #[test]
 fn rebuild_from_a_former_member_is_not_undone() {
-    let cluster = force_beside_later_write(&["/key/2", "/key/3"]);
+    let cluster = force_beside_later_write("/key/2");
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
     cluster.kill(&["infra1"]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
     let report = cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
     let steps = get_column(&report["steps"], "step");
     assert_eq!(steps.iter().filter(|step| ***step == "fence_members").count(), 1, "{report:#}");
     assert!(report["summary"].to_string().contains(&cluster.observe().unwrap().cluster_id.to_string()), "{report:#}");
     let found = cluster.run_etcdctl_on("infra1", &["get", "/key", "--prefix", "--keys-only"]);
-    assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["/key/1", "/key/2", "/key/3"]);
+    assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["/key/1", "/key/2"]);
 }
 
 #[test]

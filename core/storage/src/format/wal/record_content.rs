@@ -93,6 +93,8 @@ pub struct ConfChange {
     pub member: MemberId,
     /// The new attributes of the member, if the change has any.
     pub attributes: Option<Member>,
+    /// The ID of the client's request. It is 0 if etcd made the change itself: for a new cluster, or for `--force-new-cluster`.
+    pub request: u64,
 }
 
 /// The type of a membership change.
@@ -178,7 +180,7 @@ impl<'r> RecordContent<'r> {
 }
 
 impl ConfChange {
-    /// Encodes the data of an entry with this change. Its change ID is 0, as in a WAL that etcd creates.
+    /// Encodes the data of an entry with this change.
     pub fn encode_data(&self) -> Vec<u8> {
         let kind = match self.kind {
             ConfChangeKind::Add => 0,
@@ -186,7 +188,8 @@ impl ConfChange {
             ConfChangeKind::Update => 2,
             ConfChangeKind::AddLearner => 3,
         };
-        let message = MessageWriter::default().with_number(1, 0).with_number(2, kind).with_number(3, self.member.0);
+        let message =
+            MessageWriter::default().with_number(1, self.request).with_number(2, kind).with_number(3, self.member.0);
         match &self.attributes {
             Some(member) => message.with_bytes(4, crate::format::schema::encode_member(member).as_bytes()).into_bytes(),
             None => message.into_bytes(),
@@ -203,9 +206,10 @@ impl WalEntry<'_> {
         if self.kind != EntryKind::ConfChange {
             return Ok(None);
         }
-        let (mut kind, mut member, mut attributes) = (0, 0, None);
+        let (mut request, mut kind, mut member, mut attributes) = (0, 0, 0, None);
         decode_fields("the membership change", self.data, |field| {
             match field.number {
+                1 => request = field.as_u64()?,
                 2 => kind = field.as_u64()?,
                 3 => member = field.as_u64()?,
                 4 => attributes = Some(field.as_bytes()?).filter(|json| !json.is_empty()),
@@ -221,7 +225,7 @@ impl WalEntry<'_> {
             found => return Err(WalError::Kind { what: "the membership change", found }),
         };
         let attributes = attributes.map(crate::format::schema::decode_member).transpose().map_err(WalError::Member)?;
-        Ok(Some(ConfChange { kind, member: MemberId(member), attributes }))
+        Ok(Some(ConfChange { kind, member: MemberId(member), attributes, request }))
     }
 }
 

@@ -126,7 +126,7 @@ fn wal_with_two_files_is_read() {
 fn written_records_are_read_back() {
     let member = crate::format::schema::decode_member(br#"{"id":7,"peerURLs":["http://a:1"],"name":"a"}"#).unwrap();
     let changes = [ConfChangeKind::Add, ConfChangeKind::Remove, ConfChangeKind::Update, ConfChangeKind::AddLearner]
-        .map(|kind| ConfChange { kind, member: member.id, attributes: Some(member.clone()) });
+        .map(|kind| ConfChange { kind, member: member.id, attributes: Some(member.clone()), request: 7 });
     let data = changes.each_ref().map(ConfChange::encode_data);
     let entry = |(index, data)| WalEntry { kind: EntryKind::ConfChange, term: 1, index, data };
     let state = crate::format::schema::ConfState { voters: vec![member.id], ..Default::default() };

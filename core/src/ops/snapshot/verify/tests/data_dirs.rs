@@ -145,7 +145,8 @@ fn rejected_member_change_in_the_wal_is_ignored() {
     log.push_record(&wal::RecordContent::Metadata(wal::WalMetadata { member: MemberId(1), cluster: ClusterId(9) }));
     for (index, member) in (1..).zip(&added) {
         let kind = if member.is_learner { ConfChangeKind::AddLearner } else { ConfChangeKind::Add };
-        let data = wal::ConfChange { kind, member: member.id, attributes: Some(member.clone()) }.encode_data();
+        let data =
+            wal::ConfChange { kind, member: member.id, attributes: Some(member.clone()), request: 1 }.encode_data();
         log.push_record(&wal::RecordContent::Entry(wal::WalEntry {
             kind: wal::EntryKind::ConfChange,
             term: 1,
