@@ -13,9 +13,8 @@ use serde_json::{Value as Json, json};
 
 use crate::changes::procedure_faults::start_cluster;
 
-/// Findings that depend on the release, or on a busy test machine, and not on the cluster.
-const OTHER_CODES: [&str; 6] =
-    ["version_faulty", "version_unsupported", "upgrade_blocked", "disk_slow", "heartbeats_late", "cpu_full"];
+/// Findings that depend on the release, and not on the cluster.
+const RELEASE_CODES: [&str; 3] = ["version_faulty", "version_unsupported", "upgrade_blocked"];
 
 pub(crate) fn examine(cluster: &TestCluster, args: Json) -> Vec<Json> {
     let rows = cluster.call("doctor", args).unwrap_or_else(|error| panic!("{error:?}"));
@@ -40,7 +39,10 @@ fn healthy_cluster_has_no_finding_by_the_clock() {
         let rows = examine(&cluster, json!({}));
         let wrong: Vec<_> = rows
             .iter()
-            .filter(|row| row["severity"] != "info" && !OTHER_CODES.iter().any(|code| row["code"] == *code))
+            .filter(|row| {
+                row["severity"] != "info"
+                    && !RELEASE_CODES.iter().chain(&etcdsh_tests::TEST_HOST_CODES).any(|code| row["code"] == *code)
+            })
             .collect();
         assert!(wrong.is_empty(), "{version}: {wrong:#?}");
         assert!(rows.iter().any(|row| row["code"] == "not_checked"), "{rows:#?}");

@@ -86,16 +86,8 @@ fn list_findings(cluster: &TestCluster, profile: &Profile) -> Vec<Json> {
 
 /// Returns the codes of errors and warnings, except those that depend on the release or on a busy machine.
 fn list_faults(rows: &[Json]) -> BTreeSet<String> {
-    let others = [
-        "version_faulty",
-        "version_unsupported",
-        "disk_slow",
-        "heartbeats_late",
-        "cpu_full",
-        "leader_unstable",
-        "memory_short",
-        "disk_almost_full",
-    ];
+    let others =
+        [&["version_faulty", "version_unsupported", "leader_unstable"][..], &etcdsh_tests::TEST_HOST_CODES].concat();
     let codes = rows.iter().filter(|row| row["severity"] != "info").map(|row| row["code"].as_str().unwrap());
     codes.filter(|code| !others.contains(code)).map(str::to_owned).collect()
 }

@@ -5,20 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::pages::work_tree_root;
-use etcdsh_tests::{ETCD_VERSIONS, ProgramOutput, TestCluster, TestHome, find_program, run_on_versions};
+use etcdsh_tests::{
+    ETCD_VERSIONS, ProgramOutput, TEST_HOST_CODES, TestCluster, TestHome, find_program, run_on_versions,
+};
 use serde_json::Value as Json;
 
-/// Findings about a busy test machine. Two runs of `doctor` may differ in them, and in the numbers of their messages.
-const LOAD_CODES: [&str; 8] = [
-    "disk_slow",
-    "heartbeats_late",
-    "cpu_full",
-    "applies_slow",
-    "memory_short",
-    "disk_almost_full",
-    "not_checked",
-    "proposals_failing",
-];
+/// Further findings about a busy test host. Two runs of `doctor` may differ in them, and in the numbers of their messages.
+const LOAD_CODES: [&str; 3] = ["applies_slow", "not_checked", "proposals_failing"];
 
 fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(line.split(' ')))
@@ -41,7 +34,7 @@ fn compare_replay(cluster: &TestCluster, lines: &[String]) {
         "{version}"
     );
     let list_stable = |rows: Json| -> Vec<Json> {
-        let is_stable = |row: &&Json| !LOAD_CODES.iter().any(|code| row["code"] == *code);
+        let is_stable = |row: &&Json| !LOAD_CODES.iter().chain(&TEST_HOST_CODES).any(|code| row["code"] == *code);
         rows.as_array().unwrap().iter().filter(is_stable).cloned().collect()
     };
     let real =

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
-    ETCD_VERSIONS, TestCluster, find_nu, find_program, run_on_versions, select_versions, shared_runner,
+    ETCD_VERSIONS, TEST_HOST_CODES, TestCluster, find_nu, find_program, run_on_versions, select_versions, shared_runner,
 };
 use rstest::rstest;
 use serde_json::json;
@@ -51,8 +51,8 @@ fn write_program(cluster: &TestCluster, name: &str, script: &str) -> PathBuf {
 #[rstest]
 fn doctor_script_exits_with_the_gravest_finding(#[values("doctor.nu", "doctor.rhai")] name: &str) {
     let cluster = TestCluster::start_three("3.6").unwrap();
-    // They depend on the release, or on a busy test machine.
-    let ignore = "version_faulty,upgrade_blocked,disk_slow,heartbeats_late,cpu_full";
+    // The first two depend on the release.
+    let ignore = &format!("version_faulty,upgrade_blocked,{}", TEST_HOST_CODES.join(","));
     let output = run_script(&cluster, name, false, &["--ignore", ignore]);
     assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
     let printed = String::from_utf8_lossy(&output.stdout);
