@@ -118,6 +118,9 @@ impl TestRun<'_> {
         }
         if self.options.includes(TIMED) && args.is_empty() {
             self.run_tests(self.integration_command()?.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1"))?;
+            if self.options.is_full {
+                self.run_tests(self.cargo(&["test", "--workspace", "--lib", "--", "--ignored"])?.args(TIMED_NAMES))?;
+            }
         }
         Ok(())
     }
