@@ -19,7 +19,7 @@ use etcdsh_core::value::{Record, Value};
 
 use crate::caller::TestCaller;
 use crate::home::TestHome;
-use crate::programs::{EtcdPrograms, etcdctl_command, find_etcd};
+use crate::programs::{EtcdPrograms, etcdctl_command, find_etcd, list_go_variables};
 use crate::wait::wait_until;
 
 /// A running cluster with separate directories, so that tests do not affect each other. It is stopped on drop.
@@ -46,7 +46,7 @@ impl TestCluster {
         let caller = TestCaller::new();
         let dirs = caller.dirs.clone();
         let etcd = Some(tools.program("etcd").to_string_lossy().into_owned());
-        let options = SandboxOptions { etcd, detached: false, ..options };
+        let options = SandboxOptions { etcd, detached: false, environment: list_go_variables(), ..options };
         let started = shared_runner().block_on(Sandbox::start(&dirs, "sandbox", options));
         let sandbox = started.unwrap_or_else(|error| panic!("the sandbox did not start: {error:?}")).into_guard();
         Some(TestCluster { sandbox, dirs, tools, caller })

@@ -284,6 +284,8 @@ pub struct SandboxOptions {
     pub auth: bool,
     /// Additional etcd flags for all members.
     pub flags: Vec<String>,
+    /// The environment variables of all members. They inherit none.
+    pub environment: Vec<(String, String)>,
     /// Options for single members, by name.
     pub only: BTreeMap<String, MemberOptions>,
     /// Start the processes in their own session. Otherwise Ctrl-C in the terminal stops them, which is right for a test.
@@ -315,6 +317,7 @@ impl Default for SandboxOptions {
             tls: true,
             auth: false,
             flags: Vec::new(),
+            environment: Vec::new(),
             only: BTreeMap::new(),
             detached: true,
             wait: Duration::from_secs(60),

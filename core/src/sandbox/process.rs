@@ -29,13 +29,14 @@ pub(crate) enum ProcessCondition {
 }
 
 impl ProcessHandle {
-    /// Starts a program with an empty environment and its output in a file. A detached process gets its own session, so that
+    /// Starts a program with only these variables, and its output in a file. A detached process gets its own session, so that
     /// Ctrl-C, a closed terminal, or the end of its parent do not stop it.
     ///
     /// The program runs only after `record` has saved the handle. If this process dies before, no later command could stop it.
     pub(super) fn spawn(
         program: &Path,
         args: &[String],
+        environment: &[(String, String)],
         log: &File,
         detached: bool,
         record: impl FnOnce(Self) -> Result<(), SandboxError>,
@@ -44,7 +45,8 @@ impl ProcessHandle {
         let start = |mut command: Command| {
             let output = (log.try_clone()?, log.try_clone()?);
             command.args(["-c", r#"read -r _ && exec "$0" "$@" </dev/null"#]).arg(program).args(args);
-            command.env_clear().stdin(Stdio::piped()).stdout(output.0).stderr(output.1).spawn()
+            command.env_clear().envs(environment.iter().cloned());
+            command.stdin(Stdio::piped()).stdout(output.0).stderr(output.1).spawn()
         };
         let mut direct = Command::new("/bin/sh");
         let child = if detached {
@@ -342,7 +344,7 @@ mod tests {
 
     fn sleeper() -> ProcessHandle {
         let log = tempfile::tempfile().unwrap();
-        ProcessHandle::spawn(Path::new("/bin/sleep"), &["100".to_owned()], &log, true, |_| Ok(())).unwrap()
+        ProcessHandle::spawn(Path::new("/bin/sleep"), &["100".to_owned()], &[], &log, true, |_| Ok(())).unwrap()
     }
 
     #[test]
@@ -352,7 +354,7 @@ mod tests {
             handle = Some(process);
             Err(io_error("save")(std::io::Error::other("full")))
         };
-        ProcessHandle::spawn(Path::new("/bin/echo"), &[], &log, true, fail).unwrap_err();
+        ProcessHandle::spawn(Path::new("/bin/echo"), &[], &[], &log, true, fail).unwrap_err();
         rustix::process::waitpid(Pid::from_raw(handle.unwrap().pid), rustix::process::WaitOptions::empty()).unwrap();
         assert_eq!(log.metadata().unwrap().len(), 0);
     }

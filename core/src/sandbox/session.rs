@@ -93,13 +93,14 @@ impl<'a> LockedSandbox<'a> {
         let log_from = log.metadata().map_err(io_error("read the size of the log"))?.len();
         let mut flags = self.state.etcd_flags(directory, member);
         flags.extend_from_slice(more);
-        let (program, detached) = (member.etcd.path.clone(), self.state.detached);
+        let (program, environment, detached) =
+            (member.etcd.path.clone(), self.state.environment.clone(), self.state.detached);
         let record = |process| {
             self.update_member(name, |member| {
                 (member.process, member.exit_code, member.log_from) = (Some(process), None, log_from)
             })
         };
-        ProcessHandle::spawn(&program, &flags, &log, detached, record).map(drop)
+        ProcessHandle::spawn(&program, &flags, &environment, &log, detached, record).map(drop)
     }
 
     /// Stops members with SIGTERM, and with SIGKILL if that takes too long.

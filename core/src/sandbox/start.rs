@@ -134,6 +134,7 @@ impl Sandbox {
         let mut state = SandboxState {
             tls: options.tls,
             detached: options.detached,
+            environment: options.environment.clone(),
             token: format!("{}-{}", self.name, chrono::Utc::now().timestamp_micros()),
             flags: options.flags.clone(),
             password: None,

@@ -32,6 +32,8 @@ pub(super) struct SandboxState {
     pub(super) token: String,
     /// Additional etcd flags for all members.
     pub(super) flags: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) environment: Vec<(String, String)>,
     /// The password of `root`, if authentication is enabled.
     pub(super) password: Option<String>,
     pub(super) members: Vec<StoredMember>,
