@@ -23,6 +23,7 @@ pub mod proxy;
 mod restored_cluster;
 mod rpc_calls;
 pub mod s3;
+mod shared_cluster;
 mod skip;
 mod tables;
 mod upgradable;
@@ -38,6 +39,7 @@ pub use programs::{
 };
 pub use restored_cluster::{MemberConfig, RestoredCluster, single_member_restore};
 pub use rpc_calls::record_rpc_calls;
+pub use shared_cluster::SharedCluster;
 pub use skip::{can_mount_or_skip, probe_or_skip, report_skip};
 pub use tables::{get_column, get_row};
 pub use upgradable::UpgradableCluster;

@@ -6,14 +6,14 @@ use std::time::Instant;
 
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, TestHome, find_program, run_on_versions};
+use etcdsh_tests::{SharedCluster, TestCluster, TestHome, find_program, run_on_versions};
 use serde_json::Value;
 
 use crate::fixtures::terminal::TestTerminal;
 
 /// Runs a CLI command on a cluster.
-fn plain(cluster: &TestCluster, args: &[&str]) -> CliOutput {
-    let mut command = cluster.command(find_program("etcdsh"));
+fn plain(home: &TestHome, args: &[&str]) -> CliOutput {
+    let mut command = home.command(find_program("etcdsh"));
     CliOutput::run(command.env("ETCDSH_PROFILE", "sandbox").args(args))
 }
 
@@ -170,7 +170,7 @@ fn each_format_keeps_the_value() {
 
 #[test]
 fn an_empty_result_says_so() {
-    let cluster = start_cluster(1);
+    let cluster = SharedCluster::join(true);
     for words in [&["keys"][..], &["alarm", "list"], &["history", "/a"], &["get", "/a"]] {
         let output = plain(&cluster, words);
         assert_eq!((output.text(), output.stderr.as_str()), ("", "nothing found\n"), "{words:?}");

@@ -10,8 +10,8 @@ use etcdsh_core::value::Record;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::dns::DnsServer;
 use etcdsh_tests::{
-    MemberConfig, ProgramOutput, RestoredCluster, TestCaller, TestCluster, etcdctl_command, find_etcd, find_program,
-    run_command, shared_runner,
+    MemberConfig, ProgramOutput, RestoredCluster, SharedCluster, TestCaller, TestCluster, etcdctl_command, find_etcd,
+    find_program, run_command, shared_runner,
 };
 use rstest::rstest;
 use serde_json::json;
@@ -143,7 +143,7 @@ fn a_jwt_token_replaces_the_user() {
 
 #[rstest]
 fn endpoints_are_discovered_by_dns(#[values(false, true)] truncates: bool) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = SharedCluster::join(true);
     let ports: Vec<_> =
         cluster.profile().endpoints.iter().map(|endpoint| ("localhost".to_owned(), endpoint.port())).collect();
     let dns = DnsServer::start(vec![("_etcd-client-ssl-blue._tcp.cluster.test".to_owned(), ports)], truncates);
@@ -155,9 +155,9 @@ fn endpoints_are_discovered_by_dns(#[values(false, true)] truncates: bool) {
     };
     let profile =
         |service_name| Profile { endpoints: Vec::new(), discovery: Some(discovery(service_name)), ..cluster.profile() };
-    let members = cluster.call_with_profile(&profile(Some("blue")), "member list", json!({})).unwrap();
+    let members = cluster.caller.call(&profile(Some("blue")), "member list", json!({})).unwrap();
     assert_eq!(members.as_array().unwrap().len(), 3, "{members}");
-    let error = cluster.call_with_profile(&profile(None), "member list", json!({})).unwrap_err();
+    let error = cluster.caller.call(&profile(None), "member list", json!({})).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("dns", Some("discovery_srv")), "{error:?}");
 }
 
@@ -238,8 +238,7 @@ fn a_password_without_tls_causes_one_warning() {
 
 #[test]
 fn request_without_time_left_is_not_sent() {
-    let options = etcdsh_core::sandbox::SandboxOptions { members: 1, ..Default::default() };
-    let cluster = etcdsh_tests::TestCluster::start("3.6", options).unwrap();
+    let cluster = SharedCluster::join(true);
     let (runner, profile) = (etcdsh_tests::shared_runner(), cluster.profile());
     let client = runner.get_or_connect(profile.clone()).unwrap();
     let status = async { client.node(&profile.endpoints[0])?.member_status(std::time::Instant::now()).await };

@@ -7,7 +7,7 @@ use etcdsh_core::profile::{Profile, TlsSettings};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::certs::{CertAuthority, CertFiles, CertValidity, write_file};
 use etcdsh_tests::ports::StubServer;
-use etcdsh_tests::{TestCaller, TestCluster, run_command};
+use etcdsh_tests::{SharedCluster, TestCaller, TestCluster, run_command};
 use serde_json::json;
 
 use etcdsh_tests::failures::{
@@ -315,8 +315,7 @@ fn self_signed_certificate_is_its_own_ca() {
 
 #[test]
 fn tls_to_a_plain_port_suggests_http() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = SharedCluster::join(false);
     let port = cluster.profile().endpoints[0].port();
     let profile = test_profile(&cluster.caller, &format!("https://127.0.0.1:{port}"), &[]);
     expect_snapshot_error_text(&cluster.caller, &profile, CONNECT_TIMEOUT);

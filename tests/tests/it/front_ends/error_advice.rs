@@ -2,10 +2,9 @@
 
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::profile::Profile;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::fake_etcd::wire::{MemberListMessage, MemberMessage};
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step};
-use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, find_free_port, find_program, get_column};
+use etcdsh_tests::{ProgramOutput, SharedCluster, TestCaller, find_free_port, find_program, get_column};
 use serde_json::{Value as Json, json};
 
 use etcdsh_tests::failures::{TIMEOUT, expect_error_text, test_profile};
@@ -69,8 +68,7 @@ fn change_succeeds_when_the_server_stops_afterwards() {
 
 #[test]
 fn errors_of_the_shells_have_codes() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = SharedCluster::join(false);
     let fail = |args: &[&str]| -> Json {
         let mut command = cluster.command(find_program("etcdsh"));
         let output = ProgramOutput::run(command.args(["--profile", "sandbox"]).args(args));

@@ -2,7 +2,7 @@
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::ReportShape;
-use etcdsh_tests::{NuError, TestCluster};
+use etcdsh_tests::{NuError, SharedCluster, TestCluster};
 use serde_json::{Value, json};
 
 /// The reading commands that need no argument.
@@ -82,7 +82,7 @@ fn keys_and_values_keep_their_bytes() {
 
 #[test]
 fn missing_key_returns_nothing() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = SharedCluster::join(true);
     let entry = etcdsh_core::catalogue::find_entry("get").unwrap();
     assert!(matches!(entry.shape, ReportShape::Maybe(_)));
     let output = cluster.run_nu("etcd get /none --profile sandbox | to json --raw");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, UnresponsiveServer, find_program};
+use etcdsh_tests::{ProgramOutput, SharedCluster, TestCluster, TestHome, UnresponsiveServer, find_program};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -18,8 +18,8 @@ fn list_values(offered: &[Value]) -> Vec<&str> {
 
 #[test]
 fn members_complete_by_name_and_id() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
-    let list = cluster.call("member list", json!({})).unwrap();
+    let cluster = SharedCluster::join(true);
+    let list = cluster.caller.call(&cluster.profile(), "member list", json!({})).unwrap();
     let id = list[0]["member_id"].as_str().unwrap();
     let home = &cluster;
     let all = complete_line(home, "", "etcd member remove --profile sandbox ");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_client::AlarmType;
 use etcdsh_core::error::{CallInterrupted, Error};
-use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, UnresponsiveServer, wait_until};
+use etcdsh_tests::{ProgramOutput, SharedCluster, TestCluster, TestHome, UnresponsiveServer, wait_until};
 use rstest::rstest;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -132,7 +132,7 @@ fn change_stops_at_a_safe_point_when_nushell_is_killed() {
 
 #[test]
 fn empty_list_of_members_is_refused() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = SharedCluster::join(true);
     let caught = cluster.catch_nu_error(
         "etcd rolling-restart --profile sandbox --dry-run --members (etcd health --profile sandbox | where verdict == down | get name)",
     );

@@ -1,15 +1,10 @@
 //! Order of the settings in Nushell: flags, environment, Nushell's configuration and the config file; paths relative to the current directory.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, TestHome};
+use etcdsh_tests::{SharedCluster, TestHome};
 use serde_json::json;
 
 /// An address where no server listens.
 const NOWHERE: &str = "127.0.0.1:1";
-
-fn start_one_member() -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap()
-}
 
 /// Checks whether a script reaches the cluster.
 fn reaches_cluster(home: &TestHome, before: &str, flags: &str) -> bool {
@@ -17,7 +12,7 @@ fn reaches_cluster(home: &TestHome, before: &str, flags: &str) -> bool {
         "{before}\ntry {{ etcd member list --timeout 2sec {flags} | length }} catch {{|e| $e.details.code }}"
     ));
     match output.stdout.trim() {
-        "1" => true,
+        "3" => true,
         "etcd::unreachable" => false,
         _ => panic!("{output:?}"),
     }
@@ -25,7 +20,7 @@ fn reaches_cluster(home: &TestHome, before: &str, flags: &str) -> bool {
 
 #[test]
 fn more_local_setting_wins() {
-    let cluster = start_one_member();
+    let cluster = SharedCluster::join(false);
     let home = &cluster;
     let here = cluster.profile().endpoints[0].to_string();
     let env = |endpoint: &str| format!("$env.ETCDCTL_ENDPOINTS = '{endpoint}'");
@@ -53,7 +48,7 @@ fn more_local_setting_wins() {
 
 #[test]
 fn profile_is_found_in_every_source() {
-    let cluster = start_one_member();
+    let cluster = SharedCluster::join(false);
     let home = &cluster;
     let here = cluster.profile().endpoints[0].to_string();
     let shell = format!("$env.config.plugins.etcd = {{profiles: {{mine: {{endpoints: ['{here}']}}}}}}");
@@ -68,12 +63,12 @@ fn profile_is_found_in_every_source() {
 
 #[test]
 fn each_call_uses_its_own_environment() {
-    let cluster = start_one_member();
+    let cluster = SharedCluster::join(false);
     let here = cluster.profile().endpoints[0].to_string();
     let call = "try { etcd member list --timeout 2sec | length } catch { 0 }";
     let with = |endpoint: &str| format!("(with-env {{ETCDCTL_ENDPOINTS: [{endpoint}]}} {{ {call} }})");
     let script = format!("[{} {} {}] | to json --raw", with(&here), with(NOWHERE), with(&here));
-    assert_eq!(cluster.run_nu(&script).parse_json(), json!([1, 0, 1]));
+    assert_eq!(cluster.run_nu(&script).parse_json(), json!([3, 0, 3]));
 }
 
 #[test]
@@ -92,7 +87,7 @@ fn invalid_configuration_is_an_error() {
 
 #[test]
 fn relative_path_starts_in_the_current_directory() {
-    let cluster = start_one_member();
+    let cluster = SharedCluster::join(false);
     let home = &cluster;
     std::fs::create_dir(home.path().join("sub")).unwrap();
     let script = "cd sub; etcd snapshot save a.db --profile sandbox | get path | to json --raw";

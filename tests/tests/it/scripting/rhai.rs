@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, find_program};
+use etcdsh_tests::{SharedCluster, TestCluster, TestHome, find_program};
 use rstest::{fixture, rstest};
 
 mod check;
@@ -45,8 +45,8 @@ impl ScriptDir {
     }
 }
 
-fn etcdsh(cluster: &TestCluster, args: &[&str]) -> Command {
-    let mut command = cluster.command(find_program("etcdsh"));
+fn etcdsh(home: &TestHome, args: &[&str]) -> Command {
+    let mut command = home.command(find_program("etcdsh"));
     command.args(["--profile", "sandbox"]).args(args);
     command
 }
@@ -69,7 +69,7 @@ fn run_with_input(command: &mut Command, input: &str) -> (i32, String, String) {
 
 #[test]
 fn results_are_printed_as_json_or_table() {
-    let cluster = start_cluster(3);
+    let cluster = SharedCluster::join(false);
     let (code, out, err) = run_to_end(&mut etcdsh(&cluster, &["eval", "-o", "json", "etcd.health()"]));
     assert_eq!((code, err.as_str()), (0, ""));
     let rows: serde_json::Value = serde_json::from_str(&out).unwrap();
