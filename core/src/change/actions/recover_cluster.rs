@@ -24,7 +24,7 @@ use crate::id::MemberId;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
-use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
+use crate::observe::state::gather::{GatheredEvidence, gather_evidence, read_disk};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::observe::view::{ClusterView, MemberView};
@@ -40,6 +40,8 @@ use crate::wait::{WaitStatus, poll_until};
 pub enum RecoveryStep {
     /// Stops members, and kills the frozen ones.
     FenceMembers { members: Vec<String>, frozen: Vec<String>, is_whole_cluster: bool },
+    /// Reads the disks of stopped members again, which must still hold nothing.
+    CheckUnused { members: Vec<String> },
     /// Starts members with their own data, and waits until `serving` are a quorum.
     StartWithData { members: Vec<String>, serving: Vec<MemberId> },
     /// Reads the disks of the stopped members again. For a rebuild, it saves the best copy in `file`.
@@ -61,6 +63,7 @@ impl RecoveryStep {
     pub(super) fn word(&self) -> &'static str {
         match self {
             Self::FenceMembers { .. } => "fence_members",
+            Self::CheckUnused { .. } => "check_unused",
             Self::StartWithData { .. } => "start_with_data",
             Self::ChooseSource { .. } => "choose_source",
         }
@@ -68,7 +71,9 @@ impl RecoveryStep {
 
     pub(crate) fn members(&self) -> &[String] {
         match self {
-            Self::FenceMembers { members, .. } | Self::StartWithData { members, .. } => members,
+            Self::FenceMembers { members, .. }
+            | Self::CheckUnused { members }
+            | Self::StartWithData { members, .. } => members,
             Self::ChooseSource { source, .. } => std::slice::from_ref(source),
         }
     }
@@ -96,7 +101,7 @@ impl Action for RecoveryStep {
             }
             host.check_profile_dirs(ctx).await
         };
-        if matches!(self, Self::ChooseSource { .. }) {
+        if matches!(self, Self::CheckUnused { .. } | Self::ChooseSource { .. }) {
             Ok(())
         } else {
             run_on_all(self.members(), check).await.map(drop)
@@ -115,7 +120,7 @@ impl Action for RecoveryStep {
                 predict_quorum(view, serving);
                 HostProcessState::Running
             }
-            Self::ChooseSource { .. } => return,
+            Self::CheckUnused { .. } | Self::ChooseSource { .. } => return,
         };
         view.hosts_mut().filter(|host| self.members().contains(&host.name)).for_each(|host| host.process = process);
     }
@@ -128,6 +133,9 @@ impl Action for RecoveryStep {
                 };
                 run_on_all(members, fence).await.map(|_| StepEffect::default())
             }
+            Self::CheckUnused { members } => run_on_all(members, async |name| check_unused(step.ctx, name).await)
+                .await
+                .map(|_| StepEffect::default()),
             Self::StartWithData { members, serving } => start_with_data(step, members, serving).await,
             Self::ChooseSource { request, file, etcd, .. } => {
                 Box::pin(choose_source(step, request, file, etcd.as_deref())).await
@@ -159,6 +167,12 @@ fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
         member.linearizable = (!is_learner).then_some(Ok(()));
     }
     view.confirmed = true;
+}
+
+async fn check_unused(ctx: &CallContext<'_>, name: &str) -> Result<()> {
+    let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+    let (copy, _) = read_disk(ctx, &require_driver(ctx, name)?, u64::MAX, staging.path()).await?;
+    if copy.as_ref().is_none_or(DataCopy::holds_nothing) { Ok(()) } else { Err(DisksChanged.into()) }
 }
 
 async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[MemberId]) -> Result<StepEffect> {

@@ -3,6 +3,7 @@
 use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 use crate::units::quote_argument;
@@ -48,15 +49,12 @@ fn format_lost(
     format_command(request, &format!("--lost {}", quote_argument(&names.join(","))))
 }
 
-fn describe_holdings<'d>(members: impl Iterator<Item = &'d DiagnosedMember<'d>>) -> String {
+fn describe_holdings<'d, 'e: 'd>(members: impl Iterator<Item = &'d DiagnosedMember<'e>>) -> String {
     let describe = |member: &DiagnosedMember<'_>| {
         let held = member.copy().map_or_else(|| "data that cannot be read".to_owned(), |copy| copy.describe());
         let cluster = member.owner.filter(|_| member.state == MemberState::OtherCluster);
-        format!(
-            "{} has {held}{}",
-            member.name,
-            cluster.map(|it| format!(" of cluster {}", it.cluster)).unwrap_or_default()
-        )
+        let cluster = cluster.map(|it| format!(" (cluster {})", it.cluster)).unwrap_or_default();
+        format!("{}{cluster} has {held}", member.name)
     };
     members.map(describe).collect::<Vec<_>>().join("; ")
 }
@@ -71,6 +69,11 @@ pub(super) fn refuse_conflict(
         |member: &&DiagnosedMember<'_>| member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok());
     let choices: Vec<_> = members().filter(has_database).map(|it| format_source(request, it)).collect();
     let message = format!("{}: {}", conflict.problem, describe_holdings(members()));
+    // Any choice would give up data that may be the right ones.
+    if let Some(unread) = members().find(|it| it.has_host && it.disk.is_err()) {
+        let why = unread.disk.as_ref().err().map_or("", String::as_str);
+        return refusal(conflict.code, format!("{message} ({why})"), suggest_for_unread_disk(&unread.name));
+    }
     if choices.is_empty() {
         let members: Vec<_> = members().collect();
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
@@ -185,12 +188,14 @@ fn suggest_for_unusable_disk(diagnosis: &ClusterDiagnosis<'_>, member: &Diagnose
              directory aside, and a swapped one back, and then run `cluster recover`"
         ));
     }
-    (member.process == ProcessFact::Running && member.disk.is_err()).then(|| {
-        format!(
-            "if the files of {name} change while they are read, stop its clients or its etcd; otherwise make the files readable. Then \
-             run `cluster recover`"
-        )
-    })
+    (member.process == ProcessFact::Running && member.disk.is_err()).then(|| suggest_for_unread_disk(name))
+}
+
+pub(crate) fn suggest_for_unread_disk(name: &str) -> String {
+    format!(
+        "if the files of {name} change while they are read, stop its clients or its etcd; otherwise make the files readable. Then run \
+         `cluster recover`"
+    )
 }
 
 pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
@@ -346,6 +351,26 @@ pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: O
     ))
 }
 
+/// Warns of the hosts that are no members, and have data of another cluster. Only the operator knows which cluster is the real one.
+pub(crate) fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Vec<String> {
+    let is_other = |it: &&DiagnosedMember<'_>| {
+        it.state == MemberState::OtherCluster
+            && it.view.is_none()
+            && !it.is_superseded
+            && !it.copy().is_some_and(DataCopy::holds_nothing)
+    };
+    let others = diagnosis.members.iter().filter(is_other).filter(|_| request.source.is_none());
+    let warn = |it: &DiagnosedMember<'_>| {
+        format!(
+            "{}, and is not a member. If that is the real cluster, do not let {} join, but run {}",
+            describe_holdings([it].into_iter()),
+            it.name,
+            format_source(request, it)
+        )
+    };
+    others.map(warn).collect()
+}
+
 /// Suggests the repair of a member that cannot start.
 pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
     let (name, argument) = (&member.name, quote_argument(&member.name));
@@ -382,7 +407,7 @@ pub(crate) fn advise_on_member(
     let learner = learner.map(|it| quote_argument(&it.name));
     match member.state {
         _ if member.view.is_none() => format!(
-            "it is not a member: stop it, or let it join with `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
+            "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
             quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })
         ),
         MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),

@@ -9,5 +9,5 @@ mod model;
 pub(crate) mod planner;
 mod remedies;
 
-pub(crate) use advice::{advise_on_member, warn_of_former_members};
+pub(crate) use advice::{advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters};
 pub(crate) use remedies::{add_diagnosis, observe_and_diagnose, refuse_last_copy};

@@ -286,6 +286,9 @@ impl ModelCluster {
                 members.iter().for_each(|name| is_done &= self.start(name));
                 assert!(!is_done || self.find_leader().is_some(), "the start gives no quorum");
             }
+            ChangeAction::Recovery(RecoveryStep::CheckUnused { members }) => {
+                assert!(members.iter().all(|name| self.hosts[find_host(name)].process == ProcessFact::Stopped));
+            }
             ChangeAction::RemoveMember(remove) => {
                 self.hosts.iter_mut().find(|it| it.listed.is_some_and(|(id, _)| id == remove.id.0)).unwrap().listed =
                     None;

@@ -350,6 +350,14 @@ impl<'d> Planner<'d> {
             if !fenced.is_empty() {
                 plan.add_step(RecoveryStep::fence(&fenced, false), list_reasons(&fenced));
             }
+            let is_unused = |it: &&DiagnosedMember<'_>| {
+                it.state == MemberState::OtherCluster && it.copy().is_some_and(DataCopy::holds_nothing)
+            };
+            let unused: Members<'_> = fenced.iter().copied().filter(is_unused).collect();
+            if !unused.is_empty() {
+                let check = RecoveryStep::CheckUnused { members: list_names(&unused) };
+                plan.add_step(check, "another cluster can receive writes until it is stopped");
+            }
             // A member that waits beside a quorum is cut off from it.
             let running = self.select(|it| self.is_voting(it) || !has_quorum && is_kept(it));
             if is_cut_off {

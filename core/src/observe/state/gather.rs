@@ -15,7 +15,7 @@ use super::read_copy::{read_copy, read_log};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::{CallInterrupted, Error, Result};
+use crate::error::{CallInterrupted, Result};
 use crate::file::StagingDir;
 use crate::format::wal::{RaftLog, WalMetadata};
 use crate::host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
@@ -494,17 +494,8 @@ async fn read_host(
             if let DataOwner::Unknown(why) = &host.view.data { why.as_str() } else { "its process state is unknown" };
         return (MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default());
     };
-    let read_disk = async {
-        let mut retries = 0..DISK_RETRIES;
-        let files = loop {
-            match driver.copy_disk(ctx, CopiedPart::All(limit), directory).await {
-                Err(error) if error.code() == codes::DISK_CHANGED && retries.next().is_some() => {}
-                files => break files?,
-            }
-        };
-        Ok::<_, Error>((read_copy(ctx, &files).await?, files))
-    };
-    let (process, disk) = join(read_process(ctx, &driver, host, &known.peer_urls), read_disk).await;
+    let (process, disk) =
+        join(read_process(ctx, &driver, host, &known.peer_urls), read_disk(ctx, &driver, limit, directory)).await;
     (known.process, known.peer_port) = process;
     if matches!(known.process, ProcessFact::Stopped | ProcessFact::Restarting) {
         known.exit = driver.read_exit_cause(ctx).await;
@@ -524,6 +515,26 @@ async fn read_host(
         Ok((copy, files)) => (MemberEvidence { disk: Ok(copy), ..known }, files),
         Err(error) => (MemberEvidence { disk: Err(error.to_single_line()), ..known }, DiskCopy::default()),
     }
+}
+
+/// Copies at most `limit` bytes of a member's files into a directory, and reads them.
+///
+/// # Errors
+/// The files cannot be read, are too large, or keep changing.
+pub(crate) async fn read_disk(
+    ctx: &CallContext<'_>,
+    driver: &MemberDriver,
+    limit: u64,
+    directory: &Path,
+) -> Result<(Option<DataCopy>, DiskCopy)> {
+    let mut retries = 0..DISK_RETRIES;
+    let files = loop {
+        match driver.copy_disk(ctx, CopiedPart::All(limit), directory).await {
+            Err(error) if error.code() == codes::DISK_CHANGED && retries.next().is_some() => {}
+            files => break files?,
+        }
+    };
+    Ok((read_copy(ctx, &files).await?, files))
 }
 
 /// Tells a frozen process from one that waits. Both accept connections at their client ports, and do not respond there.

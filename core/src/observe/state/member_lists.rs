@@ -98,7 +98,7 @@ impl ClusterEvidence {
     }
 
     /// Returns true if the disks are not those of one Raft group: they allow two quorums, or show that there were two.
-    pub(super) fn has_two_sides(&self) -> bool {
+    fn has_two_sides(&self) -> bool {
         let own = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
         let copies: Vec<_> = own.filter_map(MemberEvidence::copy).filter(|copy| !copy.holds_nothing()).collect();
         let is_apart = |a: &DataCopy, b: &DataCopy| {
@@ -108,10 +108,29 @@ impl ClusterEvidence {
             || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
     }
 
-    /// Lets all writes count as committed if there are two sides. No leader of the one has decided about the last entries of the other.
+    /// Returns true if another member with the same member list has the log of a later leader, which has every write that this one has
+    /// acknowledged.
+    fn has_later_leader(&self, member: &MemberEvidence) -> bool {
+        let read_voters = |it: &MemberEvidence, copy: &DataCopy| match it.is_serving {
+            true => list_voters(self.view.members.iter().map(|view| &view.member)),
+            false => list_voters(&list_members_of(copy)),
+        };
+        let Some(own) = member.copy() else { return false };
+        let others = self.members.iter().filter(|it| it.owner != member.owner);
+        let mut copies = others.filter_map(|it| Some((it, it.copy().filter(|copy| copy.database.is_ok())?)));
+        copies.any(|(it, copy)| {
+            it.find_other_cluster(self.view.cluster_id).is_none()
+                && copy.position().0 > own.position().0
+                && read_voters(it, copy) == read_voters(member, own)
+        })
+    }
+
+    /// Lets the last writes of each side count as committed, if there are two. No leader of the one has decided about those of the other.
     pub(super) fn commit_writes_of_two_sides(&mut self) {
         let has_two_sides = self.has_two_sides();
-        for member in self.members.iter_mut().filter(|member| has_two_sides && !member.is_serving) {
+        let is_open = |it: &MemberEvidence| has_two_sides && !it.is_serving && !self.has_later_leader(it);
+        let are_open: Vec<_> = self.members.iter().map(is_open).collect();
+        for (member, _) in self.members.iter_mut().zip(are_open).filter(|(_, is_open)| *is_open) {
             if let Ok(Some(copy)) = &mut member.disk {
                 let last_write = copy.log.list_writes().next();
                 copy.log.commit = copy.log.commit.max(last_write.unwrap_or(0));

@@ -21,7 +21,9 @@ use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::{advise_on_member, warn_of_former_members};
+use crate::change::recovery::{
+    advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters,
+};
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
 use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
@@ -31,6 +33,7 @@ use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::hosts::find_driver;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
+use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
@@ -271,7 +274,10 @@ impl RecoveryRun {
         if let Some(name) = self.args.source.as_ref().filter(|_| !is_resumed)
             && (find("source", name)?.copy().is_none() || self.args.lost.contains(name))
         {
-            let help = "`cluster recover --dry-run` shows which members have data";
+            let help = match find("source", name)?.disk {
+                Err(_) if find("source", name)?.process == ProcessFact::Running => suggest_for_unread_disk(name),
+                _ => "`cluster recover --dry-run` shows which members have data".to_owned(),
+            };
             return Err(BadArgument::invalid("source", format!("names {name}, whose data cannot be read"), help).into());
         }
         let holds_data = evidence.members.iter().any(|member| member.copy().is_some_and(|copy| !copy.holds_nothing()));
@@ -490,7 +496,9 @@ impl RecoveryRun {
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
         let lost = warn_of_lost(&request.lost).filter(|line| !self.advice.contains(line));
-        let lines = [first].into_iter().chain(states).chain(problems).chain(self.advice.drain(..)).chain(lost);
+        let others = warn_of_other_clusters(diagnosis, request);
+        let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
+        let lines = lines.into_iter().chain(lost);
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }
 }
@@ -505,7 +513,10 @@ async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i6
 fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
     let shown =
         diagnosis.members.iter().filter(|it| it.view.is_some() && !it.reason.is_empty() && !except.contains(&it.at));
-    shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason)).collect()
+    let states = shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason));
+    // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
+    let best = diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none());
+    states.chain(best.map(|best| format!("the best copy of the data is on {}", best.name))).collect()
 }
 
 fn format_steps(steps: &[String]) -> String {

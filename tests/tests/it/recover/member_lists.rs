@@ -1,5 +1,6 @@
 //! Disks whose member lists allow two quorums, or do not fit their hosts.
 
+use std::io::Write;
 use std::process::{Command, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
@@ -94,14 +95,16 @@ fn last_write_of_the_grown_cluster_is_not_left_behind() {
     assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
 }
 
-/// Stops infra1, writes a key to the others and kills them, and starts infra1 once with `--force-new-cluster`.
-fn force_beside_later_write(key: &str) -> TestCluster {
+/// Stops infra1, writes a key to the others if one is given, kills them, and starts infra1 once with `--force-new-cluster`.
+fn force_beside_later_write(key: Option<&str>) -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
-    cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
+    if let Some(key) = key {
+        cluster.run_etcdctl_on("infra2", &["put", key, "v"]);
+    }
     cluster.kill(&NAMES[1..]);
     let mut etcd = Command::new(cluster.tools.program("etcd"));
     etcd.args(arguments.split_terminator('\0').skip(1)).arg("--force-new-cluster").stderr(Stdio::null());
@@ -115,7 +118,7 @@ fn force_beside_later_write(key: &str) -> TestCluster {
 
 #[rstest]
 fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_serving: bool) {
-    let cluster = force_beside_later_write("/key/2");
+    let cluster = force_beside_later_write(Some("/key/2"));
     if is_serving {
         cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
         assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
@@ -134,7 +137,7 @@ fn source_chooses_between_two_lists(
     #[case] key: &str,
     #[case] killed: &[&str],
 ) {
-    let cluster = force_beside_later_write("/key/old");
+    let cluster = force_beside_later_write(Some("/key/old"));
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     add_voters(&cluster, &["infra4", "infra5"]);
     cluster.run_etcdctl_on("infra4", &["put", "/key/new", "v"]);
@@ -149,10 +152,48 @@ fn source_chooses_between_two_lists(
     check_voters_have(&cluster, members, &["/key/1", key]);
 }
 
+/// Lets the leader log a write that nobody acknowledges, and kills it. Its peers then put `/key/2`. Returns their names.
+fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'static str> {
+    let leader = cluster.wait_for_leader();
+    let peers: Vec<_> = names.into_iter().filter(|name| *name != leader).collect();
+    // The client is started first, because a leader without peers resigns after a second.
+    let mut etcdctl = cluster.etcdctl_for_profile(&cluster.profile_of_members(&[&leader]));
+    let mut client = etcdctl.arg("txn").stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    cluster.run_etcdctl_on(&leader, &["put", "/key/1", "v"]);
+    cluster.kill(&peers);
+    client.stdin.take().unwrap().write_all(b"\nput /key/unacknowledged v\n\n\n").unwrap();
+    wait_until("the leader has resigned", || match cluster.observe().map(|view| view.find_leader().is_none()) {
+        Ok(true) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    client.kill().and_then(|()| client.wait()).unwrap();
+    cluster.kill(&[&leader]);
+    for name in &peers {
+        cluster.call("sandbox break", json!({ "member": name, "how": "restarted" })).unwrap();
+    }
+    cluster.run_etcdctl_on(peers[0], &["put", "/key/2", "v"]);
+    peers
+}
+
+/// The disks of infra2 and infra3 show that there were two sides, but the deposed leader is on that of its peers.
+#[test]
+fn write_that_its_own_side_has_dropped_is_no_reason_to_refuse() {
+    let (cluster, names) = (force_beside_later_write(None), ["infra1", "infra4", "infra5"]);
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    add_voters(&cluster, &names[1..]);
+    let peers = depose_leader(&cluster, names);
+    assert_eq!(cluster.call("cluster recover", json!({ "dry_run": true })).unwrap()["refusals"], json!([]));
+    cluster.kill(&peers);
+    let dry = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(peers.iter().any(|name| dry["summary"].to_string().contains(&format!("is on {name}"))), "{dry:#}");
+    cluster.call("cluster recover", json!({})).unwrap();
+    check_voters_have(&cluster, names, &["/key/1", "/key/2"]);
+}
+
 /// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.
 #[test]
 fn rebuild_from_a_former_member_is_not_undone() {
-    let cluster = force_beside_later_write("/key/2");
+    let cluster = force_beside_later_write(Some("/key/2"));
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);

@@ -5,3 +5,4 @@ mod faults;
 mod matrix;
 mod member_lists;
 mod oracle;
+mod own_clusters;

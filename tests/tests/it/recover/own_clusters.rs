@@ -1,0 +1,78 @@
+//! Members that have bootstrapped a cluster of their own, and clients that write to them.
+
+use std::process::{Command, Stdio};
+
+use etcdsh_core::event::OperationEvent;
+use etcdsh_tests::{TestCluster, json_to_record};
+use serde_json::json;
+
+fn start_with_own_cluster() -> TestCluster {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.call("sandbox break", json!({ "member": "infra3", "how": "own-cluster" })).unwrap();
+    cluster
+}
+
+#[test]
+fn write_between_the_diagnosis_and_the_stop_is_not_archived() {
+    let cluster = start_with_own_cluster();
+    let write = |event: &OperationEvent| {
+        if matches!(event, OperationEvent::Intent { step, .. } if step == "fence_members") {
+            cluster.run_etcdctl_on("infra3", &["put", "/late", "v"]);
+        }
+    };
+    let args = json_to_record(json!({}));
+    let error = cluster.caller.call_for_value_with_events(&cluster.profile(), "cluster recover", args, &write);
+    assert_eq!(error.unwrap_err().code(), "histories_differ");
+    cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/late"]), "/late\nv\n");
+}
+
+#[test]
+fn no_choice_is_offered_while_a_disk_keeps_changing() {
+    let cluster = start_with_own_cluster();
+    cluster.run_etcdctl_on("infra3", &["put", "/own", "v"]);
+    // etcd's own writes would leave some reads undisturbed.
+    let stat = format!(
+        "#!/bin/sh\ntouch -c {}/member/snap/db\nPATH=/usr/bin:/bin exec stat \"$@\"\n",
+        cluster.member("infra3").data_dir().display()
+    );
+    cluster.write_file("bin/stat", &stat);
+    assert!(
+        Command::new("chmod")
+            .arg("+x")
+            .arg(cluster.bin().join("stat"))
+            .stdin(Stdio::null())
+            .status()
+            .unwrap()
+            .success()
+    );
+    for args in [json!({}), json!({ "source": "infra3" })] {
+        let error = cluster.call("cluster recover", args).unwrap_err();
+        let help = error.help().unwrap();
+        assert!(
+            help.contains("stop its clients") && !help.contains("--source") && !help.contains("aside"),
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn other_cluster_on_a_former_host_is_offered_as_the_source() {
+    let cluster = start_with_own_cluster();
+    cluster.run_etcdctl_on("infra3", &["put", "/own", "v"]);
+    let peers = cluster.profile_of_members(&["infra1", "infra2"]);
+    let members = cluster.run_etcdctl_on("infra1", &["member", "list"]);
+    let id = members.lines().find(|line| line.contains("infra3")).unwrap().split(',').next().unwrap();
+    let remove = || etcdsh_tests::run_command(cluster.etcdctl_for_profile(&peers).args(["member", "remove", id]), "");
+    etcdsh_tests::wait_until("infra3 is removed", remove);
+    for is_running in [true, false] {
+        let report = cluster.call("cluster recover", json!({})).unwrap();
+        assert!(report["summary"].to_string().contains("cluster recover --source infra3"), "{is_running}: {report:#}");
+        if is_running {
+            cluster.kill(&["infra3"]);
+        }
+    }
+    cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/own"]), "/own\nv\n");
+}
