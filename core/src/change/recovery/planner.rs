@@ -153,7 +153,9 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(plan) = planner.plan_stop_for_other_side() {
         return plan;
     }
-    if let Some(conflict) = &diagnosis.conflict {
+    let joins = |name: &str| request.joining.iter().any(|it| it.name == name);
+    let of_joining = diagnosis.find_other_cluster(joins).filter(|_| request.source.is_none());
+    if let Some(conflict) = diagnosis.conflict.as_ref().or(of_joining.as_ref()) {
         return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));
     }
     if let Some(backup) =
@@ -277,8 +279,10 @@ impl<'d> Planner<'d> {
             return RecoveryPlan::refused(refusal);
         }
         // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
-        let stopped = self.select(|it| it.has_host && (it.view.is_some() || it.state == MemberState::Removed));
         let is_joining = |name: &String| self.request.joining.iter().any(|it| it.name == *name && it.is_voter);
+        let stopped = self.select(|it| {
+            it.has_host && (it.view.is_some() || it.state == MemberState::Removed || is_joining(&it.name))
+        });
         let members = self.select(|it| it.is_voter() || it.has_host && is_joining(&it.name));
         let mut plan = RecoveryPlan::default();
         let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());

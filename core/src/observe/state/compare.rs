@@ -7,12 +7,14 @@ use std::time::Instant;
 use super::data_copy::DatabaseFacts;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::gather::EvidenceDepth;
+use super::read_copy::has_unlogged_put;
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::file_source::read_file;
 use crate::format::hashkv::compute_hashkv;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
 use crate::format::mvcc::for_each_row;
+use crate::host::DiskCopy;
 use crate::id::Revision;
 use crate::observe::hash::keys::{KeyFallback, compare_data, compare_file_keys, has_cached_hash};
 use crate::observe::hash::{DataConsistency, HASH_TIMEOUT, HashRow, compare_members};
@@ -212,6 +214,31 @@ pub(super) async fn mark_other_histories(
             && let Ok(database) = &copy.database
         {
             copy.is_other_history = has_other_keys(ctx, (file, database.revision), &serving).await == Some(true);
+        }
+    }
+}
+
+/// Drops the end of each log that a later leader has replaced, where only a database shows that. Those of etcd 3.4 have no term, so the
+/// writes of a deposed leader would pass for theirs.
+pub(super) async fn drop_replaced_entries(ctx: &CallContext<'_>, evidence: &mut ClusterEvidence, files: &[DiskCopy]) {
+    let pairs = (0..files.len()).flat_map(|log| (0..files.len()).map(move |database| (log, database)));
+    for (log, database) in pairs.filter(|(log, database)| log != database) {
+        let read = |at: usize| {
+            let member =
+                evidence.members.get(at).filter(|it| it.find_other_cluster(evidence.view.cluster_id).is_none())?;
+            Some((member.copy()?, files.get(at)?))
+        };
+        let Some(((own, own_files), (other, other_files))) = read(log).zip(read(database)) else { continue };
+        let committed = own.committed();
+        if let (Some(lone), Ok(base), None) = (other.find_lone_database(), &own.database, own.find_lone_database())
+            && lone.term.is_none()
+            && (committed + 1..=own.log.last_index()).contains(&lone.applied)
+            && evidence.is_same(log, database) != Some(false)
+            && let Some((path, wal)) = other_files.database.as_deref().zip(own_files.wal.as_deref())
+            && has_unlogged_put(ctx, path, (wal, base)).await.unwrap_or(false)
+            && let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = evidence.members.get_mut(log)
+        {
+            copy.log.truncate(committed);
         }
     }
 }

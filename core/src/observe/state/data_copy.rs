@@ -68,7 +68,7 @@ impl DataCopy {
     }
 
     /// Returns the last index that is known to be committed.
-    fn committed(&self) -> u64 {
+    pub(super) fn committed(&self) -> u64 {
         let applied = self.database.as_ref().map_or(0, |database| database.applied);
         applied.max(self.log.commit).min(self.position().1)
     }

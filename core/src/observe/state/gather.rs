@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 
-use super::compare::{compare_all, mark_other_histories};
+use super::compare::{compare_all, drop_replaced_entries, mark_other_histories};
 use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use super::member_lists::{choose_member_list, list_members_of};
@@ -373,6 +373,7 @@ async fn read_evidence(
         join_all(serving.map(async |(at, member)| add_serving_log(ctx, member, &directory(at)).await)).await;
     }
     evidence.commit_writes_of_two_sides();
+    drop_replaced_entries(ctx, &mut evidence, &files).await;
     evidence.mark_restored_histories();
     ctx.check_cancelled()?;
     Ok(GatheredEvidence { evidence, cluster: Arc::clone(ctx.require_cluster()?), files, _staging: staging })

@@ -108,27 +108,26 @@ impl ClusterEvidence {
             || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
     }
 
-    /// Returns true if another member with the same member list has the log of a later leader, which has every write that this one has
-    /// acknowledged.
-    fn has_later_leader(&self, member: &MemberEvidence) -> bool {
-        let read_voters = |it: &MemberEvidence, copy: &DataCopy| match it.is_serving {
-            true => list_voters(self.view.members.iter().map(|view| &view.member)),
-            false => list_voters(&list_members_of(copy)),
-        };
-        let Some(own) = member.copy() else { return false };
-        let others = self.members.iter().filter(|it| it.owner != member.owner);
-        let mut copies = others.filter_map(|it| Some((it, it.copy().filter(|copy| copy.database.is_ok())?)));
-        copies.any(|(it, copy)| {
-            it.find_other_cluster(self.view.cluster_id).is_none()
-                && copy.position().0 > own.position().0
-                && read_voters(it, copy) == read_voters(member, own)
+    /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have acknowledged.
+    fn has_later_leader(&self, own: &DataCopy) -> bool {
+        let members = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
+        members.filter_map(MemberEvidence::copy).any(|copy| {
+            copy.position().0 > own.position().0
+                && copy.position().1 >= own.committed()
+                && !copy.contradicts(own)
+                && !is_forced_apart(&copy.log, &own.log)
+                // A database alone shows neither of the two.
+                && copy.database.is_ok()
+                && copy.find_lone_database().is_none()
         })
     }
 
     /// Lets the last writes of each side count as committed, if there are two. No leader of the one has decided about those of the other.
     pub(super) fn commit_writes_of_two_sides(&mut self) {
         let has_two_sides = self.has_two_sides();
-        let is_open = |it: &MemberEvidence| has_two_sides && !it.is_serving && !self.has_later_leader(it);
+        let is_open = |it: &MemberEvidence| {
+            has_two_sides && !it.is_serving && it.copy().is_some_and(|copy| !self.has_later_leader(copy))
+        };
         let are_open: Vec<_> = self.members.iter().map(is_open).collect();
         for (member, _) in self.members.iter_mut().zip(are_open).filter(|(_, is_open)| *is_open) {
             if let Ok(Some(copy)) = &mut member.disk {

@@ -1,7 +1,7 @@
 //! Reads the database and the WAL of a member, and checks that they belong together.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 
 use super::data_copy::{DataCopy, DatabaseFacts};
@@ -17,7 +17,7 @@ use crate::host::DiskCopy;
 use crate::id::MemberId;
 use crate::version::Version;
 
-/// The number of last writes of a WAL that are searched in a database. Any of them may have failed.
+/// The number of last writes of a WAL that are searched in a database, or the reverse. Any of the former may have failed.
 const COMPARED_WRITES: usize = 100;
 
 pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
@@ -131,4 +131,30 @@ async fn count_puts_in_database(
         Ok((found, puts.len() - found))
     };
     read_file(ctx, "file", path, count).await
+}
+
+/// Returns true if one of the last puts of a database is neither in `base`, nor in the WAL that continues `base`.
+pub(super) async fn has_unlogged_put(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    (wal, base): (&Path, &DatabaseFacts),
+) -> Result<bool> {
+    let (wal, applied, revision) = (wal.to_owned(), base.applied, base.revision.0);
+    let search = move |image: &BoltFile| {
+        let (requests, mut last) = (read_store_requests(&wal, applied)?, VecDeque::new());
+        for_each_row(image, None, |_, row, pair| {
+            if row.rev.main > revision && !row.is_tombstone {
+                last.truncate(COMPARED_WRITES - 1);
+                last.push_front((pair.key.to_vec(), pair.value.to_vec()));
+            }
+            true
+        })?;
+        // A put can be anywhere in a transaction, and can keep the key's value.
+        let has = |request: &[u8], part: &[u8]| part.is_empty() || request.windows(part.len()).any(|it| it == part);
+        let has_put = |request: &[u8], key: &[u8], value: &[u8]| {
+            has(request, key) && (has(request, value) || list_puts(request).any(|put| put == (key, &[])))
+        };
+        Ok(last.iter().any(|(key, value)| !requests.iter().any(|request| has_put(request, key, value))))
+    };
+    read_file(ctx, "file", path, search).await
 }

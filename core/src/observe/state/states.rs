@@ -301,7 +301,7 @@ impl<'e> ClusterDiagnosis<'e> {
         diagnosis.find_diverged();
         diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
         if source.is_none() {
-            diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_other_cluster());
+            diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_other_cluster(|_| false));
         }
         // A member that cannot start could not start with new data either.
         for member in diagnosis.members.iter_mut().filter(|member| member.state.needs_new_data()) {
@@ -415,12 +415,12 @@ impl<'e> ClusterDiagnosis<'e> {
         (!members.is_empty()).then(|| self.build_conflict(RefusalCode::DataDiffers, problem, members))
     }
 
-    /// Finds a member with the data of another cluster, unless that is known to hold nothing.
-    fn find_other_cluster(&self) -> Option<DataConflict> {
+    /// Finds a member with the data of another cluster, unless that is known to hold nothing. A host that `joins` counts as a member.
+    pub(crate) fn find_other_cluster(&self, joins: impl Fn(&str) -> bool) -> Option<DataConflict> {
         let holds_data = |it: &&DiagnosedMember<'_>| {
             it.state == MemberState::OtherCluster
                 && it.has_host
-                && (it.view.is_some() || it.is_superseded && it.process == ProcessFact::Running)
+                && (it.view.is_some() || joins(&it.name) || it.is_superseded && it.process == ProcessFact::Running)
                 && !it.copy().is_some_and(DataCopy::holds_nothing)
         };
         let others: Vec<_> = self.members.iter().filter(holds_data).map(|member| member.at).collect();
@@ -434,7 +434,7 @@ impl<'e> ClusterDiagnosis<'e> {
         let members = self.members.clone();
         let valid = members.iter().filter_map(|member| Some((member, member.valid_copy()?)));
         let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| {
-            (!member.has_own_quorum, copy.position(), member.state.can_run())
+            (!member.has_own_quorum, copy.position(), member.state.can_run(), member.is_voter())
         };
         let serving = valid.clone().filter(|(member, _)| member.is_serving).max_by_key(rank);
         let covers_all =

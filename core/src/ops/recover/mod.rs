@@ -514,8 +514,10 @@ fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<St
     let shown =
         diagnosis.members.iter().filter(|it| it.view.is_some() && !it.reason.is_empty() && !except.contains(&it.at));
     let states = shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason));
+    let is_all_read = diagnosis.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
     // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
-    let best = diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none());
+    let best =
+        diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none() && is_all_read);
     states.chain(best.map(|best| format!("the best copy of the data is on {}", best.name))).collect()
 }
 

@@ -152,21 +152,26 @@ fn source_chooses_between_two_lists(
     check_voters_have(&cluster, members, &["/key/1", key]);
 }
 
-/// Lets the leader log a write that nobody acknowledges, and kills it. Its peers then put `/key/2`. Returns their names.
+/// Lets the leader log writes that nobody acknowledges, and kills it. Its peers then put `/key/2`. Returns their names.
 fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'static str> {
     let leader = cluster.wait_for_leader();
     let peers: Vec<_> = names.into_iter().filter(|name| *name != leader).collect();
-    // The client is started first, because a leader without peers resigns after a second.
+    // The clients are started first, because a leader without peers resigns after a second.
     let mut etcdctl = cluster.etcdctl_for_profile(&cluster.profile_of_members(&[&leader]));
-    let mut client = etcdctl.arg("txn").stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    etcdctl.arg("txn").stdin(Stdio::piped()).stderr(Stdio::null());
+    let mut clients = [(); 5].map(|()| etcdctl.spawn().unwrap());
     cluster.run_etcdctl_on(&leader, &["put", "/key/1", "v"]);
     cluster.kill(&peers);
-    client.stdin.take().unwrap().write_all(b"\nput /key/unacknowledged v\n\n\n").unwrap();
+    for client in &mut clients {
+        client.stdin.take().unwrap().write_all(b"\nput /key/unacknowledged v\n\n\n").unwrap();
+    }
     wait_until("the leader has resigned", || match cluster.observe().map(|view| view.find_leader().is_none()) {
         Ok(true) => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    client.kill().and_then(|()| client.wait()).unwrap();
+    for client in &mut clients {
+        client.kill().and_then(|()| client.wait()).unwrap();
+    }
     cluster.kill(&[&leader]);
     for name in &peers {
         cluster.call("sandbox break", json!({ "member": name, "how": "restarted" })).unwrap();
@@ -188,6 +193,27 @@ fn write_that_its_own_side_has_dropped_is_no_reason_to_refuse() {
     assert!(peers.iter().any(|name| dry["summary"].to_string().contains(&format!("is on {name}"))), "{dry:#}");
     cluster.call("cluster recover", json!({})).unwrap();
     check_voters_have(&cluster, names, &["/key/1", "/key/2"]);
+}
+
+#[test]
+fn deposed_leader_that_was_removed_is_no_reason_to_refuse() {
+    let (cluster, names) = (force_beside_later_write(None), ["infra1", "infra4", "infra5"]);
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    add_voters(&cluster, &names[1..]);
+    let peers = depose_leader(&cluster, names);
+    cluster.call("member remove", json!({ "member": names.iter().find(|name| !peers.contains(name)) })).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["plan"], json!([]));
+}
+
+#[rstest]
+fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(#[values("3.4", "3.6")] version: &str) {
+    let Some(cluster) = TestCluster::start_three(version) else { return };
+    for name in depose_leader(&cluster, NAMES) {
+        cluster.call("sandbox stop", json!({ "member": name })).unwrap();
+        std::fs::remove_dir_all(cluster.member(name).data_dir().join("member/wal")).unwrap();
+    }
+    cluster.call("cluster recover", json!({})).unwrap();
+    check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
 /// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_tests::{TestCluster, json_to_record};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, json_to_record};
 use serde_json::json;
 
 fn start_with_own_cluster() -> TestCluster {
@@ -26,6 +26,22 @@ fn write_between_the_diagnosis_and_the_stop_is_not_archived() {
     assert_eq!(error.unwrap_err().code(), "histories_differ");
     cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/late"]), "/late\nv\n");
+}
+
+#[test]
+fn write_after_an_interruption_is_not_archived() {
+    let cluster = start_with_own_cluster();
+    let dry = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    let at = get_column(&dry["plan"], "step").iter().position(|step| *step == "set_data_aside").map(|at| at + 1);
+    assert_eq!(
+        cluster.run_until_crash("sandbox", &["intent"], at, "cluster recover", &json!({})),
+        CrashOutcome::Crashed
+    );
+    cluster.call("sandbox restart", json!({ "member": "infra3" })).unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/late", "v"]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
+    let report = cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/key"]), "/key\nv\n", "{report:#}");
 }
 
 #[test]

@@ -77,6 +77,13 @@ impl RaftLog {
         Ok(log)
     }
 
+    /// Forgets the entries after an index.
+    pub fn truncate(&mut self, last: u64) {
+        self.entries.truncate(usize::try_from(last.saturating_sub(self.start)).unwrap_or(usize::MAX));
+        self.changes.retain(|(index, _)| *index <= last);
+        self.last_term = self.entries.last().map_or(self.last_term, |entry| entry.term);
+    }
+
     fn add_entry(&mut self, entry: &WalEntry<'_>, snapshot: u64) {
         let before = entry.index.saturating_sub(1);
         if !self.entries.is_empty() && before > self.last_index().max(snapshot) {
