@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::{HostProcessState, MemberDriver, SHOWN_LOG_LINES};
+use super::{HostProcessState, MemberDriver};
 use crate::context::CallContext;
 use crate::error::Result;
-use crate::sandbox::end_of_log;
+use crate::sandbox::find_exit_message;
 use crate::units::escape_text;
 
 /// The most characters of a log line that are quoted.
@@ -63,10 +63,6 @@ const EXIT_MESSAGES: [(&str, ExitCause); 17] = [
 ];
 
 fn find_exit_cause(line: &str) -> Option<ExitCause> {
-    // A running member logs rejected connections all the time.
-    if line.contains("rejected connection") || line.contains("prober") {
-        return None;
-    }
     let lost =
         line.split_once("is out of range [lastIndex(").and_then(|(_, rest)| rest.split_once(')')?.0.parse().ok());
     let lacks_file =
@@ -86,7 +82,7 @@ impl MemberDriver {
 
     /// Reads why the last process of the member has exited, with the words of its log.
     pub(crate) async fn read_exit_cause(&self, ctx: &CallContext<'_>) -> Option<(ExitCause, String)> {
-        let last = end_of_log(&self.read_log(ctx).await.ok()?, SHOWN_LOG_LINES).pop()?;
+        let last = find_exit_message(&self.read_log(ctx).await.ok()?)?;
         let quote: String = last.chars().take(MAX_QUOTE).collect();
         Some((find_exit_cause(&last)?, escape_text(&quote.replace('`', "'")).to_string()))
     }
@@ -113,16 +109,24 @@ mod tests {
     use rstest::rstest;
 
     #[rstest]
-    #[case(
-        "tocommit(155) is out of range [lastIndex(31)]. Was the raft log corrupted?",
-        Some(ExitCause::LostEntries(31))
-    )]
+    #[case("panic: tocommit(155) is out of range [lastIndex(31)]. Was it lost?", Some(ExitCause::LostEntries(31)))]
     #[case("flag provided but not defined: -enable-v2", Some(ExitCause::Settings))]
-    #[case("discovery failed: open /etc/etcd/peer.crt: no such file or directory", Some(ExitCause::Settings))]
-    #[case("failed to create WAL: no space left on device", Some(ExitCause::DiskFull))]
+    #[case("12:00 E | etcdmain: error verifying flags, a. See 'etcd --help'.", Some(ExitCause::Settings))]
+    #[case("12:00 C | etcdmain: open /etc/etcd/peer.crt: no such file or directory", Some(ExitCause::Settings))]
+    #[case(r#"{"level":"fatal","msg":"a","error":"no space left on device"}"#, Some(ExitCause::DiskFull))]
     #[case("rejected connection on peer endpoint: remote error: tls: bad certificate", None)]
     #[case("closed etcd server", None)]
-    fn cause_is_read_from_the_last_line(#[case] line: &str, #[case] cause: Option<ExitCause>) {
-        assert_eq!(find_exit_cause(line), cause);
+    fn cause_is_read_from_the_fatal_line(#[case] line: &str, #[case] cause: Option<ExitCause>) {
+        assert_eq!(find_exit_message(&[line.to_owned()]).and_then(|message| find_exit_cause(&message)), cause);
+    }
+
+    #[test]
+    fn warning_of_a_killed_process_is_no_cause() {
+        for (text, _) in EXIT_MESSAGES.iter().filter(|(text, _)| !text.contains("flags")) {
+            let json = format!(r#"{{"level":"warn","msg":"failed to apply request","error":"{text}"}}"#);
+            for line in [json, format!("12:00 W | etcdserver: {text}"), format!("WARNING: grpc: {text}")] {
+                assert_eq!(find_exit_message(&[line]), None);
+            }
+        }
     }
 }

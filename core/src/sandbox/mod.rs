@@ -36,7 +36,7 @@ use state::{SandboxLock, SandboxState, delete_path, make_dir, rename_path};
 
 pub use breakage::Breakage;
 pub use error::SandboxError;
-pub(crate) use process::{find_etcd_path, find_last_error, last_messages as end_of_log};
+pub(crate) use process::{find_etcd_path, find_exit_message, find_last_error, last_messages as end_of_log};
 pub use session::{MemberHandle, MemberRow, ProcessState};
 
 const DEFAULT_NAME: &str = "sandbox";

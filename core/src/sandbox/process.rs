@@ -290,6 +290,13 @@ pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
     fatal.or_else(|| lines.iter().rfind(is_error).filter(|_| !is_stopped)).map(|line| log_message(line))
 }
 
+/// Returns the message with which etcd has ended itself. The last line of a killed process can be any warning.
+pub(crate) fn find_exit_message(lines: &[String]) -> Option<String> {
+    let lines = select_last_process(lines);
+    let about_flags = || lines.last().filter(|line| FLAG_ERRORS.iter().any(|mark| line.contains(mark)));
+    find_fatal_line(lines).and_then(|at| lines.get(at)).or_else(about_flags).map(|line| log_message(line))
+}
+
 /// Skips the lines of earlier processes, which do not tell why this one exited.
 fn select_last_process(lines: &[String]) -> &[String] {
     let start = lines.iter().rposition(|line| START_MESSAGES.iter().any(|mark| line.contains(mark)));

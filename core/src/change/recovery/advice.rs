@@ -166,9 +166,7 @@ pub(super) fn refuse_unknown(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
             quote_argument(&member.name)
         ),
-        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unusable_disk(diagnosis, member)) => {
-            remedy
-        }
+        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member)) => remedy,
         None => format!(
             "make the hosts readable, and run the command again. If they are gone for good, run {}; those members must then never \
              start on their old data",
@@ -178,8 +176,8 @@ pub(super) fn refuse_unknown(
     refusal(RefusalCode::MemberUnknown, message, remedy)
 }
 
-/// Says what to do if the host of a member responds, but its disk decides nothing.
-fn suggest_for_unusable_disk(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> Option<String> {
+/// Says what to do if the host of a member responds, but its disk or its port decides nothing.
+fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> Option<String> {
     let (name, owner) = (&member.name, member.owner.and_then(|owner| diagnosis.evidence.view.get(owner.member)));
     if owner.zip(member.view.as_ref()).is_some_and(|(owner, own)| owner.member.id != own.member.id) {
         return Some(format!(
@@ -187,6 +185,10 @@ fn suggest_for_unusable_disk(diagnosis: &ClusterDiagnosis<'_>, member: &Diagnose
              member. Such a process votes in place of that member, so the cluster may lose its quorum meanwhile. Move a copied data \
              directory aside, and a swapped one back, and then run `cluster recover`"
         ));
+    }
+    if let Some(failure) = member.find_tls_failure() {
+        let repair = failure.help.as_deref().unwrap_or("check its certificate and the TLS settings of the profile");
+        return Some(format!("{repair}. Then run `cluster recover`"));
     }
     (member.process == ProcessFact::Running && member.disk.is_err()).then(|| suggest_for_unread_disk(name))
 }
@@ -433,7 +435,7 @@ pub(crate) fn advise_on_member(
         _ if needs_steps_by_hand(member) => {
             format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))
         }
-        MemberState::Unknown if let Some(remedy) = suggest_for_unusable_disk(diagnosis, member) => remedy,
+        MemberState::Unknown if let Some(remedy) = suggest_for_unknown(diagnosis, member) => remedy,
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
             format_lost(diagnosis, request, &[member])

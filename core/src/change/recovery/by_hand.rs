@@ -47,7 +47,10 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
 
 /// Returns true if a member has no host driver, and may need new data.
 pub(crate) fn needs_steps_by_hand(member: &DiagnosedMember<'_>) -> bool {
-    member.view.is_some() && !member.has_host && (member.state == MemberState::Unknown || member.state.needs_new_data())
+    member.find_tls_failure().is_none()
+        && member.view.is_some()
+        && !member.has_host
+        && (member.state == MemberState::Unknown || member.state.needs_new_data())
 }
 
 /// Lists the steps that repair such members beside a quorum. All leave before the first one joins: etcd adds no member while a voter is

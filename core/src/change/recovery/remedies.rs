@@ -25,7 +25,9 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
     let (diagnosis, request) = (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest::default());
     let plan = plan_recovery(&diagnosis, &request);
     // A quick look leaves out large disks, and `cluster recover` reads them.
-    let is_unread = |member: &DiagnosedMember<'_>| member.has_host && member.state == MemberState::Unknown;
+    let is_unread = |member: &DiagnosedMember<'_>| {
+        member.has_host && member.state == MemberState::Unknown && member.find_tls_failure().is_none()
+    };
     let whole = match plan.refusals.first() {
         Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
         Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(

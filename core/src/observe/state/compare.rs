@@ -230,12 +230,12 @@ pub(super) async fn drop_replaced_entries(ctx: &CallContext<'_>, evidence: &mut 
         };
         let Some(((own, own_files), (other, other_files))) = read(log).zip(read(database)) else { continue };
         let committed = own.committed();
-        if let (Some(lone), Ok(base), None) = (other.find_lone_database(), &own.database, own.find_lone_database())
+        if let (Some(lone), None) = (other.find_lone_database(), own.find_lone_database())
             && lone.term.is_none()
             && (committed + 1..=own.log.last_index()).contains(&lone.applied)
             && evidence.is_same(log, database) != Some(false)
             && let Some((path, wal)) = other_files.database.as_deref().zip(own_files.wal.as_deref())
-            && has_unlogged_put(ctx, path, (wal, base)).await.unwrap_or(false)
+            && has_unlogged_put(ctx, path, (wal, own)).await.unwrap_or(false)
             && let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = evidence.members.get_mut(log)
         {
             copy.log.truncate(committed);

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::data_copy::DataCopy;
 use super::gather::RAISED_REVISION;
+use crate::codes;
 use crate::format::wal::WalMetadata;
 use crate::host::ExitCause;
 use crate::id::ClusterId;
-use crate::observe::view::{ClusterView, MemberView};
+use crate::observe::view::{ClusterView, MemberFailure, MemberView};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessFact {
@@ -47,7 +48,16 @@ pub(crate) struct MemberEvidence {
     pub(crate) peer_port: Option<Result<(), String>>,
 }
 
+/// Returns true if a server has accepted the connection, and TLS has failed. It may be serving other clients.
+pub(super) fn is_tls_failure(code: &str) -> bool {
+    code.starts_with("tls_") || code == codes::PLAIN_TO_TLS_PORT
+}
+
 impl MemberEvidence {
+    pub(crate) fn find_tls_failure(&self) -> Option<&MemberFailure> {
+        self.view.as_ref()?.first_failure().filter(|failure| self.may_run() && is_tls_failure(failure.code))
+    }
+
     pub(crate) fn copy(&self) -> Option<&DataCopy> {
         self.disk.as_ref().ok()?.as_ref()
     }

@@ -9,7 +9,7 @@ use futures_util::future::{join, join_all};
 
 use super::compare::{compare_all, drop_replaced_entries, mark_other_histories};
 use super::data_copy::{DataCopy, DatabaseFacts};
-use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use super::member_lists::{choose_member_list, list_members_of};
 use super::read_copy::{read_copy, read_log};
 use crate::codes;
@@ -228,8 +228,11 @@ async fn gather_for(
         {
             return Err(error);
         }
-        // Only a quorum checks a password.
-        Err(error) if error.code() == codes::UNAUTHENTICATED && running * 2 > hosts.iter().filter(has_data).count() => {
+        // Only a quorum checks a password, and one may be serving behind a bad certificate.
+        Err(error)
+            if (error.code() == codes::UNAUTHENTICATED || is_tls_failure(error.code()))
+                && running * 2 > hosts.iter().filter(has_data).count() =>
+        {
             return Err(error);
         }
         Ok(view) => view,

@@ -12,7 +12,7 @@ use crate::file_source::read_file;
 use crate::format::bolt::BoltFile;
 use crate::format::check::{CorruptionSeverity, check_file};
 use crate::format::mvcc::for_each_row;
-use crate::format::wal::{RaftLog, list_puts, read_store_requests};
+use crate::format::wal::{RaftLog, list_puts, may_put, read_store_requests};
 use crate::host::DiskCopy;
 use crate::id::MemberId;
 use crate::version::Version;
@@ -133,28 +133,27 @@ async fn count_puts_in_database(
     read_file(ctx, "file", path, count).await
 }
 
-/// Returns true if one of the last puts of a database is neither in `base`, nor in the WAL that continues `base`.
+/// Returns true if one of the last puts of a database is shown to be missing in a copy, whose WAL is in `wal`.
 pub(super) async fn has_unlogged_put(
     ctx: &CallContext<'_>,
     path: &Path,
-    (wal, base): (&Path, &DatabaseFacts),
+    (wal, copy): (&Path, &DataCopy),
 ) -> Result<bool> {
-    let (wal, applied, revision) = (wal.to_owned(), base.applied, base.revision.0);
+    let (wal, base) =
+        (wal.to_owned(), copy.database.as_ref().ok().map(|it| (it.applied, it.revision.0, COMPARED_WRITES)));
+    // Without a database, only the newest put is known to be in the WAL, if that has any.
+    let (after, revision, count) = base.unwrap_or((copy.log.start, 0, 1));
     let search = move |image: &BoltFile| {
-        let (requests, mut last) = (read_store_requests(&wal, applied)?, VecDeque::new());
+        let (requests, mut last) = (read_store_requests(&wal, after)?, VecDeque::new());
         for_each_row(image, None, |_, row, pair| {
             if row.rev.main > revision && !row.is_tombstone {
-                last.truncate(COMPARED_WRITES - 1);
+                last.truncate(count - 1);
                 last.push_front((pair.key.to_vec(), pair.value.to_vec()));
             }
             true
         })?;
-        // A put can be anywhere in a transaction, and can keep the key's value.
-        let has = |request: &[u8], part: &[u8]| part.is_empty() || request.windows(part.len()).any(|it| it == part);
-        let has_put = |request: &[u8], key: &[u8], value: &[u8]| {
-            has(request, key) && (has(request, value) || list_puts(request).any(|put| put == (key, &[])))
-        };
-        Ok(last.iter().any(|(key, value)| !requests.iter().any(|request| has_put(request, key, value))))
+        let can_tell = base.is_some() || requests.iter().any(|request| list_puts(request).next().is_some());
+        Ok(can_tell && last.iter().any(|(key, value)| !requests.iter().any(|request| may_put(request, key, value))))
     };
     read_file(ctx, "file", path, search).await
 }

@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 
 use super::faults::Fault::{self, *};
 use super::faults::{BrokenCluster, MemberFault};
+use crate::diagnosis::doctor::replace_certificate;
 
 fn break_cluster(version: &str, faults: &[Fault]) -> BrokenCluster {
     BrokenCluster::start(version, 0, &faults.iter().map(|kind| (*kind).into()).collect::<Vec<_>>()).unwrap()
@@ -796,4 +797,31 @@ fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
             get_column(&rows, column).contains(&&json!(value)).then_some(()).ok_or_else(|| rows.to_string())
         });
     }
+}
+
+#[test]
+fn denied_write_before_a_crash_is_no_failed_start() {
+    let cluster = TestCluster::start("3.5", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    cluster.run_etcdctl(&["user", "add", "app:secret"]);
+    let mut etcdctl = cluster.etcdctl_for_profile(&cluster.profile());
+    let denied = etcdsh_tests::run_command(etcdctl.args(["--user", "app:secret", "put", "/key", "v"]), "");
+    assert!(denied.unwrap_err().contains("permission denied"));
+    let names = ["infra1", "infra2", "infra3"];
+    names.iter().for_each(|name| cluster.pause(name));
+    cluster.kill(&names);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
+}
+
+#[test]
+fn expired_certificates_are_named_instead_of_a_lost_quorum() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let expire = |name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1");
+    expire("infra1");
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == false && read_summary(&report).contains("renew"), "{report:#}");
+    expire("infra2");
+    let refusal = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(read_summary(&refusal).contains("expired") && list_steps(&refusal).is_empty(), "{refusal:#}");
+    expire("infra3");
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "tls_expired");
 }

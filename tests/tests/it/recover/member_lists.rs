@@ -206,9 +206,19 @@ fn deposed_leader_that_was_removed_is_no_reason_to_refuse() {
 }
 
 #[rstest]
-fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(#[values("3.4", "3.6")] version: &str) {
+#[case("3.4", false)]
+#[case("3.4", true)]
+#[case("3.6", false)]
+fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
+    #[case] version: &str,
+    #[case] is_log_alone: bool,
+) {
     let Some(cluster) = TestCluster::start_three(version) else { return };
-    for name in depose_leader(&cluster, NAMES) {
+    let peers = depose_leader(&cluster, NAMES);
+    if let Some(leader) = NAMES.iter().find(|name| is_log_alone && !peers.contains(name)) {
+        std::fs::write(cluster.member(leader).data_dir().join("member/snap/db"), [0xa5; 32 << 10]).unwrap();
+    }
+    for name in peers {
         cluster.call("sandbox stop", json!({ "member": name })).unwrap();
         std::fs::remove_dir_all(cluster.member(name).data_dir().join("member/wal")).unwrap();
     }

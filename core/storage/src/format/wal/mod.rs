@@ -23,7 +23,7 @@ pub use self::parse_file_name as parse_name;
 pub use raft_log::{LogEntry, RaftLog, read_store_requests};
 pub use record_content::{
     ConfChange, ConfChangeKind, EntryKind, HardState, RecordContent, WalEntry, WalMetadata, WalSnapshotRecord,
-    find_metadata, is_v2_user_request, list_puts, request_name,
+    find_metadata, is_v2_user_request, list_puts, may_put, request_name,
 };
 
 // The files of a WAL.

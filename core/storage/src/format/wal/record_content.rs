@@ -394,6 +394,18 @@ pub fn list_puts(data: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     list_parts(data, 4).chain(of_txn).map(move |put| (read_part(put, 1), read_part(put, 2)))
 }
 
+/// Returns whether a request puts this key and value in any branch of its transactions. A put without a value may keep the old one.
+pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
+    let (mut puts, mut txns): (Vec<_>, Vec<_>) = (list_parts(data, 4).collect(), list_parts(data, 6).collect());
+    while let Some(txn) = txns.pop() {
+        for operation in list_parts(txn, 2).chain(list_parts(txn, 3)) {
+            puts.extend(list_parts(operation, 2));
+            txns.extend(list_parts(operation, 4));
+        }
+    }
+    puts.into_iter().any(|put| list_parts(put, 1).eq([key]) && list_parts(put, 2).all(|own| own == value))
+}
+
 /// Returns whether a request can change no other keys than these.
 pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
     let has_key = |request: &[u8]| list_parts(request, 1).any(|key| keys.iter().any(|own| own.as_bytes() == key));
@@ -449,6 +461,17 @@ mod tests {
     #[case::nested_txn(b"\x32\x04\x12\x02\x22\x00", false)]
     fn request_for_one_key_is_recognized(#[case] data: &[u8], #[case] is_own: bool) {
         assert_eq!(writes_only(data, &["k"]), is_own);
+    }
+
+    #[rstest]
+    #[case::same_value(b"\x22\x06\x0a\x01k\x12\x01v", true)]
+    #[case::value_in_the_key(b"\x22\x07\x0a\x02kv\x12\x01x", false)]
+    #[case::other_value(b"\x22\x06\x0a\x01k\x12\x01x", false)]
+    #[case::kept_value(b"\x22\x05\x0a\x01k\x28\x01", true)]
+    #[case::nested_failure_branch(b"\x32\x0b\x1a\x09\x22\x07\x1a\x05\x12\x03\x0a\x01k", true)]
+    #[case::deletion(b"\x2a\x03\x0a\x01k", false)]
+    fn put_is_found_in_any_branch(#[case] data: &[u8], #[case] is_found: bool) {
+        assert_eq!(may_put(data, b"k", b"v"), is_found);
     }
 
     #[rstest]
