@@ -377,7 +377,7 @@ pub(crate) fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: 
 pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
     let (name, argument) = (&member.name, quote_argument(&member.name));
     match member.state {
-        MemberState::DiskFull => format!("free space on the disk of {name}, and run `cluster recover` again"),
+        MemberState::DiskFull => format!("free at least 128 MB on the disk of {name}, and run `cluster recover` again"),
         _ if member.copy.is_none() => format!(
             "correct the settings of {name}, or install the etcd version that it ran before, and replace its data with \
              `member replace {argument}`"

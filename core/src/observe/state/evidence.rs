@@ -50,7 +50,18 @@ pub(crate) struct MemberEvidence {
 
 /// Returns true if a server has accepted the connection, and TLS has failed. It may be serving other clients.
 pub(super) fn is_tls_failure(code: &str) -> bool {
-    code.starts_with("tls_") || code == codes::PLAIN_TO_TLS_PORT
+    [
+        codes::TLS_CERTIFICATE,
+        codes::TLS_CLIENT_CERTIFICATE_REJECTED,
+        codes::TLS_CLIENT_CERTIFICATE_REQUIRED,
+        codes::TLS_EXPIRED,
+        codes::TLS_NAME,
+        codes::TLS_PIN,
+        codes::TLS_TO_PLAIN_PORT,
+        codes::TLS_UNKNOWN_AUTHORITY,
+        codes::PLAIN_TO_TLS_PORT,
+    ]
+    .contains(&code)
 }
 
 impl MemberEvidence {

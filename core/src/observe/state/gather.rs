@@ -15,7 +15,7 @@ use super::read_copy::{read_copy, read_log};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
-use crate::error::{CallInterrupted, Result};
+use crate::error::{CallInterrupted, Error, Result};
 use crate::file::StagingDir;
 use crate::format::wal::{RaftLog, WalMetadata};
 use crate::host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
@@ -25,7 +25,7 @@ use crate::observe::diagnosis::facts::{PeerPort, probe_peer_url};
 use crate::observe::hosts::{find_driver, observe_hosts_except};
 use crate::observe::members::{ObserveDepth, observe_cluster};
 use crate::observe::revision_samples::{descendants, has_run};
-use crate::observe::unreachable_cluster::{build_member_view, find_other_members};
+use crate::observe::unreachable_cluster::{build_member_view, find_other_members, is_no_response};
 use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView, same_urls};
 use crate::profile::Profile;
 use crate::restore::WAL_SIZE;
@@ -222,16 +222,19 @@ async fn gather_for(
         }
         sleep_cancellable(ctx, MAX_PAUSE).await?;
     };
+    let may_serve = running * 2 > hosts.iter().filter(has_data).count();
     let view = match observed {
         Err(error)
             if hosts.is_empty() && cluster.remembered_members().is_none() || error.code() == CallInterrupted::CODE =>
         {
             return Err(error);
         }
-        // Only a quorum checks a password, and one may be serving behind a bad certificate.
+        // Only a quorum checks a password.
+        Err(error) if error.code() == codes::UNAUTHENTICATED && may_serve => return Err(error),
         Err(error)
-            if (error.code() == codes::UNAUTHENTICATED || is_tls_failure(error.code()))
-                && running * 2 > hosts.iter().filter(has_data).count() =>
+            if may_serve
+                && !is_no_response(&error)
+                && let Some(error) = find_tls_error(&cluster).await =>
         {
             return Err(error);
         }
@@ -242,6 +245,13 @@ async fn gather_for(
         }
     };
     read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full, source).await
+}
+
+/// Finds an endpoint at which TLS fails. The error of all endpoints together has only one of their codes.
+async fn find_tls_error(cluster: &Cluster) -> Option<Error> {
+    let ask = async |url| cluster.node(url).ok()?.list_unchecked_members(cluster.call_deadline()).await.err();
+    let errors = join_all(cluster.profile().endpoints.iter().map(ask)).await;
+    errors.into_iter().flatten().find(|error| is_tls_failure(error.code()))
 }
 
 /// Gathers the evidence about an observed cluster; none if that takes longer than a call may. Nothing is read if all members serve.

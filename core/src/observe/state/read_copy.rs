@@ -12,7 +12,7 @@ use crate::file_source::read_file;
 use crate::format::bolt::BoltFile;
 use crate::format::check::{CorruptionSeverity, check_file};
 use crate::format::mvcc::for_each_row;
-use crate::format::wal::{RaftLog, list_puts, may_put, read_store_requests};
+use crate::format::wal::{RaftLog, find_applied_lease_change, list_puts, may_put, read_store_requests};
 use crate::host::DiskCopy;
 use crate::id::MemberId;
 use crate::version::Version;
@@ -91,6 +91,15 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
         database = Err("it belongs to another cluster than the WAL".to_owned());
     }
     let mut copy = DataCopy::new(database, log);
+    if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.clone()))
+        && facts.term.is_none()
+        && copy.log.problem.is_none()
+        && copy.log.list_writes().next() > Some(copy.committed())
+    {
+        let after = facts.applied;
+        let applied = read_file(ctx, "file", path, move |image| find_applied_lease_change(&wal, after, image)).await?;
+        copy.log.commit = copy.log.commit.max(applied.unwrap_or(0));
+    }
     if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.as_deref()))
         && facts.applied > copy.log.last_index()
         && copy.log.problem.is_none()

@@ -26,14 +26,16 @@ use crate::change::recovery::{
 };
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
-use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
+use crate::change::{
+    ChangeAction, ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run,
+};
 use crate::codes;
 use crate::context::ResumeState;
 use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::hosts::find_driver;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descendants;
-use crate::observe::state::evidence::ProcessFact;
+use crate::observe::state::evidence::{ClusterEvidence, ProcessFact};
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
@@ -178,11 +180,7 @@ impl RecoveryRun {
         if let Some(backup) = &request.backup {
             backups::explain_choice(ctx, backup, &diagnosis, &recovery).await;
         }
-        let steps: Vec<_> =
-            recovery.steps.iter().map(|it| format!("{} {}", it.action.word(), it.action.target_label(view))).collect();
-        if let Some((_, error)) = self.plans.iter_mut().find(|(planned, _)| *planned == steps && !steps.is_empty()) {
-            return Err(error.take().unwrap_or_else(|| FaultRemains { steps: steps.join(", ") }.into()));
-        }
+        let steps = self.check_progress(&recovery, &gathered.evidence)?;
         let mut plan = ChangePlan { steps: recovery.steps.clone(), ..ChangePlan::new(ClusterRecover::SPEC.name, view) };
         if !recovery.refusals.is_empty() {
             let refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
@@ -238,6 +236,23 @@ impl RecoveryRun {
             Err(error) => return Err(error),
         }
         Ok(None)
+    }
+
+    /// Describes the steps of a plan, unless an earlier round has tried them, or there were too many rounds. Each may archive data.
+    fn check_progress(&mut self, recovery: &RecoveryPlan, evidence: &ClusterEvidence) -> Result<Vec<String>> {
+        let describe = |action: &ChangeAction| match action {
+            // A member has a new ID after each replacement.
+            ChangeAction::RemoveMember(_) => action.word().to_owned(),
+            _ => format!("{} {}", action.word(), action.target_label(&evidence.view)),
+        };
+        let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).collect();
+        let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
+        match self.plans.iter_mut().rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
+            Some((planned, error)) => {
+                Err(error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into()))
+            }
+            None => Ok(steps),
+        }
     }
 
     fn check_source(&self, diagnosis: &ClusterDiagnosis<'_>) -> Result<()> {

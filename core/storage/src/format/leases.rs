@@ -77,7 +77,7 @@ fn read_leases_with(
 }
 
 /// Passes the leases to `take` until it returns `false`. Returns whether it reached the end.
-fn for_each_lease(image: &BoltFile, mut take: impl FnMut(LeaseRecord) -> Result<bool>) -> Result<bool> {
+pub(super) fn for_each_lease(image: &BoltFile, mut take: impl FnMut(LeaseRecord) -> Result<bool>) -> Result<bool> {
     let Some(bucket) = image.find_bucket(LeaseRecord::BUCKET)? else { return Ok(true) };
     let mut visited = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);

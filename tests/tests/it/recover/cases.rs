@@ -824,4 +824,47 @@ fn expired_certificates_are_named_instead_of_a_lost_quorum() {
     assert!(read_summary(&refusal).contains("expired") && list_steps(&refusal).is_empty(), "{refusal:#}");
     expire("infra3");
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "tls_expired");
+    replace_certificate(cluster.sandbox.directory(), "infra3", 30, "127.0.0.1");
+    cluster.call("sandbox break", json!({ "member": "infra3", "how": "own-cluster" })).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "tls_expired");
+}
+
+/// Each round would archive a data directory, and save a snapshot.
+#[test]
+fn member_that_exits_after_each_replacement_ends_the_recovery() {
+    let broken = break_cluster("3.5", &[Nothing, Nothing, Wiped]);
+    let path = broken.cluster.sandbox.directory().join("state.json");
+    let mut state: Json = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    state["members"][2]["flags"] = json!(["--auth-token=jwt,pub-key=/none,priv-key=/none,sign-method=RS256"]);
+    std::fs::write(path, state.to_string()).unwrap();
+    let error = broken.recover(json!({})).unwrap_err();
+    assert!(format!("{error:?}").contains("invalid auth options"), "{error:#?}");
+    assert!(broken.cluster.call("change list", json!({})).unwrap().as_array().unwrap().len() <= 3);
+}
+
+#[rstest]
+fn lease_change_that_the_quorum_lacks_is_a_write(#[values("grant", "revoke")] change: &str) {
+    let Some(cluster) = TestCluster::start_three("3.4") else { return };
+    let (names, data) = (["infra1", "infra2", "infra3"], |name| cluster.member(name).data_dir().join("member"));
+    let lease = cluster.run_etcdctl(&["lease", "grant", "900"]);
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    for name in &names[1..] {
+        cluster.run_etcdctl_on(name, &["get", "/key"]);
+        cluster.pause(name);
+        let copied = std::process::Command::new("cp").arg("-a").arg(data(name)).arg(cluster.home().join(name)).status();
+        assert!(copied.unwrap().success());
+        cluster.resume(name);
+    }
+    let argument = if change == "grant" { "900" } else { lease.split(' ').nth(1).unwrap() };
+    cluster.run_etcdctl_on("infra1", &["lease", change, argument]);
+    // It writes the database.
+    cluster.run_etcdctl_on("infra1", &["defrag"]);
+    cluster.kill(&names);
+    for name in &names[1..] {
+        std::fs::remove_dir_all(data(name)).unwrap();
+        std::fs::rename(cluster.home().join(name), data(name)).unwrap();
+        cluster.call("sandbox break", json!({ "member": name, "how": "restarted" })).unwrap();
+    }
+    cluster.run_etcdctl_on("infra2", &["get", "/key"]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
 }

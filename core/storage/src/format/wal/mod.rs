@@ -20,7 +20,7 @@ use crate::error::ErrorInfo;
 use record_content::{is_data_write, writes_only};
 
 pub use self::parse_file_name as parse_name;
-pub use raft_log::{LogEntry, RaftLog, read_store_requests};
+pub use raft_log::{LogEntry, RaftLog, find_applied_lease_change, read_store_requests};
 pub use record_content::{
     ConfChange, ConfChangeKind, EntryKind, HardState, RecordContent, WalEntry, WalMetadata, WalSnapshotRecord,
     find_metadata, is_v2_user_request, list_puts, may_put, request_name,

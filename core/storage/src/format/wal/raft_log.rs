@@ -1,9 +1,12 @@
 //! The Raft log in a WAL, reduced to what is needed to compare the logs of two members.
 
+use std::collections::HashSet;
 use std::path::Path;
 
-use super::record_content::is_data_write;
+use super::record_content::{is_data_write, read_lease_change};
 use super::{ConfChange, EntryKind, RecordContent, WalEntry, WalMetadata, WalReader, collect_entries, request_name};
+use crate::format::bolt::BoltFile;
+use crate::format::leases::for_each_lease;
 use crate::format::storage_error::Result;
 
 /// An entry of a log. Two clusters with the same IDs have the same terms too, so the checksum of its data is part of it.
@@ -130,6 +133,25 @@ pub fn read_store_requests(directory: &Path, after: u64) -> Result<Vec<Vec<u8>>>
     };
     let found = collect_entries(directory, after, |entry| is_needed(entry).then(|| entry.data.to_vec()))?;
     Ok(found.into_iter().map(|(_, data)| data).collect())
+}
+
+/// Returns the last entry after an index whose grant or revocation of a lease a database has. etcd 3.4 applies those without storing their
+/// index.
+///
+/// # Errors
+/// The WAL or the database cannot be read.
+pub fn find_applied_lease_change(directory: &Path, after: u64, database: &BoltFile) -> Result<Option<u64>> {
+    let read = |entry: &WalEntry<'_>| read_lease_change(entry.data).filter(|_| entry.kind == EntryKind::Normal);
+    let (changes, mut stored) = (collect_entries(directory, after, read)?, HashSet::new());
+    for_each_lease(database, |lease| {
+        stored.insert(lease.id.0);
+        Ok(true)
+    })?;
+    // A lease that these entries grant is also missing before the first of them.
+    let granted: HashSet<_> = changes.iter().filter(|(_, change)| change.1).map(|(_, change)| change.0).collect();
+    let is_applied =
+        |(id, is_grant): &(u64, bool)| stored.contains(id) == *is_grant && granted.contains(id) == *is_grant;
+    Ok(changes.iter().rfind(|(_, change)| is_applied(change)).map(|(index, _)| *index))
 }
 
 #[cfg(test)]

@@ -406,6 +406,14 @@ pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
     puts.into_iter().any(|put| list_parts(put, 1).eq([key]) && list_parts(put, 2).all(|own| own == value))
 }
 
+/// Returns the ID of the lease that a request grants or revokes, and true for a grant.
+pub(super) fn read_lease_change(data: &[u8]) -> Option<(u64, bool)> {
+    let read_id = |request, number| {
+        read_fields(list_parts(data, request).next()?).flatten().find(|field| field.number == number)?.as_u64().ok()
+    };
+    read_id(8, 2).map(|id| (id, true)).or_else(|| Some((read_id(9, 1)?, false)))
+}
+
 /// Returns whether a request can change no other keys than these.
 pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
     let has_key = |request: &[u8]| list_parts(request, 1).any(|key| keys.iter().any(|own| own.as_bytes() == key));
