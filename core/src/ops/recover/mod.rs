@@ -277,10 +277,12 @@ impl RecoveryRun {
             evidence.find(name).and_then(|at| evidence.members.get(at)).ok_or_else(unknown)
         };
         for name in self.args.lost.iter().filter(|_| !is_resumed) {
-            if find("lost", name)?
-                .view
-                .as_ref()
-                .is_some_and(|view| view.known_status().is_some() || evidence.view.is_not_reached(view))
+            let member = find("lost", name)?;
+            if member.find_tls_failure().is_some()
+                || member
+                    .view
+                    .as_ref()
+                    .is_some_and(|view| view.known_status().is_some() || evidence.view.is_not_reached(view))
             {
                 let help = "stop the member first, or leave it out of `--lost`";
                 return Err(BadArgument::invalid("lost", format!("names {name}, which is running"), help).into());

@@ -819,6 +819,7 @@ fn expired_certificates_are_named_instead_of_a_lost_quorum() {
     expire("infra1");
     let report = cluster.call("cluster recover", json!({})).unwrap();
     assert!(report["ok"] == false && read_summary(&report).contains("renew"), "{report:#}");
+    assert_eq!(cluster.call("cluster recover", json!({ "lost": ["infra1"] })).unwrap_err().code(), "invalid_argument");
     expire("infra2");
     let refusal = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
     assert!(read_summary(&refusal).contains("expired") && list_steps(&refusal).is_empty(), "{refusal:#}");

@@ -1,6 +1,6 @@
 //! The Raft log in a WAL, reduced to what is needed to compare the logs of two members.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use super::record_content::{is_data_write, read_lease_change};
@@ -142,26 +142,37 @@ pub fn read_store_requests(directory: &Path, after: u64) -> Result<Vec<Vec<u8>>>
 /// The WAL or the database cannot be read.
 pub fn find_applied_lease_change(directory: &Path, after: u64, database: &BoltFile) -> Result<Option<u64>> {
     let read = |entry: &WalEntry<'_>| read_lease_change(entry.data).filter(|_| entry.kind == EntryKind::Normal);
-    let (changes, mut stored) = (collect_entries(directory, after, read)?, HashSet::new());
+    if collect_entries(directory, after, read)?.is_empty() {
+        return Ok(None);
+    }
+    // Only the first grant or revocation of an ID has an effect.
+    let first: HashMap<_, _> =
+        collect_entries(directory, 0, read)?.into_iter().rev().map(|(index, change)| (change, index)).collect();
+    let mut stored = HashSet::new();
     for_each_lease(database, |lease| {
         stored.insert(lease.id.0);
         Ok(true)
     })?;
-    // A lease that these entries grant is also missing before the first of them.
-    let granted: HashSet<_> = changes.iter().filter(|(_, change)| change.1).map(|(_, change)| change.0).collect();
-    let is_applied =
-        |(id, is_grant): &(u64, bool)| stored.contains(id) == *is_grant && granted.contains(id) == *is_grant;
-    Ok(changes.iter().rfind(|(_, change)| is_applied(change)).map(|(index, _)| *index))
+    let is_applied = |(id, is_grant): (u64, bool)| match is_grant {
+        true => stored.contains(&id),
+        false => !stored.contains(&id) && first.get(&(id, true)).is_some_and(|grant| *grant <= after),
+    };
+    Ok(first.iter().filter(|(change, index)| **index > after && is_applied(**change)).map(|(_, index)| *index).max())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{ModelStore, NumberGenerator, write_temp_database};
     use crate::format::proto::MessageWriter;
     use crate::format::wal::{HardState, WalSnapshotRecord, WalWriter};
     use crate::id::{ClusterId, MemberId};
 
     fn read(records: &[RecordContent<'_>], change: impl FnOnce(&mut Vec<u8>)) -> RaftLog {
+        RaftLog::read(write(records, change).path()).unwrap()
+    }
+
+    fn write(records: &[RecordContent<'_>], change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
         let (directory, mut writer) = (tempfile::tempdir().unwrap(), WalWriter::default());
         writer.push_record(&RecordContent::Checksum(0));
         writer.push_record(&RecordContent::Metadata(WalMetadata { member: MemberId(1), cluster: ClusterId(2) }));
@@ -169,7 +180,29 @@ mod tests {
         let mut bytes = writer.take_bytes();
         change(&mut bytes);
         std::fs::write(directory.path().join(format!("{:016x}-{:016x}.wal", 0, 0)), bytes).unwrap();
-        RaftLog::read(directory.path()).unwrap()
+        directory
+    }
+
+    /// The database has the leases 1 to 5, and has stored the index 2. A negative ID stands for a revocation.
+    #[rstest::rstest]
+    #[case::grant(&[1, 2, 3, 9], Some(3))]
+    #[case::repeated_grant(&[1, 2, 2], None)]
+    #[case::revocation(&[1, 9, -9, -1], Some(3))]
+    #[case::repeated_revocation(&[9, -9, -9], None)]
+    #[case::revocation_of_unknown_lease(&[1, 2, -9], None)]
+    #[case::revocation_of_later_grant(&[1, 2, 9, -9], None)]
+    fn lease_change_counts_only_if_its_effect_is_stored(#[case] ids: &[i64], #[case] expected: Option<u64>) {
+        let encode = |id: &i64| {
+            let (request, field) = if *id > 0 { (8, 2) } else { (9, 1) };
+            let change = MessageWriter::default().with_number(field, id.unsigned_abs()).into_bytes();
+            MessageWriter::default().with_bytes(request, &change).into_bytes()
+        };
+        let requests: Vec<_> = ids.iter().map(encode).collect();
+        let entries =
+            (1..).zip(&requests).map(|(index, data)| WalEntry { kind: EntryKind::Normal, term: 1, index, data });
+        let wal = write(&entries.map(RecordContent::Entry).collect::<Vec<_>>(), |_| {});
+        let file = write_temp_database(&ModelStore::random(&mut NumberGenerator::new(1), 1, 2).to_file());
+        assert_eq!(find_applied_lease_change(wal.path(), 2, &BoltFile::open(&file.path).unwrap()).unwrap(), expected);
     }
 
     #[test]
