@@ -1,10 +1,11 @@
-//! What the endpoints alone show of a cluster whose profile has no hosts.
+//! What the endpoints show where the profile has no hosts, or these cannot be read.
 
 use futures_util::future::join_all;
 
-use crate::error::Error;
+use crate::error::{Error, Result};
+use crate::id::ClusterId;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
-use crate::observe::state::evidence::ClusterEvidence;
+use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, is_tls_failure};
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::rpc::Cluster;
 
@@ -28,6 +29,55 @@ pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
     let remedy = "if those hosts are members, stop this one, check their disks with `snapshot verify DATA_DIR`, and start those that are \
                   usable; with `hosts` from `profile init`, `cluster recover` does that. Otherwise remove them from `endpoints`";
     (unknown.len() > 1).then(|| refusal(RefusalCode::NoHost, message, remedy))
+}
+
+/// Asks the endpoints at which no member has responded for their cluster.
+async fn ask_other_endpoints(cluster: &Cluster, evidence: &ClusterEvidence) -> Vec<(String, Result<ClusterId>)> {
+    let responding = || evidence.view.members.iter().filter(|member| member.known_status().is_some());
+    let others =
+        cluster.profile().endpoints.iter().filter(|url| responding().all(|it| it.endpoint.as_ref() != Some(url)));
+    let ask = async |url| Ok(cluster.node(url)?.list_unchecked_members(cluster.call_deadline()).await?.cluster_id);
+    join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
+}
+
+/// Returns true if a cluster is not the diagnosed one, and only the `lost` members or unreadable hosts can have its data.
+fn is_unexplained(evidence: &ClusterEvidence, id: ClusterId, lost: &[String]) -> bool {
+    let has_data = |it: &MemberEvidence| it.owner.is_some_and(|owner| owner.cluster == id) && !lost.contains(&it.name);
+    id != evidence.view.cluster_id && !evidence.members.iter().any(has_data)
+}
+
+/// Refuses to bring up a quorum without the lost members while something responds that may be one of them.
+pub(crate) async fn refuse_lost_servers(
+    cluster: &Cluster,
+    evidence: &ClusterEvidence,
+    lost: &[String],
+) -> Option<StepRefusal> {
+    if lost.is_empty() || evidence.view.has_quorum() {
+        return None;
+    }
+    let describe = |(url, answer): (String, Result<ClusterId>)| match answer {
+        Ok(id) => is_unexplained(evidence, id, lost).then(|| format!("{url} serves cluster {id}")),
+        Err(error) => is_tls_failure(error.code()).then(|| error.to_single_line()),
+    };
+    let signs: Vec<_> = ask_other_endpoints(cluster, evidence).await.into_iter().filter_map(describe).collect();
+    let message = format!("{} may still be serving: {}", lost.join(" or "), signs.join("; "));
+    let remedy = "stop etcd there, and repeat the command. To keep those members, repair their hosts and certificates, and run \
+                  `cluster recover` without `--lost`";
+    (!signs.is_empty()).then(|| refusal(RefusalCode::MemberUnknown, message, remedy))
+}
+
+/// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they return.
+pub(crate) async fn warn_of_other_servers(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<String> {
+    evidence.members.iter().find(|member| member.view.is_none() && member.disk.is_err())?;
+    let asked = ask_other_endpoints(cluster, evidence).await.into_iter();
+    let others = asked.filter(|(_, answer)| answer.as_ref().is_ok_and(|id| is_unexplained(evidence, *id, &[])));
+    let urls = others.map(|(url, _)| url).collect::<Vec<_>>().join(" and ");
+    (!urls.is_empty()).then(|| {
+        format!(
+            "another cluster is serving at {urls}, and may have writes of its own: stop etcd there, or make those hosts readable and run \
+             `cluster recover`"
+        )
+    })
 }
 
 /// Says what to do if no member is known at all.

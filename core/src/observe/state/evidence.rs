@@ -49,7 +49,7 @@ pub(crate) struct MemberEvidence {
 }
 
 /// Returns true if a server has accepted the connection, and TLS has failed. It may be serving other clients.
-pub(super) fn is_tls_failure(code: &str) -> bool {
+pub(crate) fn is_tls_failure(code: &str) -> bool {
     [
         codes::TLS_CERTIFICATE,
         codes::TLS_CLIENT_CERTIFICATE_REJECTED,

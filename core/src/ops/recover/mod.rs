@@ -40,7 +40,7 @@ use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
-use crate::observe::view::same_urls;
+use crate::observe::view::{MemberView, same_urls};
 use crate::rpc::AlarmKind;
 
 args! {
@@ -112,6 +112,7 @@ impl Operation for ClusterRecover {
             done: None,
             has_new_cluster: false,
             advice: Vec::new(),
+            lost_before: Vec::new(),
             plans: Vec::new(),
         };
         loop {
@@ -134,6 +135,8 @@ struct RecoveryRun {
     has_new_cluster: bool,
     /// What the operator has to know about those rounds.
     advice: Vec<String>,
+    /// The members that an interrupted run has declared lost.
+    lost_before: Vec<String>,
     /// The steps that each round has planned, and its error.
     plans: Vec<(Vec<String>, Option<Error>)>,
 }
@@ -164,16 +167,16 @@ impl RecoveryRun {
                     self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
                     self.has_new_cluster = !self.options.dry_run;
                 }
-                self.advice.extend(warn_of_lost(&request.lost));
+                self.lost_before = request.lost;
             }
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request =
             RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
-        let recovery = match endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await {
-            Some(refusal) => RecoveryPlan::refused(refusal),
-            None => plan_recovery(&diagnosis, &request),
-        };
+        let lone = endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await;
+        let refusal =
+            lone.or(endpoints::refuse_lost_servers(&gathered.cluster, &gathered.evidence, &request.lost).await);
+        let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
         if self.plans.is_empty() && interrupted.is_none() {
             self.check_source(&diagnosis)?;
         }
@@ -276,20 +279,21 @@ impl RecoveryRun {
             };
             evidence.find(name).and_then(|at| evidence.members.get(at)).ok_or_else(unknown)
         };
-        for name in self.args.lost.iter().filter(|_| !is_resumed) {
+        // An interrupted run may have removed a lost member that has no host.
+        for name in self.args.lost.iter().filter(|name| !is_resumed || evidence.find(name).is_some()) {
             let member = find("lost", name)?;
-            if member.find_tls_failure().is_some()
-                || member
-                    .view
-                    .as_ref()
-                    .is_some_and(|view| view.known_status().is_some() || evidence.view.is_not_reached(view))
+            let responds = |view: &MemberView| view.known_status().is_some() || evidence.view.is_not_reached(view);
+            if member.process == ProcessFact::Running
+                || member.find_tls_failure().is_some()
+                || member.view.as_ref().is_some_and(responds)
             {
                 let help = "stop the member first, or leave it out of `--lost`";
                 return Err(BadArgument::invalid("lost", format!("names {name}, which is running"), help).into());
             }
         }
-        if let Some(name) = self.args.source.as_ref().filter(|_| !is_resumed)
+        if let Some(name) = &self.args.source
             && (find("source", name)?.copy().is_none() || self.args.lost.contains(name))
+            && !is_resumed
         {
             let help = match find("source", name)?.disk {
                 Err(_) if find("source", name)?.process == ProcessFact::Running => suggest_for_unread_disk(name),
@@ -465,6 +469,7 @@ impl RecoveryRun {
         };
         let mut problems: Vec<_> = left_alone().map(describe).collect();
         problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
+        problems.extend(endpoints::warn_of_other_servers(ctx.require_cluster()?, diagnosis.evidence).await);
         if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
             problems.push(
                 "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
@@ -512,7 +517,9 @@ impl RecoveryRun {
         };
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
-        let lost = warn_of_lost(&request.lost).filter(|line| !self.advice.contains(line));
+        let is_member = |name: &String| diagnosis.members.iter().any(|it| it.name == *name && it.view.is_some());
+        self.lost_before.retain(|name| !is_member(name) && !request.lost.contains(name));
+        let lost = warn_of_lost(&[&request.lost[..], &self.lost_before].concat());
         let others = warn_of_other_clusters(diagnosis, request);
         let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
         let lines = lines.into_iter().chain(lost);

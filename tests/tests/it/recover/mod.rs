@@ -2,6 +2,7 @@
 
 mod cases;
 mod faults;
+mod lost_members;
 mod matrix;
 mod member_lists;
 mod oracle;

@@ -1,0 +1,61 @@
+//! Members that are declared lost, and are running or come back.
+
+use etcdsh_tests::{CrashOutcome, TestCluster};
+use serde_json::json;
+
+use crate::diagnosis::doctor::replace_certificate;
+
+const LOST: [&str; 2] = ["infra1", "infra2"];
+
+/// Interrupts a rebuild without two members before one of its steps, and starts those two.
+fn interrupt_and_return(step: usize) -> TestCluster {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    let outcome =
+        cluster.run_until_crash("sandbox", &["intent"], Some(step), "cluster recover", &json!({ "lost": LOST }));
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    for member in LOST {
+        cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+    }
+    cluster.run_etcdctl_on("infra1", &["put", "/later", "v"]);
+    cluster
+}
+
+#[test]
+fn resumed_rebuild_starts_no_cluster_beside_members_that_have_come_back() {
+    let cluster = interrupt_and_return(7);
+    let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+    assert_eq!(cluster.call("change resume", json!({ "id": id })).unwrap_err().code(), "invalid_argument");
+    assert_eq!(cluster.sandbox.member_rows().unwrap()[2].pid, None);
+}
+
+#[test]
+fn abandoned_rebuild_does_not_warn_of_healthy_voters() {
+    let cluster = interrupt_and_return(2);
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == true && !report["summary"].to_string().contains("never start"), "{report:#}");
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/later"]), "/later\nv\n");
+}
+
+/// Makes the sandbox forget two processes, so that only their endpoints show them.
+fn hide_processes(cluster: &TestCluster, work: impl FnOnce()) {
+    let path = cluster.sandbox.directory().join("state.json");
+    let saved = std::fs::read(&path).unwrap();
+    let mut state: serde_json::Value = serde_json::from_slice(&saved).unwrap();
+    (0..2).for_each(|at| drop(state["members"][at]["process"].take()));
+    std::fs::write(&path, state.to_string()).unwrap();
+    work();
+    std::fs::write(&path, saved).unwrap();
+}
+
+#[test]
+fn endpoint_with_a_bad_certificate_may_be_a_lost_member() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    cluster.kill(&["infra3"]);
+    LOST.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
+    hide_processes(&cluster, || {
+        let error = cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err();
+        assert!(error.code() == "member_unknown" && error.to_string().contains("expired"), "{error:?}");
+    });
+}
