@@ -1,11 +1,15 @@
 //! What the endpoints show where the profile has no hosts, or these cannot be read.
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
+use super::planner::RecoveryRequest;
+use crate::codes;
+use crate::context::CallContext;
 use crate::error::{Error, Result};
 use crate::id::ClusterId;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
-use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, is_tls_failure};
+use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
+use crate::observe::state::gather::{GatheredEvidence, probe_peer};
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::rpc::Cluster;
 
@@ -48,20 +52,29 @@ fn is_unexplained(evidence: &ClusterEvidence, id: ClusterId, lost: &[String]) ->
 
 /// Refuses to bring up a quorum without the lost members while something responds that may be one of them.
 pub(crate) async fn refuse_lost_servers(
-    cluster: &Cluster,
-    evidence: &ClusterEvidence,
-    lost: &[String],
+    ctx: &CallContext<'_>,
+    gathered: &GatheredEvidence,
+    request: &RecoveryRequest,
 ) -> Option<StepRefusal> {
+    let (evidence, lost) = (&gathered.evidence, [&request.lost[..], &request.lost_before].concat());
     if lost.is_empty() || evidence.view.has_quorum() {
         return None;
     }
     let describe = |(url, answer): (String, Result<ClusterId>)| match answer {
-        Ok(id) => is_unexplained(evidence, id, lost).then(|| format!("{url} serves cluster {id}")),
-        Err(error) => is_tls_failure(error.code()).then(|| error.to_single_line()),
+        Ok(id) => is_unexplained(evidence, id, &request.lost).then(|| format!("{url} serves cluster {id}")),
+        Err(error) => (is_tls_failure(error.code())
+            || [codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()))
+        .then(|| error.to_single_line()),
     };
-    let signs: Vec<_> = ask_other_endpoints(cluster, evidence).await.into_iter().filter_map(describe).collect();
-    let message = format!("{} may still be serving: {}", lost.join(" or "), signs.join("; "));
-    let remedy = "stop etcd there, and repeat the command. To keep those members, repair their hosts and certificates, and run \
+    // A member that waits for a quorum responds only there.
+    let probe = async |member: &MemberEvidence| {
+        probe_peer(ctx, &member.peer_urls).await?.ok().map(|()| format!("the peer port of {} responds", member.name))
+    };
+    let unread = evidence.members.iter().filter(|it| lost.contains(&it.name) && it.process == ProcessFact::Unknown);
+    let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unread.map(probe))).await;
+    let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
+    let message = format!("{} may still be running: {}", lost.join(" or "), signs.join("; "));
+    let remedy = "stop etcd there, and repeat the command. To keep those members, repair their hosts, the certificates or the login, and run \
                   `cluster recover` without `--lost`";
     (!signs.is_empty()).then(|| refusal(RefusalCode::MemberUnknown, message, remedy))
 }

@@ -25,6 +25,9 @@ pub struct RecoveryRequest {
     pub(crate) source: Option<String>,
     /// The members that will never come back.
     pub(crate) lost: Vec<String>,
+    /// The members that only an interrupted run has declared lost. Their data count again.
+    #[serde(default)]
+    pub(crate) lost_before: Vec<String>,
     /// True if a cluster may be replaced although it may be serving.
     pub(crate) allows_serving: bool,
     /// True if a backup may be restored without the later writes in a WAL.
@@ -153,7 +156,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(plan) = planner.plan_stop_for_other_side() {
         return plan;
     }
-    let joins = |name: &str| request.joining.iter().any(|it| it.name == name);
+    let joins = |name: &str| request.joining.iter().map(|it| &it.name).chain(&request.lost_before).any(|it| it == name);
     let of_joining = diagnosis.find_other_cluster(joins).filter(|_| request.source.is_none());
     if let Some(conflict) = diagnosis.conflict.as_ref().or(of_joining.as_ref()) {
         return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));

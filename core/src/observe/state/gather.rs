@@ -468,7 +468,7 @@ async fn describe_without_host(
     }
 }
 
-async fn probe_peer(ctx: &CallContext<'_>, urls: &[String]) -> Option<Result<(), String>> {
+pub(crate) async fn probe_peer(ctx: &CallContext<'_>, urls: &[String]) -> Option<Result<(), String>> {
     let url = Endpoint::parse(urls.first()?, false).ok()?;
     Some(match probe_peer_url(ctx.require_cluster().ok()?, &url, true).await {
         PeerPort::Failed(failure) => Err(failure.message),

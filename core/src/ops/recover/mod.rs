@@ -135,7 +135,7 @@ struct RecoveryRun {
     has_new_cluster: bool,
     /// What the operator has to know about those rounds.
     advice: Vec<String>,
-    /// The members that an interrupted run has declared lost.
+    /// The members that only an interrupted run has declared lost.
     lost_before: Vec<String>,
     /// The steps that each round has planned, and its error.
     plans: Vec<(Vec<String>, Option<Error>)>,
@@ -167,15 +167,14 @@ impl RecoveryRun {
                     self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
                     self.has_new_cluster = !self.options.dry_run;
                 }
-                self.lost_before = request.lost;
+                self.lost_before = request.lost.into_iter().filter(|name| !self.args.lost.contains(name)).collect();
             }
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request =
             RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
         let lone = endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await;
-        let refusal =
-            lone.or(endpoints::refuse_lost_servers(&gathered.cluster, &gathered.evidence, &request.lost).await);
+        let refusal = lone.or(endpoints::refuse_lost_servers(ctx, &gathered, &request).await);
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
         if self.plans.is_empty() && interrupted.is_none() {
             self.check_source(&diagnosis)?;
@@ -335,6 +334,7 @@ impl RecoveryRun {
         Ok(RecoveryRequest {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
+            lost_before: self.lost_before.clone(),
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,
@@ -518,7 +518,7 @@ impl RecoveryRun {
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
         let is_member = |name: &String| diagnosis.members.iter().any(|it| it.name == *name && it.view.is_some());
-        self.lost_before.retain(|name| !is_member(name) && !request.lost.contains(name));
+        self.lost_before.retain(|name| !is_member(name));
         let lost = warn_of_lost(&[&request.lost[..], &self.lost_before].concat());
         let others = warn_of_other_clusters(diagnosis, request);
         let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();

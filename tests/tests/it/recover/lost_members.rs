@@ -1,6 +1,7 @@
 //! Members that are declared lost, and are running or come back.
 
-use etcdsh_tests::{CrashOutcome, TestCluster};
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{CrashOutcome, TestCluster, run_command};
 use serde_json::json;
 
 use crate::diagnosis::doctor::replace_certificate;
@@ -27,7 +28,12 @@ fn resumed_rebuild_starts_no_cluster_beside_members_that_have_come_back() {
     let cluster = interrupt_and_return(7);
     let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
     assert_eq!(cluster.call("change resume", json!({ "id": id })).unwrap_err().code(), "invalid_argument");
+    hide_processes(&cluster, || assert!(cluster.call("cluster recover", json!({})).is_err()));
+    cluster.kill(&LOST);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
     assert_eq!(cluster.sandbox.member_rows().unwrap()[2].pid, None);
+    cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/later"]), "/later\nv\n");
 }
 
 #[test]
@@ -57,5 +63,17 @@ fn endpoint_with_a_bad_certificate_may_be_a_lost_member() {
     hide_processes(&cluster, || {
         let error = cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err();
         assert!(error.code() == "member_unknown" && error.to_string().contains("expired"), "{error:?}");
+    });
+}
+
+#[test]
+fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    cluster.kill(&["infra3"]);
+    let mut change = cluster.etcdctl_for_profile(&cluster.profile_of_members(&LOST));
+    change.args(["--command-timeout=30s", "--dial-timeout=30s", "user", "passwd", "root", "--interactive=false"]);
+    run_command(&mut change, "new\n").unwrap();
+    hide_processes(&cluster, || {
+        assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err().code(), "member_unknown");
     });
 }
