@@ -67,10 +67,12 @@ pub(crate) async fn refuse_lost_servers(
         .then(|| error.to_single_line()),
     };
     // A member that waits for a quorum responds only there.
-    let probe = async |member: &MemberEvidence| {
-        probe_peer(ctx, &member.peer_urls).await?.ok().map(|()| format!("the peer port of {} responds", member.name))
+    let probe = async |(name, urls): (&String, &Vec<String>)| {
+        probe_peer(ctx, urls).await?.ok().map(|()| format!("the peer port of {name} responds"))
     };
-    let unread = evidence.members.iter().filter(|it| lost.contains(&it.name) && it.process == ProcessFact::Unknown);
+    let is_read =
+        |name: &String| evidence.members.iter().any(|it| it.name == *name && it.process != ProcessFact::Unknown);
+    let unread = request.lost_peer_urls.iter().filter(|(name, _)| !is_read(name));
     let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unread.map(probe))).await;
     let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
     let message = format!("{} may still be running: {}", lost.join(" or "), signs.join("; "));

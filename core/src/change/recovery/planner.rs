@@ -1,5 +1,6 @@
 //! Plans the least destructive way from a diagnosis back to health: start, replace, rebuild or restore. Everything here is pure.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,9 @@ pub struct RecoveryRequest {
     /// The members that only an interrupted run has declared lost. Their data count again.
     #[serde(default)]
     pub(crate) lost_before: Vec<String>,
+    /// The peer URLs of both, by name. A new cluster does not know them.
+    #[serde(default)]
+    pub(crate) lost_peer_urls: BTreeMap<String, Vec<String>>,
     /// True if a cluster may be replaced although it may be serving.
     pub(crate) allows_serving: bool,
     /// True if a backup may be restored without the later writes in a WAL.

@@ -32,6 +32,16 @@ pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Res
     Ok(last.filter(|run| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable()))
 }
 
+/// Finds the request of the run that has installed this cluster, if no run has finished since. Any number of them may have failed.
+pub(super) fn find_unfinished_rebuild(ctx: &CallContext<'_>, found: ClusterId) -> Option<RecoveryRequest> {
+    let is_own = |id: ClusterId| descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&found.to_string());
+    let runs =
+        list_runs(&ctx.caller_dirs().state).into_iter().filter(|run| !run.steps.is_empty() && is_own(run.cluster_id));
+    let mut open = runs.take_while(|run| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable());
+    // The journal of a rebuild has the ID of the old cluster.
+    open.find(|run| has_installed(run) && run.cluster_id != found).and_then(|run| Some(find_source(&run)?.0))
+}
+
 /// Lists the members that a run has planned to let join.
 pub(super) fn list_joining(run: &RunRecord) -> Vec<JoiningMember> {
     let actions: Vec<_> = run.planned.iter().filter_map(|step| ChangeAction::deserialize(step).ok()).collect();
@@ -46,7 +56,7 @@ pub(super) fn list_joining(run: &RunRecord) -> Vec<JoiningMember> {
 }
 
 /// Finds the request and the snapshot with which a run has planned a new cluster.
-pub(super) fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
+fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
     run.planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
         Ok(RecoveryStep::ChooseSource { request, file, .. }) => Some((*request, file)),
         _ => None,
@@ -59,7 +69,7 @@ fn find_install(run: &RunRecord) -> Option<&StepRecord> {
         .find(|step| matches!(RestoreStep::deserialize(&step.action), Ok(RestoreStep::InstallDataDirs { .. })))
 }
 
-pub(super) fn has_installed(run: &RunRecord) -> bool {
+fn has_installed(run: &RunRecord) -> bool {
     find_install(run).is_some_and(|step| step.outcome.as_deref() == Some("done"))
 }
 

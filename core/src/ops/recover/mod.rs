@@ -6,6 +6,8 @@ mod disk_writes;
 mod interrupted;
 mod later_writes;
 
+use std::collections::BTreeMap;
+
 use super::prelude::*;
 use super::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
 use super::space::SpaceRecover;
@@ -113,6 +115,7 @@ impl Operation for ClusterRecover {
             has_new_cluster: false,
             advice: Vec::new(),
             lost_before: Vec::new(),
+            lost_peer_urls: BTreeMap::new(),
             plans: Vec::new(),
         };
         loop {
@@ -137,6 +140,7 @@ struct RecoveryRun {
     advice: Vec<String>,
     /// The members that only an interrupted run has declared lost.
     lost_before: Vec<String>,
+    lost_peer_urls: BTreeMap<String, Vec<String>>,
     /// The steps that each round has planned, and its error.
     plans: Vec<(Vec<String>, Option<Error>)>,
 }
@@ -156,19 +160,24 @@ impl RecoveryRun {
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.is_some())?;
             // The interrupted run has printed no result.
-            if let Some((request, _)) = interrupted.as_ref().and_then(interrupted::find_source)
+            if let Some(request) = interrupted::find_unfinished_rebuild(outer, view.cluster_id)
                 && self.args.source.as_ref().is_none_or(|source| !request.lost.contains(source))
             {
-                if interrupted.as_ref().is_some_and(interrupted::has_installed) {
-                    self.advice.push(
-                        "an interrupted run has built a new cluster from a single copy, which may lack later writes"
-                            .to_owned(),
-                    );
-                    self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
-                    self.has_new_cluster = !self.options.dry_run;
-                }
+                self.advice.push(
+                    "an interrupted run has built a new cluster from a single copy, which may lack later writes"
+                        .to_owned(),
+                );
+                self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
+                self.has_new_cluster = !self.options.dry_run;
                 self.lost_before = request.lost.into_iter().filter(|name| !self.args.lost.contains(name)).collect();
+                self.lost_peer_urls = request.lost_peer_urls;
             }
+            let lost = gathered
+                .evidence
+                .members
+                .iter()
+                .filter(|it| self.args.lost.contains(&it.name) && !it.peer_urls.is_empty());
+            self.lost_peer_urls.extend(lost.map(|it| (it.name.clone(), it.peer_urls.clone())));
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request =
@@ -335,6 +344,7 @@ impl RecoveryRun {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
             lost_before: self.lost_before.clone(),
+            lost_peer_urls: self.lost_peer_urls.clone(),
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,

@@ -1,7 +1,7 @@
 //! Members that are declared lost, and are running or come back.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, run_command};
+use etcdsh_tests::{CrashOutcome, TestCluster, run_command, wait_until};
 use serde_json::json;
 
 use crate::diagnosis::doctor::replace_certificate;
@@ -69,10 +69,14 @@ fn endpoint_with_a_bad_certificate_may_be_a_lost_member() {
 #[test]
 fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
     let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
-    cluster.kill(&["infra3"]);
-    let mut change = cluster.etcdctl_for_profile(&cluster.profile_of_members(&LOST));
+    let mut change = cluster.etcdctl_for_profile(&cluster.profile());
     change.args(["--command-timeout=30s", "--dial-timeout=30s", "user", "passwd", "root", "--interactive=false"]);
     run_command(&mut change, "new\n").unwrap();
+    cluster.kill(&["infra3"]);
+    wait_until("the other two have a leader", || match cluster.call("member list", json!({})) {
+        Err(error) if error.code() == "unauthenticated" => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
     hide_processes(&cluster, || {
         assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err().code(), "member_unknown");
     });
