@@ -68,7 +68,7 @@ pub(crate) async fn refuse_lost_servers(
     };
     // A member that waits for a quorum responds only there.
     let probe = async |(name, urls): (&String, &Vec<String>)| {
-        probe_peer(ctx, urls).await?.ok().map(|()| format!("the peer port of {name} responds"))
+        probe_peer(ctx, urls).await?.ok().map(|()| format!("the peer port of {name} responds at {}", urls.join(",")))
     };
     let is_read =
         |name: &String| evidence.members.iter().any(|it| it.name == *name && it.process != ProcessFact::Unknown);
@@ -76,7 +76,7 @@ pub(crate) async fn refuse_lost_servers(
     let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unread.map(probe))).await;
     let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
     let message = format!("{} may still be running: {}", lost.join(" or "), signs.join("; "));
-    let remedy = "stop etcd there, and repeat the command. To keep those members, repair their hosts, the certificates or the login, and run \
+    let remedy = "stop etcd there, or the proxy that responds in its place, and repeat the command. To keep those members, repair their hosts, the certificates or the login, and run \
                   `cluster recover` without `--lost`";
     (!signs.is_empty()).then(|| refusal(RefusalCode::MemberUnknown, message, remedy))
 }

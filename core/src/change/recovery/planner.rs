@@ -287,9 +287,11 @@ impl<'d> Planner<'d> {
         }
         // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
         let is_joining = |name: &String| self.request.joining.iter().any(|it| it.name == *name && it.is_voter);
-        let stopped = self.select(|it| {
+        let mut stopped = self.select(|it| {
             it.has_host && (it.view.is_some() || it.state == MemberState::Removed || is_joining(&it.name))
         });
+        stopped
+            .extend(self.diagnosis.members.iter().filter(|it| self.is_lost(it) && it.process == ProcessFact::Frozen));
         let members = self.select(|it| it.is_voter() || it.has_host && is_joining(&it.name));
         let mut plan = RecoveryPlan::default();
         let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());

@@ -169,7 +169,12 @@ impl RecoveryRun {
                 );
                 self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
                 self.has_new_cluster = !self.options.dry_run;
-                self.lost_before = request.lost.into_iter().filter(|name| !self.args.lost.contains(name)).collect();
+                self.lost_before = request
+                    .lost
+                    .into_iter()
+                    .chain(request.lost_before)
+                    .filter(|name| !self.args.lost.contains(name))
+                    .collect();
                 self.lost_peer_urls = request.lost_peer_urls;
             }
             let lost = gathered
@@ -219,6 +224,11 @@ impl RecoveryRun {
             ctx.run_cancellable(add_refusals(ctx, view, &mut plan, self.options.dry_run)).await?;
         }
         check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
+        // A run that fails or is killed has no result.
+        warn_of_lost(&request.lost)
+            .filter(|_| new.is_some() && !self.options.dry_run)
+            .into_iter()
+            .for_each(|line| ctx.warn(line));
         match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
             Ok(report) if self.options.dry_run => {
                 return self.finish(ctx, report, (&diagnosis, &recovery, &request)).await.map(Some);

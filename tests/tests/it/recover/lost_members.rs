@@ -81,3 +81,13 @@ fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
         assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err().code(), "member_unknown");
     });
 }
+
+#[test]
+fn frozen_members_are_killed_if_they_are_lost() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/key", "v"]);
+    LOST.iter().for_each(|name| cluster.pause(name));
+    assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap()["ok"], true);
+    let rows = cluster.sandbox.member_rows().unwrap();
+    assert_eq!(rows.iter().map(|row| row.pid.is_some()).collect::<Vec<_>>(), [false, false, true]);
+}
