@@ -159,9 +159,12 @@ impl RecoveryRun {
         let ctx = resumed.as_ref().unwrap_or(&connected);
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.is_some())?;
+            let with_data = || gathered.evidence.members.iter().filter(|it| it.copy().is_some());
+            let is_chosen =
+                |name: &String| self.args.source.as_ref() == Some(name) && with_data().any(|it| it.name == *name);
             // The interrupted run has printed no result.
             if let Some(request) = interrupted::find_unfinished_rebuild(outer, view.cluster_id)
-                && self.args.source.as_ref().is_none_or(|source| !request.lost.contains(source))
+                && request.lost.iter().all(|name| !is_chosen(name))
             {
                 self.advice.push(
                     "an interrupted run has built a new cluster from a single copy, which may lack later writes"
@@ -310,8 +313,9 @@ impl RecoveryRun {
             }
         }
         if let Some(name) = &self.args.source
-            && (find("source", name)?.copy().is_none() || self.args.lost.contains(name))
-            && !is_resumed
+            && let disk = &find("source", name)?.disk
+            // An interrupted run may have archived its data.
+            && (disk.as_ref().map_or(true, |copy| copy.is_none() && !is_resumed) || self.args.lost.contains(name))
         {
             let help = match find("source", name)?.disk {
                 Err(_) if find("source", name)?.process == ProcessFact::Running => suggest_for_unread_disk(name),

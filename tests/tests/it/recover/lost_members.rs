@@ -30,6 +30,8 @@ fn resumed_rebuild_starts_no_cluster_beside_members_that_have_come_back() {
     assert_eq!(cluster.call("change resume", json!({ "id": id })).unwrap_err().code(), "invalid_argument");
     hide_processes(&cluster, || assert!(cluster.call("cluster recover", json!({})).is_err()));
     cluster.kill(&LOST);
+    let both = cluster.call("cluster recover", json!({ "source": "infra1", "lost": LOST }));
+    assert_eq!(both.unwrap_err().code(), "invalid_argument");
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
     assert_eq!(cluster.sandbox.member_rows().unwrap()[2].pid, None);
     cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
