@@ -152,7 +152,7 @@ fn source_chooses_between_two_lists(
     check_voters_have(&cluster, members, &["/key/1", key]);
 }
 
-/// Lets the leader log writes that nobody acknowledges, and kills it. Its peers then put `/key/2`. Returns their names.
+/// Lets the leader log writes that are never acknowledged, and kills it. Its peers then put `/key/2`. Returns their names.
 fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'static str> {
     let leader = cluster.wait_for_leader();
     let peers: Vec<_> = names.into_iter().filter(|name| *name != leader).collect();
