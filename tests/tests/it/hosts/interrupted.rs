@@ -132,7 +132,8 @@ fn check_state_after_crash(fleet: &HostedCluster, name: &str, point: &str) {
         "add_member" => (3, 1, false, 1),
         _ => (3, 1, true, 1),
     };
-    assert_eq!(found, expected, "members, learners, a process, old data after {point}");
+    let log = || std::fs::read_to_string(fleet.log_file(name)).unwrap_or_default();
+    assert_eq!(found, expected, "members, learners, a process, old data after {point}\n{}", log());
 }
 
 /// Returns the names of the directories with old data.
