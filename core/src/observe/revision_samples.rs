@@ -230,6 +230,11 @@ pub(crate) fn descendants(dirs: &CallerDirs, of: Vec<String>) -> Vec<String> {
     visited
 }
 
+/// Returns true if a cluster is `origin`, or was restored from it on this host, directly or indirectly.
+pub(crate) fn descends_from(dirs: &CallerDirs, cluster: ClusterId, origin: ClusterId) -> bool {
+    descendants(dirs, vec![origin.to_string()]).contains(&cluster.to_string())
+}
+
 /// Records that a cluster was restored, and its first revision. A source is a snapshot, named by its SHA-256, or the data of another
 /// cluster, named by its ID. Clients of the old cluster may use the new one, so a later restore has to begin above this revision.
 pub(crate) fn record_restore(

@@ -13,6 +13,7 @@ use crate::change::engine::{RunningStep, StepEffect};
 use crate::change::guard::PlanRefused;
 use crate::change::hosts::{MemberExited, require_driver, run_on_all};
 use crate::change::recovery::planner::{NewData, RecoveryRequest, ReplacedData, plan_recovery};
+use crate::change::recovery::unfinished_rebuild::record_rebuild;
 use crate::context::CallContext;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::{FileWriteError, StagingDir, sync_dir};
@@ -218,7 +219,7 @@ async fn choose_source(
     etcd: Option<&str>,
 ) -> Result<StepEffect> {
     let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
-    let gathered = gather_evidence(ctx, request.source.as_deref(), request.pinned).await?;
+    let gathered = gather_evidence(ctx, (request.source.as_deref(), &request.lost), request.pinned).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.source.as_deref(), &request.lost);
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {
@@ -242,6 +243,7 @@ async fn choose_source(
         }
         _ => return Err(DisksChanged.into()),
     };
+    record_rebuild(ctx.caller_dirs(), restore.cluster_id, request.left_out.clone())?;
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
     let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
     let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);

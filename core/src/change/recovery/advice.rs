@@ -5,6 +5,7 @@ use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
+use crate::observe::state::gather::START_SPACE;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 use crate::units::quote_argument;
 
@@ -377,7 +378,10 @@ pub(crate) fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: 
 pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
     let (name, argument) = (&member.name, quote_argument(&member.name));
     match member.state {
-        MemberState::DiskFull => format!("free at least 128 MB on the disk of {name}, and run `cluster recover` again"),
+        MemberState::DiskFull => format!(
+            "free at least {} MB on the disk of {name}, and run `cluster recover` again",
+            START_SPACE / 1_000_000
+        ),
         _ if member.copy.is_none() => format!(
             "correct the settings of {name}, or install the etcd version that it ran before, and replace its data with \
              `member replace {argument}`"

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::id::ClusterId;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
-use crate::observe::state::gather::{GatheredEvidence, probe_peer};
+use crate::observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::rpc::Cluster;
 
@@ -19,12 +19,9 @@ pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
     if evidence.members.iter().any(|member| member.has_host) || view.members.len() != 1 || endpoints.len() < 2 {
         return None;
     }
-    let others = endpoints.iter().filter(|url| view.members.iter().all(|member| member.endpoint.as_ref() != Some(url)));
-    let asked = others.map(async |url| {
-        let list = cluster.node(url).ok()?.list_unchecked_members(cluster.call_deadline()).await;
-        (!list.is_ok_and(|list| list.cluster_id == view.cluster_id)).then(|| url.to_string())
-    });
-    let unknown: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    let asked = ask_endpoints(cluster, view.members.iter()).await.into_iter();
+    let unknown: Vec<_> =
+        asked.filter(|(_, id)| id.as_ref().ok() != Some(&view.cluster_id)).map(|(url, _)| url).collect();
     let message = format!(
         "{} knows no other member, so it may have started a cluster of its own; the profile also has {}",
         view.join_names(|_| true),
@@ -37,17 +34,15 @@ pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
 
 /// Asks the endpoints at which no member has responded for their cluster.
 async fn ask_other_endpoints(cluster: &Cluster, evidence: &ClusterEvidence) -> Vec<(String, Result<ClusterId>)> {
-    let responding = || evidence.view.members.iter().filter(|member| member.known_status().is_some());
-    let others =
-        cluster.profile().endpoints.iter().filter(|url| responding().all(|it| it.endpoint.as_ref() != Some(url)));
-    let ask = async |url| Ok(cluster.node(url)?.list_unchecked_members(cluster.call_deadline()).await?.cluster_id);
-    join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
+    ask_endpoints(cluster, evidence.view.members.iter().filter(|member| member.known_status().is_some())).await
 }
 
-/// Returns true if a cluster is not the diagnosed one, and only the `lost` members or unreadable hosts can have its data.
+/// Returns true if a cluster is not the diagnosed one, and no process that a recovery would stop can be serving it.
 fn is_unexplained(evidence: &ClusterEvidence, id: ClusterId, lost: &[String]) -> bool {
-    let has_data = |it: &MemberEvidence| it.owner.is_some_and(|owner| owner.cluster == id) && !lost.contains(&it.name);
-    id != evidence.view.cluster_id && !evidence.members.iter().any(has_data)
+    let may_serve = |it: &MemberEvidence| {
+        it.owner.is_some_and(|owner| owner.cluster == id) && it.may_run() && !lost.contains(&it.name)
+    };
+    id != evidence.view.cluster_id && !evidence.members.iter().any(may_serve)
 }
 
 /// Refuses to bring up a quorum without the lost members while something responds that may be one of them.
@@ -56,8 +51,8 @@ pub(crate) async fn refuse_lost_servers(
     gathered: &GatheredEvidence,
     request: &RecoveryRequest,
 ) -> Option<StepRefusal> {
-    let (evidence, lost) = (&gathered.evidence, [&request.lost[..], &request.lost_before].concat());
-    if lost.is_empty() || evidence.view.has_quorum() {
+    let evidence = &gathered.evidence;
+    if request.left_out.is_empty() || evidence.view.has_quorum() {
         return None;
     }
     let describe = |(url, answer): (String, Result<ClusterId>)| match answer {
@@ -70,14 +65,17 @@ pub(crate) async fn refuse_lost_servers(
     let probe = async |(name, urls): (&String, &Vec<String>)| {
         probe_peer(ctx, urls).await?.ok().map(|()| format!("the peer port of {name} responds at {}", urls.join(",")))
     };
-    let is_read =
-        |name: &String| evidence.members.iter().any(|it| it.name == *name && it.process != ProcessFact::Unknown);
-    let unread = request.lost_peer_urls.iter().filter(|(name, _)| !is_read(name));
-    let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unread.map(probe))).await;
+    // A host does not show a process that was started by hand.
+    let has_process = |it: &&MemberEvidence| !matches!(it.process, ProcessFact::Unknown | ProcessFact::Stopped);
+    let unseen = request
+        .left_out
+        .iter()
+        .filter(|(name, _)| evidence.members.iter().filter(has_process).all(|it| it.name != **name));
+    let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unseen.map(probe))).await;
     let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
-    let message = format!("{} may still be running: {}", lost.join(" or "), signs.join("; "));
-    let remedy = "stop etcd there, or the proxy that responds in its place, and repeat the command. To keep those members, repair their hosts, the certificates or the login, and run \
-                  `cluster recover` without `--lost`";
+    let message = format!("a member that was declared lost may still be running: {}", signs.join("; "));
+    let remedy = "stop etcd there, or the proxy that responds in its place, and repeat the command. To keep its data, repair its host, the \
+                  certificates or the login, and run `cluster recover` without options";
     (!signs.is_empty()).then(|| refusal(RefusalCode::MemberUnknown, message, remedy))
 }
 

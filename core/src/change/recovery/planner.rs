@@ -1,11 +1,11 @@
 //! Plans the least destructive way from a diagnosis back to health: start, replace, rebuild or restore. Everything here is pure.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::advice;
+use super::unfinished_rebuild::LostMembers;
 use crate::change::actions::recover_cluster::RecoveryStep;
 use crate::change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, PromoteMember, RemoveMember,
@@ -26,12 +26,9 @@ pub struct RecoveryRequest {
     pub(crate) source: Option<String>,
     /// The members that will never come back.
     pub(crate) lost: Vec<String>,
-    /// The members that only an interrupted run has declared lost. Their data count again.
+    /// Those, and the members that an unfinished rebuild has left out. The data of the latter count again.
     #[serde(default)]
-    pub(crate) lost_before: Vec<String>,
-    /// The peer URLs of both, by name. A new cluster does not know them.
-    #[serde(default)]
-    pub(crate) lost_peer_urls: BTreeMap<String, Vec<String>>,
+    pub(crate) left_out: LostMembers,
     /// True if a cluster may be replaced although it may be serving.
     pub(crate) allows_serving: bool,
     /// True if a backup may be restored without the later writes in a WAL.
@@ -160,7 +157,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(plan) = planner.plan_stop_for_other_side() {
         return plan;
     }
-    let joins = |name: &str| request.joining.iter().map(|it| &it.name).chain(&request.lost_before).any(|it| it == name);
+    let joins = |name: &str| request.joining.iter().any(|it| it.name == name) || request.left_out.contains_key(name);
     let of_joining = diagnosis.find_other_cluster(joins).filter(|_| request.source.is_none());
     if let Some(conflict) = diagnosis.conflict.as_ref().or(of_joining.as_ref()) {
         return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));
@@ -204,6 +201,11 @@ impl<'d> Planner<'d> {
     /// Selects among the members and hosts that were not declared lost.
     fn select(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> Members<'d> {
         self.diagnosis.members.iter().filter(|member| !self.is_lost(member) && is_wanted(member)).collect()
+    }
+
+    /// Lists the lost members that would serve their old data if they woke up.
+    fn list_frozen_lost(&self) -> impl Iterator<Item = &'d DiagnosedMember<'d>> {
+        self.diagnosis.members.iter().filter(|it| self.is_lost(it) && it.process == ProcessFact::Frozen)
     }
 
     fn count_voters(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> usize {
@@ -290,8 +292,7 @@ impl<'d> Planner<'d> {
         let mut stopped = self.select(|it| {
             it.has_host && (it.view.is_some() || it.state == MemberState::Removed || is_joining(&it.name))
         });
-        stopped
-            .extend(self.diagnosis.members.iter().filter(|it| self.is_lost(it) && it.process == ProcessFact::Frozen));
+        stopped.extend(self.list_frozen_lost());
         let members = self.select(|it| it.is_voter() || it.has_host && is_joining(&it.name));
         let mut plan = RecoveryPlan::default();
         let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());
@@ -358,8 +359,8 @@ impl<'d> Planner<'d> {
                 it.may_run() && it.state.needs_new_data() || it.state == MemberState::Frozen
             };
             let superseded = self.select(|it| it.view.is_none() && it.is_superseded && !self.is_replaced(it));
-            let fenced: Members<'_> =
-                replaced.iter().chain(&stopped).chain(&superseded).copied().filter(is_harmful).collect();
+            let harmful = replaced.iter().chain(&stopped).chain(&superseded).copied().filter(is_harmful);
+            let fenced: Members<'_> = harmful.chain(self.list_frozen_lost()).collect();
             if !fenced.is_empty() {
                 plan.add_step(RecoveryStep::fence(&fenced, false), list_reasons(&fenced));
             }

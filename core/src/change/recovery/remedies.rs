@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::host::DataOwner;
 use crate::id::ClusterId;
 use crate::observe::refusal::{RefusalCode, StepRefusal};
-use crate::observe::revision_samples::descendants;
+use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::{RAISED_REVISION, gather_about, gather_quickly, has_same_faults, observe_briefly};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
@@ -58,9 +58,7 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
     let find_successor = |member: &MemberEvidence| {
         let other =
             member.find_other_cluster(evidence.view.cluster_id).filter(|_| member.process == ProcessFact::Running)?;
-        descendants(ctx.caller_dirs(), vec![evidence.view.cluster_id.to_string()])
-            .contains(&other.to_string())
-            .then_some(other)
+        descends_from(ctx.caller_dirs(), other, evidence.view.cluster_id).then_some(other)
     };
     let successor = evidence.members.iter().find_map(find_successor);
     let rival = find_larger_cluster(ctx, evidence);
@@ -100,7 +98,7 @@ fn find_larger_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Opt
     others.iter().copied().find(|id| {
         (others.iter().filter(|other| *other == id).count() > evidence.view.members.len()
             || revision.0 <= 1 && evidence.view.members.len() == 1)
-            && !descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&own.to_string())
+            && !descends_from(ctx.caller_dirs(), own, *id)
     })
 }
 

@@ -235,10 +235,14 @@ pub(super) async fn drop_replaced_entries(ctx: &CallContext<'_>, evidence: &mut 
             && (committed + 1..=own.log.last_index()).contains(&lone.applied)
             && evidence.is_same(log, database) != Some(false)
             && let Some((path, wal)) = other_files.database.as_deref().zip(own_files.wal.as_deref())
-            && has_unlogged_put(ctx, path, (wal, own)).await.unwrap_or(false)
-            && let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = evidence.members.get_mut(log)
+            && let is_replaced = has_unlogged_put(ctx, path, (wal, own)).await
+            && let Some(MemberEvidence { disk, .. }) = evidence.members.get_mut(log)
         {
-            copy.log.truncate(committed);
+            match (is_replaced, disk) {
+                (Ok(true), Ok(Some(copy))) => copy.log.truncate(committed),
+                (Err(error), disk) => *disk = Err(error.to_single_line()),
+                _ => {}
+            }
         }
     }
 }

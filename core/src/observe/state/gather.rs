@@ -24,7 +24,7 @@ use crate::member::Member;
 use crate::observe::diagnosis::facts::{PeerPort, probe_peer_url};
 use crate::observe::hosts::{find_driver, observe_hosts_except};
 use crate::observe::members::{ObserveDepth, observe_cluster};
-use crate::observe::revision_samples::{descendants, has_run};
+use crate::observe::revision_samples::{descends_from, has_run};
 use crate::observe::unreachable_cluster::{build_member_view, find_other_members, is_no_response};
 use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView, same_urls};
 use crate::profile::Profile;
@@ -37,6 +37,8 @@ use crate::wait::{MAX_PAUSE, sleep_cancellable};
 pub(crate) const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
 /// A cluster above this revision was restored, and not bootstrapped.
 pub(crate) const RAISED_REVISION: i64 = 1_000_000_000;
+/// The free space that a member needs to start: etcd allocates its next WAL file in advance.
+pub(crate) const START_SPACE: u64 = 2 * WAL_SIZE;
 /// The time for which running members may be electing a leader.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
 /// A member in a crash loop writes its database at each start.
@@ -66,13 +68,13 @@ pub(crate) struct GatheredEvidence {
 }
 
 /// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
-/// `pinned` is the `cluster_id` that the operator has set.
+/// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost.
 ///
 /// # Errors
 /// No member responds and the profile has no hosts, or the call was interrupted.
 pub(crate) async fn gather_evidence(
     ctx: &CallContext<'_>,
-    source: Option<&str>,
+    (source, lost): (Option<&str>, &[String]),
     pinned: Option<ClusterId>,
 ) -> Result<GatheredEvidence> {
     let (profile, hosts) = (ctx.require_cluster()?.profile(), inspect_hosts(ctx, &[]).await?);
@@ -80,7 +82,7 @@ pub(crate) async fn gather_evidence(
         let (name, cluster) = (host.view.name.clone(), find_owner(host)?.cluster);
         Some(ClusterClaim { name, cluster, holds_data: true, members: hosts.len() })
     };
-    let first = choose_cluster(ctx, hosts.iter().filter_map(claim).collect(), source, profile.cluster_id);
+    let first = choose_cluster(ctx, hosts.iter().filter_map(claim).collect(), (source, lost), profile.cluster_id);
     let mut gathered = gather_for(ctx, first, &hosts, source).await?;
     let claim = |member: &MemberEvidence| {
         let stored = member.copy().and_then(|copy| copy.database.as_ref().ok()).filter(|_| !member.is_serving);
@@ -89,8 +91,12 @@ pub(crate) async fn gather_evidence(
         let holds_data = member.copy().is_none_or(|copy| !copy.holds_nothing());
         Some(ClusterClaim { name: member.name.clone(), cluster: member.owner?.cluster, holds_data, members })
     };
-    let chosen =
-        choose_cluster(ctx, gathered.evidence.members.iter().filter_map(claim).collect(), source, profile.cluster_id);
+    let chosen = choose_cluster(
+        ctx,
+        gathered.evidence.members.iter().filter_map(claim).collect(),
+        (source, lost),
+        profile.cluster_id,
+    );
     if chosen != first {
         gathered = gather_for(ctx, chosen, &hosts, source).await?;
     }
@@ -160,15 +166,15 @@ struct ClusterClaim {
 fn choose_cluster(
     ctx: &CallContext<'_>,
     claims: Vec<ClusterClaim>,
-    source: Option<&str>,
+    (source, lost): (Option<&str>, &[String]),
     pinned: Option<ClusterId>,
 ) -> Option<ClusterId> {
     // Members that were declared lost still have the data of the cluster that a rebuild has replaced.
     let is_replaced = |id: &ClusterId| {
-        let later = descendants(ctx.caller_dirs(), vec![id.to_string()]);
-        claims.iter().any(|it| {
-            it.cluster != *id && later.contains(&it.cluster.to_string()) && has_run(ctx.caller_dirs(), it.cluster)
-        })
+        let is_lost = claims.iter().all(|it| it.cluster != *id || lost.contains(&it.name));
+        let mut others = claims.iter().map(|it| it.cluster).filter(|other| other != id);
+        others
+            .any(|other| descends_from(ctx.caller_dirs(), other, *id) && (is_lost || has_run(ctx.caller_dirs(), other)))
     };
     let rank = |id: &ClusterId| {
         let own = || claims.iter().filter(|claim| claim.cluster == *id);
@@ -249,9 +255,19 @@ async fn gather_for(
 
 /// Finds an endpoint at which TLS fails. The error of all endpoints together has only one of their codes.
 async fn find_tls_error(cluster: &Cluster) -> Option<Error> {
-    let ask = async |url| cluster.node(url).ok()?.list_unchecked_members(cluster.call_deadline()).await.err();
-    let errors = join_all(cluster.profile().endpoints.iter().map(ask)).await;
-    errors.into_iter().flatten().find(|error| is_tls_failure(error.code()))
+    let answers = ask_endpoints(cluster, std::iter::empty()).await.into_iter();
+    answers.filter_map(|(_, answer)| answer.err()).find(|error| is_tls_failure(error.code()))
+}
+
+/// Asks each endpoint of the profile for its cluster, except those of some members.
+pub(crate) async fn ask_endpoints(
+    cluster: &Cluster,
+    except: impl Iterator<Item = &MemberView>,
+) -> Vec<(String, Result<ClusterId>)> {
+    let except: Vec<_> = except.filter_map(|member| member.endpoint.as_ref()).collect();
+    let others = cluster.profile().endpoints.iter().filter(|url| !except.contains(url));
+    let ask = async |url| Ok(cluster.node(url)?.list_unchecked_members(cluster.call_deadline()).await?.cluster_id);
+    join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
 }
 
 /// Gathers the evidence about an observed cluster; none if that takes longer than a call may. Nothing is read if all members serve.
@@ -355,14 +371,13 @@ async fn read_evidence(
     view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts.clone()) };
     for (member, host) in members.iter_mut().zip(&hosts) {
         member.view = find_member(&view.members, host).cloned();
-        let list_later = |old: ClusterId| descendants(ctx.caller_dirs(), vec![old.to_string()]);
         // Without a record of the rebuild, a host that was left out still lists the others as its peers.
         let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
         let was_left_out =
             member.view.is_none() && member.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));
         member.is_superseded = member
             .find_other_cluster(view.cluster_id)
-            .is_some_and(|old| was_left_out || list_later(old).contains(&view.cluster_id.to_string()));
+            .is_some_and(|old| was_left_out || descends_from(ctx.caller_dirs(), view.cluster_id, old));
         member.peer_urls = member.view.as_ref().map_or(&member.peer_urls, |view| &view.member.peer_urls).clone();
     }
     let has_host = |it: &MemberView| {
@@ -515,7 +530,7 @@ async fn read_host(
         known.exit = driver.read_exit_cause(ctx).await;
         // The log still says so after space was freed.
         if matches!(known.exit, Some((ExitCause::DiskFull, _)))
-            && driver.check_free_space(ctx, 0, 2 * WAL_SIZE).await.is_ok()
+            && driver.check_free_space(ctx, 0, START_SPACE).await.is_ok()
         {
             known.exit = None;
         }

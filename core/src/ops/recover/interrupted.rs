@@ -9,7 +9,7 @@ use crate::change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunRecord, StepRecord, list_runs};
 use crate::change::recovery::planner::{JoiningMember, RecoveryRequest, ReplacedData};
-use crate::observe::revision_samples::descendants;
+use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::ClusterEvidence;
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::ops::prelude::*;
@@ -20,7 +20,7 @@ use crate::ops::prelude::*;
 /// The run of `change resume` was for another cluster.
 pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Result<Option<RunRecord>> {
     let (runs, found) = (list_runs(&ctx.caller_dirs().state), evidence.view.cluster_id);
-    let is_own = |id: ClusterId| descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&found.to_string());
+    let is_own = |id: ClusterId| descends_from(ctx.caller_dirs(), found, id);
     // Between the archive and the new data, no disk may tell the cluster.
     if let Some(planned) =
         ctx.resume_state().map(|state| state.cluster_id).filter(|id| !is_own(*id) && found != UNKNOWN_CLUSTER)
@@ -32,14 +32,10 @@ pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Res
     Ok(last.filter(|run| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable()))
 }
 
-/// Finds the request of the run that has installed this cluster, if no run has finished since. Any number of them may have failed.
-pub(super) fn find_unfinished_rebuild(ctx: &CallContext<'_>, found: ClusterId) -> Option<RecoveryRequest> {
-    let is_own = |id: ClusterId| descendants(ctx.caller_dirs(), vec![id.to_string()]).contains(&found.to_string());
-    let runs =
-        list_runs(&ctx.caller_dirs().state).into_iter().filter(|run| !run.steps.is_empty() && is_own(run.cluster_id));
-    let mut open = runs.take_while(|run| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable());
-    // The journal of a rebuild has the ID of the old cluster.
-    open.find(|run| has_installed(run) && run.cluster_id != found).and_then(|run| Some(find_source(&run)?.0))
+/// Returns true if a run has declared a member lost.
+pub(super) fn has_declared_lost(run: &RunRecord, name: &str) -> bool {
+    let lost = run.resume_args.get("lost").and_then(|names| names.as_array());
+    lost.is_some_and(|names| names.iter().any(|it| it == name))
 }
 
 /// Lists the members that a run has planned to let join.

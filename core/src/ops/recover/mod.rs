@@ -6,8 +6,6 @@ mod disk_writes;
 mod interrupted;
 mod later_writes;
 
-use std::collections::BTreeMap;
-
 use super::prelude::*;
 use super::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
 use super::space::SpaceRecover;
@@ -23,6 +21,7 @@ use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use crate::change::recovery::unfinished_rebuild::{LostMembers, find_unfinished_rebuild, finish_rebuild};
 use crate::change::recovery::{
     advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters,
 };
@@ -36,7 +35,7 @@ use crate::context::ResumeState;
 use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::hosts::find_driver;
 use crate::observe::refusal::RefusalCode;
-use crate::observe::revision_samples::descendants;
+use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::{ClusterEvidence, ProcessFact};
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
@@ -112,10 +111,8 @@ impl Operation for ClusterRecover {
             options,
             start: Instant::now(),
             done: None,
-            has_new_cluster: false,
+            built: None,
             advice: Vec::new(),
-            lost_before: Vec::new(),
-            lost_peer_urls: BTreeMap::new(),
             plans: Vec::new(),
         };
         loop {
@@ -135,12 +132,10 @@ struct RecoveryRun {
     start: Instant,
     /// The steps of the rounds so far.
     done: Option<ChangeReport>,
-    has_new_cluster: bool,
+    /// The cluster that one of them has built.
+    built: Option<ClusterId>,
     /// What the operator has to know about those rounds.
     advice: Vec<String>,
-    /// The members that only an interrupted run has declared lost.
-    lost_before: Vec<String>,
-    lost_peer_urls: BTreeMap<String, Vec<String>>,
     /// The steps that each round has planned, and its error.
     plans: Vec<(Vec<String>, Option<Error>)>,
 }
@@ -149,47 +144,22 @@ impl RecoveryRun {
     /// Diagnoses the cluster, and carries out the plan. Returns the report if no other round follows.
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
-        let gathered =
-            gather_evidence(outer, self.args.source.as_deref(), pinned).await.map_err(endpoints::explain_silence)?;
+        let choice = (self.args.source.as_deref(), &self.args.lost[..]);
+        let gathered = gather_evidence(outer, choice, pinned).await.map_err(endpoints::explain_silence)?;
         let (connected, view) = (outer.with_cluster(Arc::clone(&gathered.cluster)), &gathered.evidence.view);
         let interrupted = interrupted::find_run(outer, &gathered.evidence)?;
         let resumed = interrupted
             .as_ref()
             .map(|run| connected.with_resume_state(ResumeState::load(&outer.caller_dirs().state, run)));
         let ctx = resumed.as_ref().unwrap_or(&connected);
+        let unfinished = find_unfinished_rebuild(ctx.caller_dirs(), view);
         if self.plans.is_empty() {
-            self.check_arguments(outer, &gathered, interrupted.is_some())?;
-            let with_data = || gathered.evidence.members.iter().filter(|it| it.copy().is_some());
-            let is_chosen =
-                |name: &String| self.args.source.as_ref() == Some(name) && with_data().any(|it| it.name == *name);
-            // The interrupted run has printed no result.
-            if let Some(request) = interrupted::find_unfinished_rebuild(outer, view.cluster_id)
-                && request.lost.iter().all(|name| !is_chosen(name))
-            {
-                self.advice.push(
-                    "an interrupted run has built a new cluster from a single copy, which may lack later writes"
-                        .to_owned(),
-                );
-                self.advice.extend(describe_new_ids(outer, view.cluster_id, None));
-                self.has_new_cluster = !self.options.dry_run;
-                self.lost_before = request
-                    .lost
-                    .into_iter()
-                    .chain(request.lost_before)
-                    .filter(|name| !self.args.lost.contains(name))
-                    .collect();
-                self.lost_peer_urls = request.lost_peer_urls;
-            }
-            let lost = gathered
-                .evidence
-                .members
-                .iter()
-                .filter(|it| self.args.lost.contains(&it.name) && !it.peer_urls.is_empty());
-            self.lost_peer_urls.extend(lost.map(|it| (it.name.clone(), it.peer_urls.clone())));
+            self.check_arguments(outer, &gathered, interrupted.as_ref(), unfinished.as_ref())?;
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
-        let request =
-            RecoveryRequest { pinned, ..self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await? };
+        let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
+        let left_out = self.add_lost(unfinished.clone().unwrap_or_default(), &gathered.evidence);
+        let request = RecoveryRequest { pinned, left_out, ..request };
         let lone = endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await;
         let refusal = lone.or(endpoints::refuse_lost_servers(ctx, &gathered, &request).await);
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
@@ -202,6 +172,12 @@ impl RecoveryRun {
         let steps = self.check_progress(&recovery, &gathered.evidence)?;
         let mut plan = ChangePlan { steps: recovery.steps.clone(), ..ChangePlan::new(ClusterRecover::SPEC.name, view) };
         if !recovery.refusals.is_empty() {
+            if let Some(names) = unfinished.as_ref().and_then(|lost| join_lost(lost, "and")) {
+                ctx.warn(format!(
+                    "cluster {} was rebuilt without {names}, and that recovery is unfinished",
+                    view.cluster_id
+                ));
+            }
             let refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
             return if self.options.dry_run {
                 Ok(Some(report_refusal(plan, (&diagnosis, &request), refused)))
@@ -228,22 +204,21 @@ impl RecoveryRun {
         }
         check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
         // A run that fails or is killed has no result.
-        warn_of_lost(&request.lost)
-            .filter(|_| new.is_some() && !self.options.dry_run)
-            .into_iter()
-            .for_each(|line| ctx.warn(line));
+        if (new.is_some() || unfinished.is_some() && self.plans.is_empty()) && !self.options.dry_run {
+            warn_of_lost(&request.left_out).into_iter().for_each(|line| ctx.warn(line));
+        }
         match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
             Ok(report) if self.options.dry_run => {
                 return self.finish(ctx, report, (&diagnosis, &recovery, &request)).await.map(Some);
             }
             Ok(report) => {
-                self.advice.extend(new.iter().flat_map(|new| describe_new_cluster(outer, new, &recovery)));
+                self.advice.extend(new.iter().flat_map(|new| describe_new_cluster(pinned, new, &recovery)));
                 let learners = view.join_names(|it| it.member.is_learner && new.is_some());
                 self.advice.extend(
                     (!learners.is_empty())
                         .then(|| format!("the new cluster lacks the learners {learners}; see `member add`")),
                 );
-                self.has_new_cluster |= new.is_some();
+                self.built = new.as_ref().map(|new| new.cluster_id).or(self.built);
                 // A source that was left out still has the old cluster, which the next round must not choose over the new one.
                 if let Some((_, members)) = &recovery.new_cluster {
                     let is_member =
@@ -260,6 +235,15 @@ impl RecoveryRun {
             Err(error) => return Err(error),
         }
         Ok(None)
+    }
+
+    /// Adds the members of `--lost` to those that an earlier run has left out.
+    fn add_lost(&self, mut left_out: LostMembers, evidence: &ClusterEvidence) -> LostMembers {
+        for name in &self.args.lost {
+            let member = evidence.members.iter().find(|it| it.name == *name);
+            left_out.entry(name.clone()).or_insert(member.map(|it| it.peer_urls.clone()).unwrap_or_default());
+        }
+        left_out
     }
 
     /// Describes the steps of a plan, unless an earlier round has tried them, or there were too many rounds. Each may archive data.
@@ -287,7 +271,13 @@ impl RecoveryRun {
     }
 
     /// Checks the names in the arguments, and that the hosts have the cluster of the profile.
-    fn check_arguments(&self, ctx: &CallContext<'_>, gathered: &GatheredEvidence, is_resumed: bool) -> Result<()> {
+    fn check_arguments(
+        &self,
+        ctx: &CallContext<'_>,
+        gathered: &GatheredEvidence,
+        interrupted: Option<&RunRecord>,
+        left_out: Option<&LostMembers>,
+    ) -> Result<()> {
         let (evidence, found) = (&gathered.evidence, gathered.evidence.view.cluster_id);
         let find = |argument, name: &String| {
             let names: Vec<_> = evidence.members.iter().map(|member| &*member.name).collect();
@@ -301,7 +291,11 @@ impl RecoveryRun {
             evidence.find(name).and_then(|at| evidence.members.get(at)).ok_or_else(unknown)
         };
         // An interrupted run may have removed a lost member that has no host.
-        for name in self.args.lost.iter().filter(|name| !is_resumed || evidence.find(name).is_some()) {
+        let was_lost = |name: &String| {
+            left_out.is_some_and(|lost| lost.contains_key(name))
+                || interrupted.is_some_and(|run| interrupted::has_declared_lost(run, name))
+        };
+        for name in self.args.lost.iter().filter(|name| !was_lost(name) || evidence.find(name).is_some()) {
             let member = find("lost", name)?;
             let responds = |view: &MemberView| view.known_status().is_some() || evidence.view.is_not_reached(view);
             if member.process == ProcessFact::Running
@@ -312,10 +306,14 @@ impl RecoveryRun {
                 return Err(BadArgument::invalid("lost", format!("names {name}, which is running"), help).into());
             }
         }
+        if let Some(name) = self.args.source.as_ref().filter(|name| self.args.lost.contains(name)) {
+            let help = "to keep its data, leave it out of `--lost`";
+            return Err(BadArgument::invalid("source", format!("names {name}, which is declared lost"), help).into());
+        }
         if let Some(name) = &self.args.source
             && let disk = &find("source", name)?.disk
             // An interrupted run may have archived its data.
-            && (disk.as_ref().map_or(true, |copy| copy.is_none() && !is_resumed) || self.args.lost.contains(name))
+            && disk.as_ref().map_or(true, |copy| copy.is_none() && interrupted.is_none())
         {
             let help = match find("source", name)?.disk {
                 Err(_) if find("source", name)?.process == ProcessFact::Running => suggest_for_unread_disk(name),
@@ -325,9 +323,7 @@ impl RecoveryRun {
         }
         let holds_data = evidence.members.iter().any(|member| member.copy().is_some_and(|copy| !copy.holds_nothing()));
         match ctx.require_cluster()?.profile().cluster_id.filter(|_| holds_data && self.args.source.is_none()) {
-            Some(planned)
-                if !descendants(ctx.caller_dirs(), vec![planned.to_string()]).contains(&found.to_string()) =>
-            {
+            Some(planned) if !descends_from(ctx.caller_dirs(), found, planned) => {
                 Err(ClusterChanged { planned, found }.into())
             }
             _ => Ok(()),
@@ -357,13 +353,11 @@ impl RecoveryRun {
         Ok(RecoveryRequest {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
-            lost_before: self.lost_before.clone(),
-            lost_peer_urls: self.lost_peer_urls.clone(),
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,
             joining: interrupted.map(interrupted::list_joining).unwrap_or_default(),
-            pinned: None,
+            ..RecoveryRequest::default()
         })
     }
 
@@ -500,8 +494,17 @@ impl RecoveryRun {
                     .to_owned(),
             );
         }
+        let is_new = recovery.new_cluster.is_none() && find_unfinished_rebuild(ctx.caller_dirs(), view).is_some();
+        if is_new && self.built != Some(view.cluster_id) {
+            let origin = "an interrupted run has built a new cluster from a single copy, which may lack later writes";
+            self.advice.extend([origin.to_owned()].into_iter().chain(describe_new_ids(
+                request.pinned,
+                view.cluster_id,
+                None,
+            )));
+        }
         // A new cluster has none of the old one's alarms.
-        let quota = if self.has_new_cluster { find_full_quota(ctx, view).await } else { None };
+        let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
         if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
             let (number, reason) =
                 (crate::observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
@@ -521,7 +524,7 @@ impl RecoveryRun {
             };
             let space = match free_space().await {
                 // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
-                Err(error) if error.code() == codes::NOSPACE && self.has_new_cluster => free_space().await?,
+                Err(error) if error.code() == codes::NOSPACE && is_new => free_space().await?,
                 space => space?,
             };
             last.after = space.after.clone();
@@ -541,12 +544,12 @@ impl RecoveryRun {
         };
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
-        let is_member = |name: &String| diagnosis.members.iter().any(|it| it.name == *name && it.view.is_some());
-        self.lost_before.retain(|name| !is_member(name));
-        let lost = warn_of_lost(&[&request.lost[..], &self.lost_before].concat());
+        if is_new && view.has_quorum() && !self.options.dry_run {
+            finish_rebuild(ctx.caller_dirs(), view.cluster_id);
+        }
         let others = warn_of_other_clusters(diagnosis, request);
         let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
-        let lines = lines.into_iter().chain(lost);
+        let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }
 }
@@ -604,7 +607,7 @@ fn report_refusal(
 }
 
 /// Tells the operator what has changed with a rebuild or a restore.
-fn describe_new_cluster(ctx: &CallContext<'_>, new: &ClusterRestore, recovery: &RecoveryPlan) -> Vec<String> {
+fn describe_new_cluster(pinned: Option<ClusterId>, new: &ClusterRestore, recovery: &RecoveryPlan) -> Vec<String> {
     let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
     let origin = match &recovery.new_cluster {
         Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
@@ -616,15 +619,14 @@ fn describe_new_cluster(ctx: &CallContext<'_>, new: &ClusterRestore, recovery: &
     };
     let checks = new.progress.checks.borrow();
     let failures = checks.iter().filter_map(ClusterCheck::describe_failure);
-    [origin].into_iter().chain(describe_new_ids(ctx, id, Some(revision))).chain(failures).collect()
+    [origin].into_iter().chain(describe_new_ids(pinned, id, Some(revision))).chain(failures).collect()
 }
 
-fn describe_new_ids(ctx: &CallContext<'_>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
+fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
     let revision = revision.map_or("a raised revision".to_owned(), |revision| format!("revision {revision}"));
     let mut lines =
         vec![format!("it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data")];
-    let pinned = ctx.require_settings().ok().and_then(|profile| profile.cluster_id).filter(|old| *old != id);
-    lines.extend(pinned.map(|old| {
+    lines.extend(pinned.filter(|old| *old != id).map(|old| {
         format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
     }));
     lines
@@ -646,8 +648,12 @@ async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) 
     Ok(new)
 }
 
-fn warn_of_lost(lost: &[String]) -> Option<String> {
-    let names = Some(lost.join(" or ")).filter(|_| !lost.is_empty())?;
+fn join_lost(lost: &LostMembers, word: &str) -> Option<String> {
+    lost.keys().cloned().reduce(|names, name| format!("{names} {word} {name}"))
+}
+
+fn warn_of_lost(lost: &LostMembers) -> Option<String> {
+    let names = join_lost(lost, "or")?;
     Some(format!("never start {names} on the old data: it could serve outdated data, or form a second cluster"))
 }
 

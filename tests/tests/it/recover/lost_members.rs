@@ -8,19 +8,80 @@ use crate::diagnosis::doctor::replace_certificate;
 
 const LOST: [&str; 2] = ["infra1", "infra2"];
 
-/// Interrupts a rebuild without two members before one of its steps, and starts those two.
-fn interrupt_and_return(step: usize) -> TestCluster {
+/// Interrupts a rebuild without two members before one of its steps.
+fn interrupt_rebuild(step: usize) -> TestCluster {
     let cluster = TestCluster::start_three("3.5").unwrap();
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     let outcome =
         cluster.run_until_crash("sandbox", &["intent"], Some(step), "cluster recover", &json!({ "lost": LOST }));
     assert_eq!(outcome, CrashOutcome::Crashed);
+    cluster
+}
+
+fn start_lost(cluster: &TestCluster) {
     for member in LOST {
         cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
     }
     cluster.run_etcdctl_on("infra1", &["put", "/later", "v"]);
+}
+
+/// The same, and starts those two.
+fn interrupt_and_return(step: usize) -> TestCluster {
+    let cluster = interrupt_rebuild(step);
+    start_lost(&cluster);
     cluster
+}
+
+fn list_running(cluster: &TestCluster) -> Vec<bool> {
+    cluster.sandbox.member_rows().unwrap().iter().map(|row| row.pid.is_some()).collect()
+}
+
+#[test]
+fn lost_members_are_known_until_a_recovery_has_reported_them() {
+    let cluster = interrupt_rebuild(7);
+    cluster.call("sandbox break", json!({ "member": "infra3", "how": "restarted" })).unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/new", "v"]);
+    std::fs::remove_dir_all(cluster.caller.dirs.state.join("changes")).unwrap();
+    cluster.kill(&["infra3"]);
+    start_lost(&cluster);
+    hide_processes(&cluster, || {
+        let error = cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap_err();
+        assert_eq!(error.code(), "member_unknown", "{error:?}");
+    });
+    cluster.kill(&LOST);
+    let summary = |args| cluster.call("cluster recover", args).unwrap()["summary"].to_string();
+    let first = summary(json!({ "lost": LOST }));
+    assert!(first.contains("single copy") && first.contains("never start infra1 or infra2"), "{first}");
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new"]), "/new\nv\n");
+    let second = summary(json!({}));
+    assert!(second.contains("nothing to do") && !second.contains("never start"), "{second}");
+}
+
+#[test]
+fn repeated_rebuild_checks_the_names_and_kills_frozen_members() {
+    let cluster = interrupt_and_return(7);
+    LOST.iter().for_each(|name| cluster.pause(name));
+    let mistyped = cluster.call("cluster recover", json!({ "lost": ["infra1", "infra2", "infra9"] }));
+    assert_eq!(mistyped.unwrap_err().code(), "invalid_argument");
+    assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap()["ok"], true);
+    assert_eq!(list_running(&cluster), [false, false, true]);
+}
+
+#[test]
+fn member_that_waits_for_a_quorum_is_not_lost() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
+    wait_until("its peer port responds", || {
+        let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+        report["summary"].to_string().contains("infra1 (waiting)").then_some(()).ok_or(report.to_string())
+    });
+    hide_processes(&cluster, || {
+        let error = cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err();
+        assert!(error.to_string().contains("the peer port of infra1 responds"), "{error:?}");
+    });
 }
 
 #[test]
@@ -90,6 +151,5 @@ fn frozen_members_are_killed_if_they_are_lost() {
     cluster.run_etcdctl_on("infra3", &["put", "/key", "v"]);
     LOST.iter().for_each(|name| cluster.pause(name));
     assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap()["ok"], true);
-    let rows = cluster.sandbox.member_rows().unwrap();
-    assert_eq!(rows.iter().map(|row| row.pid.is_some()).collect::<Vec<_>>(), [false, false, true]);
+    assert_eq!(list_running(&cluster), [false, false, true]);
 }
