@@ -6,6 +6,7 @@ use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::gather::START_SPACE;
+use crate::observe::state::rebuilds::Successor;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 use crate::units::quote_argument;
 
@@ -297,8 +298,42 @@ pub(super) fn refuse_orphaned_log(
     refusal(RefusalCode::WritesMissing, message, remedy)
 }
 
-pub(super) fn refuse_all_lost() -> StepRefusal {
-    refusal(RefusalCode::NoHost, "all voters were declared lost", format!("run {RESTORE_ELSEWHERE}"))
+pub(super) fn refuse_all_lost(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
+    let has_old_data = |it: &&DiagnosedMember<'_>| {
+        it.is_superseded && !request.lost.contains(&it.name) && it.copy().is_some_and(|copy| copy.database.is_ok())
+    };
+    let old = diagnosis.members.iter().find(has_old_data);
+    let back =
+        old.map(|it| format!(", or go back to the data from before the rebuild with {}", format_source(request, it)));
+    refusal(
+        RefusalCode::NoHost,
+        "all voters were declared lost",
+        format!("run {RESTORE_ELSEWHERE}{}", back.unwrap_or_default()),
+    )
+}
+
+/// `away` are the members of the successor that are not shown to have the diagnosed cluster, and `unknown` those that may still serve.
+pub(super) fn refuse_replaced(
+    diagnosis: &ClusterDiagnosis<'_>,
+    successor: &Successor,
+    (best, away, unknown): (&DiagnosedMember<'_>, &[&DiagnosedMember<'_>], &[&DiagnosedMember<'_>]),
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let (old, new, names) = (diagnosis.evidence.view.cluster_id, successor.cluster, successor.members.join(", "));
+    let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
+    let message = format!(
+        "cluster {new} on {names} has replaced cluster {old}, but only the old data were found: {}{states}",
+        describe_holdings([best].into_iter())
+    );
+    let back = match unknown {
+        [] => format_source(request, best),
+        _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
+    };
+    let remedy = format!(
+        "make the data of the new cluster readable and repeat the command, or pass a backup of it as `--backup`. To go back to the old \
+         data and their lower revision instead, without any later write, make sure that the new cluster is stopped, and run {back}"
+    );
+    refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
 
 pub(super) fn refuse_blocked(

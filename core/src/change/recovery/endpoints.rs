@@ -81,7 +81,7 @@ pub(crate) async fn refuse_lost_servers(
 
 /// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they return.
 pub(crate) async fn warn_of_other_servers(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<String> {
-    evidence.members.iter().find(|member| member.view.is_none() && member.disk.is_err())?;
+    evidence.members.iter().find(|member| member.has_host && member.disk.is_err())?;
     let asked = ask_other_endpoints(cluster, evidence).await.into_iter();
     let others = asked.filter(|(_, answer)| answer.as_ref().is_ok_and(|id| is_unexplained(evidence, *id, &[])));
     let urls = others.map(|(url, _)| url).collect::<Vec<_>>().join(" and ");

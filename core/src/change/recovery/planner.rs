@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::advice;
-use super::unfinished_rebuild::LostMembers;
 use crate::change::actions::recover_cluster::RecoveryStep;
 use crate::change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, PromoteMember, RemoveMember,
@@ -16,6 +15,7 @@ use crate::id::{ClusterId, Revision};
 use crate::observe::refusal::StepRefusal;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
+use crate::observe::state::rebuilds::{LostMembers, Successor};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::rpc::AlarmKind;
 
@@ -29,6 +29,9 @@ pub struct RecoveryRequest {
     /// Those, and the members that an unfinished rebuild has left out. The data of the latter count again.
     #[serde(default)]
     pub(crate) left_out: LostMembers,
+    /// The cluster that a rebuild has put in the place of this one, and whether it has run.
+    #[serde(default)]
+    pub(crate) successor: Option<(Successor, bool)>,
     /// True if a cluster may be replaced although it may be serving.
     pub(crate) allows_serving: bool,
     /// True if a backup may be restored without the later writes in a WAL.
@@ -141,7 +144,7 @@ fn list_reasons(members: &[&DiagnosedMember<'_>]) -> String {
 pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> RecoveryPlan {
     let planner = Planner { diagnosis, request, quorum: diagnosis.evidence.view.quorum_size() };
     if !request.lost.is_empty() && planner.count_voters(|_| true) == 0 {
-        return RecoveryPlan::refused(advice::refuse_all_lost());
+        return RecoveryPlan::refused(advice::refuse_all_lost(diagnosis, request));
     }
     if let Some(backup) = &request.backup
         && let Some(replaced) = &backup.installed_over
@@ -168,6 +171,9 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         return planner.plan_new_cluster(NewData::Backup(backup.clone()));
     }
     if let Some(best) = diagnosis.get(diagnosis.best) {
+        if let Some(refusal) = planner.refuse_replaced_cluster(best) {
+            return RecoveryPlan::refused(refusal);
+        }
         let ahead =
             request.backup.as_ref().filter(|backup| request.source.is_none() && planner.is_ahead(backup) == Some(true));
         let doubt = ahead.and_then(|backup| advice::refuse_doubtful_backup(backup, best, request));
@@ -259,6 +265,19 @@ impl<'d> Planner<'d> {
     /// Refuses to go on without the members that may still serve, or have newer data.
     fn refuse_unknown(&self) -> Option<StepRefusal> {
         let unknown = self.select(|it| it.view.is_some() && (it.state == MemberState::Unknown || !it.has_host));
+        (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
+    }
+
+    /// Refuses to go back to a cluster that a rebuild has replaced, unless the members of the new one have done so.
+    fn refuse_replaced_cluster(&self, best: &DiagnosedMember<'_>) -> Option<StepRefusal> {
+        let ((successor, has_run), own) = (self.request.successor.as_ref()?, self.diagnosis.evidence.view.cluster_id);
+        let is_back = |it: &DiagnosedMember<'_>| it.is_serving || it.owner.is_some_and(|owner| owner.cluster == own);
+        let members = self.diagnosis.members.iter().filter(|it| successor.members.contains(&it.name));
+        let (back, away): (Members<'_>, Members<'_>) = members.partition(|it| is_back(it));
+        let unknown = self.select(|it| it.state == MemberState::Unknown && away.iter().any(|away| away.at == it.at));
+        if *has_run && self.request.source.is_none() && back.len() < successor.members.len() {
+            return Some(advice::refuse_replaced(self.diagnosis, successor, (best, &away, &unknown), self.request));
+        }
         (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
     }
 

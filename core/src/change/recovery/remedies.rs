@@ -17,12 +17,14 @@ use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::{RAISED_REVISION, gather_about, gather_quickly, has_same_faults, observe_briefly};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
-use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
+use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE, rebuilds};
 use crate::observe::view::ClusterView;
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
 fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> ClusterAdvice {
-    let (diagnosis, request) = (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest::default());
+    let successor = rebuilds::find_successor(ctx.caller_dirs(), evidence.view.cluster_id);
+    let (diagnosis, request) =
+        (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest { successor, ..RecoveryRequest::default() });
     let plan = plan_recovery(&diagnosis, &request);
     // A quick look leaves out large disks, and `cluster recover` reads them.
     let is_unread = |member: &DiagnosedMember<'_>| {

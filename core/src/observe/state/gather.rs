@@ -12,6 +12,7 @@ use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use super::member_lists::{choose_member_list, list_members_of};
 use super::read_copy::{read_copy, read_log};
+use super::rebuilds::{self, find_successor};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -100,7 +101,11 @@ pub(crate) async fn gather_evidence(
     if chosen != first {
         gathered = gather_for(ctx, chosen, &hosts, source).await?;
     }
-    if !is_bootstrapped_alone(&gathered.evidence, profile) || pinned == Some(gathered.evidence.view.cluster_id) {
+    let found = gathered.evidence.view.cluster_id;
+    if !is_bootstrapped_alone(&gathered.evidence, profile)
+        || pinned == Some(found)
+        || rebuilds::is_rebuilt(ctx.caller_dirs(), found)
+    {
         return Ok(gathered);
     }
     // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
@@ -110,7 +115,7 @@ pub(crate) async fn gather_evidence(
         member.peer_urls =
             host.peer_urls.clone().or(of_settings.await).unwrap_or(std::mem::take(&mut member.peer_urls));
     }
-    let id = if source.is_some() { gathered.evidence.view.cluster_id } else { UNKNOWN_CLUSTER };
+    let id = if source.is_some() { found } else { UNKNOWN_CLUSTER };
     read_evidence(
         &ctx.with_cluster(gathered.cluster),
         list_hosts_as_members(id, &gathered.evidence, source),
@@ -128,8 +133,10 @@ fn is_bootstrapped_alone(evidence: &ClusterEvidence, profile: &Profile) -> bool 
         |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
     // A rebuild without some lost members leaves such a cluster too, and raises its revision.
     let is_rebuilt = |it: &MemberEvidence| {
-        let database = it.copy().filter(|_| it.view.is_some()).and_then(|copy| copy.database.as_ref().ok());
-        database.is_some_and(|database| database.revision.0 > RAISED_REVISION)
+        let copy = it.copy().filter(|_| it.view.is_some());
+        copy.is_some_and(|copy| {
+            copy.database.as_ref().map_or(copy.log.is_restored, |it| it.revision.0 > RAISED_REVISION)
+        })
     };
     view.members.len() * 2 < hosts.min(profile.endpoints.len())
         && !evidence.members.iter().any(|member| is_former(member) || is_rebuilt(member))
@@ -176,6 +183,11 @@ fn choose_cluster(
         others
             .any(|other| descends_from(ctx.caller_dirs(), other, *id) && (is_lost || has_run(ctx.caller_dirs(), other)))
     };
+    // The operator may have gone back to the old cluster since.
+    let is_given_up = |id: &ClusterId| {
+        let successor = find_successor(ctx.caller_dirs(), *id);
+        successor.is_some_and(|(new, has_run)| has_run && claims.iter().any(|it| it.cluster == new.cluster))
+    };
     let rank = |id: &ClusterId| {
         let own = || claims.iter().filter(|claim| claim.cluster == *id);
         let (holding, members) =
@@ -183,6 +195,7 @@ fn choose_cluster(
         (
             own().any(|claim| Some(&*claim.name) == source),
             holding > 0,
+            !is_given_up(id),
             !is_replaced(id),
             Some(*id) == pinned,
             members,

@@ -1,4 +1,4 @@
-//! The state of each member, from all [`evidence`] together. Only [`gather`], [`read_copy`] and `compare` do I/O.
+//! The state of each member, from all [`evidence`] together. Only [`gather`], [`read_copy`], [`rebuilds`] and `compare` do I/O.
 
 mod advice;
 mod compare;
@@ -7,6 +7,7 @@ pub(crate) mod evidence;
 pub(crate) mod gather;
 mod member_lists;
 pub(crate) mod read_copy;
+pub(crate) mod rebuilds;
 pub(crate) mod states;
 
 pub use advice::ClusterAdvice;

@@ -21,7 +21,6 @@ use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::unfinished_rebuild::{LostMembers, find_unfinished_rebuild, finish_rebuild};
 use crate::change::recovery::{
     advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters,
 };
@@ -39,6 +38,7 @@ use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::{ClusterEvidence, ProcessFact};
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
+use crate::observe::state::rebuilds::{LostMembers, find_successor, find_unfinished_rebuild, record_recovered};
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::observe::view::{MemberView, same_urls};
@@ -357,6 +357,7 @@ impl RecoveryRun {
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,
             joining: interrupted.map(interrupted::list_joining).unwrap_or_default(),
+            successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),
             ..RecoveryRequest::default()
         })
     }
@@ -544,8 +545,11 @@ impl RecoveryRun {
         };
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
-        if is_new && view.has_quorum() && !self.options.dry_run {
-            finish_rebuild(ctx.caller_dirs(), view.cluster_id);
+        if view.has_quorum()
+            && !self.options.dry_run
+            && let Err(error) = record_recovered(ctx.caller_dirs(), view)
+        {
+            ctx.warn(error.to_single_line());
         }
         let others = warn_of_other_clusters(diagnosis, request);
         let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
@@ -649,7 +653,9 @@ async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) 
 }
 
 fn join_lost(lost: &LostMembers, word: &str) -> Option<String> {
-    lost.keys().cloned().reduce(|names, name| format!("{names} {word} {name}"))
+    let names: Vec<_> = lost.keys().map(String::as_str).collect();
+    let (last, others) = names.split_last()?;
+    Some(if others.is_empty() { (*last).to_owned() } else { format!("{} {word} {last}", others.join(", ")) })
 }
 
 fn warn_of_lost(lost: &LostMembers) -> Option<String> {

@@ -153,3 +153,45 @@ fn frozen_members_are_killed_if_they_are_lost() {
     assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap()["ok"], true);
     assert_eq!(list_running(&cluster), [false, false, true]);
 }
+
+/// Rebuilds the cluster on the third member, which then gets the key `/new`.
+fn rebuild_alone(version: &str) -> TestCluster {
+    let cluster = TestCluster::start_three(version).unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    cluster.call("cluster recover", json!({ "lost": LOST })).unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/new", "v"]);
+    cluster
+}
+
+#[test]
+fn replaced_cluster_is_started_only_on_request() {
+    let cluster = rebuild_alone("3.5");
+    cluster.kill(&["infra3"]);
+    let (data, away) = (cluster.member("infra3").data_dir().join("member"), cluster.sandbox.directory().join("away"));
+    std::fs::rename(&data, &away).unwrap();
+    for args in [json!({}), json!({ "lost": ["infra3"] })] {
+        let error = cluster.call("cluster recover", args).unwrap_err();
+        assert!(error.code() == "histories_differ" && error.help().unwrap().contains("--source infra"), "{error:?}");
+    }
+    assert_eq!(list_running(&cluster), [false; 3]);
+    assert_eq!(cluster.call("cluster recover", json!({ "source": "infra1", "lost": ["infra3"] })).unwrap()["ok"], true);
+    cluster.run_etcdctl_on("infra1", &["put", "/back", "v"]);
+    cluster.kill(&LOST);
+    std::fs::rename(&away, &data).unwrap();
+    cluster.call("cluster recover", json!({})).unwrap();
+    assert_eq!(list_running(&cluster), [true, true, false]);
+    assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/back"]), "/back\nv\n");
+}
+
+#[test]
+fn rebuilt_member_with_a_corrupt_database_keeps_the_writes_of_its_wal() {
+    let cluster = rebuild_alone("3.6");
+    let backup = cluster.sandbox.directory().join("backup.db");
+    cluster.run_etcdctl_on("infra3", &["snapshot", "save", backup.to_str().unwrap()]);
+    cluster.run_etcdctl_on("infra3", &["put", "/last", "v"]);
+    cluster.kill(&["infra3"]);
+    std::fs::write(cluster.member("infra3").data_dir().join("member/snap/db"), [0xa5; 32 << 10]).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({ "backup": backup })).unwrap()["ok"], true);
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/last"]), "/last\nv\n");
+}
