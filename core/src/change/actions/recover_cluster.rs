@@ -24,9 +24,9 @@ use crate::id::MemberId;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
-use crate::observe::state::gather::{GatheredEvidence, UNKNOWN_CLUSTER, gather_evidence, read_disk};
+use crate::observe::state::gather::{GatheredEvidence, gather_evidence, read_disk};
 use crate::observe::state::read_copy::read_database;
-use crate::observe::state::rebuilds::{Successor, record_rebuild};
+use crate::observe::state::rebuilds::record_lost;
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::observe::view::{ClusterView, MemberView};
 use crate::restore::{KeptAlarms, RestoreSpec, append_requests, restore_data_dir};
@@ -243,12 +243,7 @@ async fn choose_source(
         }
         _ => return Err(DisksChanged.into()),
     };
-    let new = Successor {
-        cluster: restore.cluster_id,
-        members: restore.members.iter().map(|it| it.spec.name.clone()).collect(),
-    };
-    let old = restore.replaces.iter().chain(request.successor.iter().map(|(it, _)| &it.cluster)).copied();
-    record_rebuild(ctx.caller_dirs(), &new, old.filter(|id| *id != UNKNOWN_CLUSTER), request.left_out.clone())?;
+    record_lost(ctx.caller_dirs(), restore.cluster_id, Some(request.left_out.clone()))?;
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
     let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
     let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);

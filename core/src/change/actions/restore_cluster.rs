@@ -31,6 +31,7 @@ use crate::observe::hash::{DataConsistency, compare_members};
 use crate::observe::members::{ObserveDepth, observe_cluster};
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples;
+use crate::observe::state::rebuilds::{Successor, record_new_cluster};
 use crate::observe::view::ClusterView;
 use crate::profile::Profile;
 use crate::restore::{RestoreSpec, raise_revision, restore_data_dir};
@@ -276,7 +277,10 @@ impl ClusterRestore {
     /// Records the origin of the new cluster, before it serves clients.
     pub(crate) fn record_origins(&self, ctx: &CallContext<'_>) -> Result<()> {
         let origins = self.origins.iter().cloned().chain(self.replaces.iter().map(ClusterId::to_string));
-        revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision.get())
+        revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision.get())?;
+        let members = self.members.iter().map(|member| member.spec.name.clone()).collect();
+        let new = Successor { cluster: self.cluster_id, members, revision: Some(self.revision.get()) };
+        record_new_cluster(ctx.caller_dirs(), &new, &self.replaces)
     }
 
     async fn copy_data_dirs(&self, step: &RunningStep<'_>) -> Result<()> {

@@ -330,8 +330,8 @@ pub(super) fn refuse_replaced(
         _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
     };
     let remedy = format!(
-        "make the data of the new cluster readable and repeat the command, or pass a backup of it as `--backup`. To go back to the old \
-         data and their lower revision instead, without any later write, make sure that the new cluster is stopped, and run {back}"
+        "make the data of the new cluster readable and repeat the command, or restore a backup of it with `--backup LOCATION \
+         --allow writes_missing`. To go back to the old data instead, without any later write, make sure that the new cluster is stopped, and run {back}"
     );
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
@@ -386,6 +386,16 @@ pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: O
     Some(format!(
         "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
          `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
+    ))
+}
+
+/// Warns that a recovery goes back to the data from before a rebuild or a restore.
+pub(crate) fn warn_of_return(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
+    let (successor, _) = request.successor.as_ref().filter(|(_, has_run)| *has_run)?;
+    diagnosis.get(diagnosis.best)?.copy.filter(|copy| !successor.precedes(copy))?;
+    Some(format!(
+        "cluster {} had replaced this one, and its writes are not kept. The revision may have gone back: restart clients that cache data",
+        successor.cluster
     ))
 }
 

@@ -45,18 +45,19 @@ fn is_unexplained(evidence: &ClusterEvidence, id: ClusterId, lost: &[String]) ->
     id != evidence.view.cluster_id && !evidence.members.iter().any(may_serve)
 }
 
-/// Refuses to bring up a quorum without the lost members while something responds that may be one of them.
-pub(crate) async fn refuse_lost_servers(
+/// Refuses to bring up a quorum while another cluster serves that it cannot stop, or while something responds that may be a lost member.
+pub(crate) async fn refuse_other_servers(
     ctx: &CallContext<'_>,
     gathered: &GatheredEvidence,
     request: &RecoveryRequest,
 ) -> Option<StepRefusal> {
-    let evidence = &gathered.evidence;
-    if request.left_out.is_empty() || evidence.view.has_quorum() {
+    let (evidence, has_lost) = (&gathered.evidence, !request.left_out.is_empty());
+    if evidence.view.has_quorum() || !has_lost && evidence.members.iter().all(|member| !member.has_host) {
         return None;
     }
     let describe = |(url, answer): (String, Result<ClusterId>)| match answer {
         Ok(id) => is_unexplained(evidence, id, &request.lost).then(|| format!("{url} serves cluster {id}")),
+        Err(_) if !has_lost => None,
         Err(error) => (is_tls_failure(error.code())
             || [codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()))
         .then(|| error.to_single_line()),
@@ -73,9 +74,15 @@ pub(crate) async fn refuse_lost_servers(
         .filter(|(name, _)| evidence.members.iter().filter(has_process).all(|it| it.name != **name));
     let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unseen.map(probe))).await;
     let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
-    let message = format!("a member that was declared lost may still be running: {}", signs.join("; "));
-    let remedy = "stop etcd there, or the proxy that responds in its place, and repeat the command. To keep its data, repair its host, the \
-                  certificates or the login, and run `cluster recover` without options";
+    let who = if has_lost {
+        "a member that was declared lost may still be running"
+    } else {
+        "another cluster may have newer data"
+    };
+    let message = format!("{who}: {}", signs.join("; "));
+    let remedy = "to keep its data, repair its host, the certificates or the login, and run `cluster recover` without options. Otherwise \
+                  stop etcd there, or the proxy that responds in its place, and repeat the command. If the endpoint is wrong, correct \
+                  the profile";
     (!signs.is_empty()).then(|| refusal(RefusalCode::MemberUnknown, message, remedy))
 }
 

@@ -29,7 +29,7 @@ pub struct RecoveryRequest {
     /// Those, and the members that an unfinished rebuild has left out. The data of the latter count again.
     #[serde(default)]
     pub(crate) left_out: LostMembers,
-    /// The cluster that a rebuild has put in the place of this one, and whether it has run.
+    /// The cluster that a rebuild or a restore has put in the place of this one, and whether it has run.
     #[serde(default)]
     pub(crate) successor: Option<(Successor, bool)>,
     /// True if a cluster may be replaced although it may be serving.
@@ -171,15 +171,12 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         return planner.plan_new_cluster(NewData::Backup(backup.clone()));
     }
     if let Some(best) = diagnosis.get(diagnosis.best) {
-        if let Some(refusal) = planner.refuse_replaced_cluster(best) {
-            return RecoveryPlan::refused(refusal);
-        }
         let ahead =
             request.backup.as_ref().filter(|backup| request.source.is_none() && planner.is_ahead(backup) == Some(true));
         let doubt = ahead.and_then(|backup| advice::refuse_doubtful_backup(backup, best, request));
         let orphaned = diagnosis.find_orphaned_log().filter(|_| request.source.is_none());
         let orphaned = orphaned.map(|orphaned| advice::refuse_orphaned_log(orphaned, best, request));
-        let refusals: Vec<_> = doubt.into_iter().chain(orphaned).collect();
+        let refusals: Vec<_> = planner.refuse_replaced_cluster(best).into_iter().chain(doubt).chain(orphaned).collect();
         if !refusals.is_empty() {
             return RecoveryPlan { refusals, ..RecoveryPlan::default() };
         }
@@ -268,14 +265,20 @@ impl<'d> Planner<'d> {
         (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
     }
 
-    /// Refuses to go back to a cluster that a rebuild has replaced, unless the members of the new one have done so.
+    /// Refuses to go back to a cluster that has been replaced, unless the members of the new one have done so.
     fn refuse_replaced_cluster(&self, best: &DiagnosedMember<'_>) -> Option<StepRefusal> {
-        let ((successor, has_run), own) = (self.request.successor.as_ref()?, self.diagnosis.evidence.view.cluster_id);
-        let is_back = |it: &DiagnosedMember<'_>| it.is_serving || it.owner.is_some_and(|owner| owner.cluster == own);
-        let members = self.diagnosis.members.iter().filter(|it| successor.members.contains(&it.name));
-        let (back, away): (Members<'_>, Members<'_>) = members.partition(|it| is_back(it));
-        let unknown = self.select(|it| it.state == MemberState::Unknown && away.iter().any(|away| away.at == it.at));
-        if *has_run && self.request.source.is_none() && back.len() < successor.members.len() {
+        let ((successor, has_run), view) = (self.request.successor.as_ref()?, &self.diagnosis.evidence.view);
+        best.copy.filter(|copy| !successor.precedes(copy))?;
+        let is_back =
+            |it: &DiagnosedMember<'_>| it.is_serving || it.owner.is_some_and(|it| it.cluster == view.cluster_id);
+        let is_listed = |it: &DiagnosedMember<'_>| successor.members.contains(&it.name);
+        let has_all_back =
+            self.diagnosis.members.iter().filter(|it| is_listed(it) && is_back(it)).count() == successor.members.len();
+        // Other hosts may have joined it since.
+        let is_away = |it: &DiagnosedMember<'_>| !is_back(it) && (is_listed(it) || *has_run && it.view.is_none());
+        let unknown = self.select(|it| is_away(it) && it.state == MemberState::Unknown && !has_all_back);
+        if *has_run && self.request.source.is_none() && !has_all_back && !(view.has_quorum() && unknown.is_empty()) {
+            let away: Members<'_> = self.diagnosis.members.iter().filter(|it| is_away(it)).collect();
             return Some(advice::refuse_replaced(self.diagnosis, successor, (best, &away, &unknown), self.request));
         }
         (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))

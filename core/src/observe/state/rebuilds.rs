@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::data_copy::DataCopy;
+use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
 use crate::caller_dirs::CallerDirs;
 use crate::error::{Error, Result};
-use crate::id::ClusterId;
+use crate::id::{ClusterId, Revision};
 use crate::line_file::LineFile;
 use crate::observe::revision_samples::{has_run, record_cluster_start};
 use crate::observe::view::ClusterView;
@@ -20,12 +22,22 @@ pub(crate) type LostMembers = BTreeMap<String, Vec<String>>;
 pub(crate) struct Successor {
     pub(crate) cluster: ClusterId,
     pub(crate) members: Vec<String>,
+    /// Its first revision; none if it is an older cluster that the operator has gone back to.
+    pub(crate) revision: Option<Revision>,
+}
+
+impl Successor {
+    /// Returns true if a copy with the old cluster ID is not from before this cluster. A restore with etcdutl brings that ID back.
+    pub(crate) fn precedes(&self, copy: &DataCopy) -> bool {
+        let first = self.revision.filter(|first| first.0 > RAISED_REVISION);
+        first.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct RebuildRecord {
     form: u32,
-    /// True if a rebuild has created the cluster.
+    /// True if a rebuild or a restore has created the cluster.
     is_rebuilt: bool,
     /// Set until a recovery has reported that rebuild.
     lost: Option<LostMembers>,
@@ -50,27 +62,25 @@ fn add_successor(dirs: &CallerDirs, mut old: impl Iterator<Item = ClusterId>, ne
     old.try_for_each(|old| update_record(dirs, old, |record| record.successors.push(new.clone())))
 }
 
-/// Records a new cluster, before any host has its data.
-pub(crate) fn record_rebuild(
-    dirs: &CallerDirs,
-    new: &Successor,
-    replaced: impl Iterator<Item = ClusterId>,
-    lost: LostMembers,
-) -> Result<()> {
-    update_record(dirs, new.cluster, |record| (record.is_rebuilt, record.lost) = (true, Some(lost)))?;
-    add_successor(dirs, replaced, new)
+/// Records a rebuilt or restored cluster, before any host has its data.
+pub(crate) fn record_new_cluster(dirs: &CallerDirs, new: &Successor, replaced: &[ClusterId]) -> Result<()> {
+    update_record(dirs, new.cluster, |record| (record.is_rebuilt, record.successors) = (true, Vec::new()))?;
+    add_successor(dirs, replaced.iter().copied().filter(|id| ![UNKNOWN_CLUSTER, new.cluster].contains(id)), new)
 }
 
-/// Records that a recovery has ended with a quorum of this cluster. If it had been replaced, it now replaces its successors.
-pub(crate) fn record_recovered(dirs: &CallerDirs, view: &ClusterView) -> Result<()> {
-    let (cluster, record) = (view.cluster_id, read_record(dirs, view.cluster_id));
-    if record.lost.is_none() && record.successors.is_empty() {
-        return Ok(());
-    }
+/// Records whom a rebuild leaves out, or with none, that a recovery has reported it.
+pub(crate) fn record_lost(dirs: &CallerDirs, cluster: ClusterId, lost: Option<LostMembers>) -> Result<()> {
+    lost.is_none().then(|| record_cluster_start(dirs, cluster)).transpose()?;
+    update_record(dirs, cluster, |record| record.lost = lost)
+}
+
+/// Records that a recovery goes on with a cluster that had been replaced. It now replaces its successors.
+pub(crate) fn record_return(dirs: &CallerDirs, view: &ClusterView) -> Result<()> {
+    let (cluster, members) = (view.cluster_id, view.members.iter().map(|it| it.member.name.clone()).collect());
     record_cluster_start(dirs, cluster)?;
-    let members = view.members.iter().map(|it| it.member.name.clone()).collect();
-    add_successor(dirs, record.successors.iter().map(|it| it.cluster), &Successor { cluster, members })?;
-    update_record(dirs, cluster, |record| (record.lost, record.successors) = (None, Vec::new()))
+    let given_up = read_record(dirs, cluster).successors.into_iter().map(|it| it.cluster);
+    add_successor(dirs, given_up, &Successor { cluster, members, revision: None })?;
+    update_record(dirs, cluster, |record| record.successors.clear())
 }
 
 pub(super) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {

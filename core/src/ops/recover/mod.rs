@@ -22,7 +22,7 @@ use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::recovery::{
-    advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters,
+    advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters, warn_of_return,
 };
 use crate::change::refusals::add_refusals;
 use crate::change::report::PlannedStep;
@@ -35,10 +35,12 @@ use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::hosts::find_driver;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descends_from;
-use crate::observe::state::evidence::{ClusterEvidence, ProcessFact};
+use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
 use crate::observe::state::read_copy::read_database;
-use crate::observe::state::rebuilds::{LostMembers, find_successor, find_unfinished_rebuild, record_recovered};
+use crate::observe::state::rebuilds::{
+    LostMembers, find_successor, find_unfinished_rebuild, record_lost, record_return,
+};
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::observe::view::{MemberView, same_urls};
@@ -158,10 +160,10 @@ impl RecoveryRun {
         }
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
-        let left_out = self.add_lost(unfinished.clone().unwrap_or_default(), &gathered.evidence);
+        let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let request = RecoveryRequest { pinned, left_out, ..request };
         let lone = endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await;
-        let refusal = lone.or(endpoints::refuse_lost_servers(ctx, &gathered, &request).await);
+        let refusal = lone.or(endpoints::refuse_other_servers(ctx, &gathered, &request).await);
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
         if self.plans.is_empty() && interrupted.is_none() {
             self.check_source(&diagnosis)?;
@@ -187,6 +189,11 @@ impl RecoveryRun {
         }
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
         self.advice.extend(former.filter(|line| !self.advice.contains(line)));
+        if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {
+            self.advice.extend(warn_of_return(&diagnosis, &request));
+            // The members can acknowledge writes before the run ends.
+            (!self.options.dry_run).then(|| record_return(ctx.caller_dirs(), view)).transpose()?;
+        }
         if steps.is_empty() && (interrupted.is_none() || self.options.dry_run) {
             return self
                 .finish(ctx, report_dry_run(plan, view, &[]), (&diagnosis, &recovery, &request))
@@ -237,9 +244,15 @@ impl RecoveryRun {
         Ok(None)
     }
 
-    /// Adds the members of `--lost` to those that an earlier run has left out.
-    fn add_lost(&self, mut left_out: LostMembers, evidence: &ClusterEvidence) -> LostMembers {
-        for name in &self.args.lost {
+    /// Adds to the members that an earlier run has left out: those of `--lost`, and former ones that have got later data.
+    fn add_lost(&self, ctx: &CallContext<'_>, mut left_out: LostMembers, evidence: &ClusterEvidence) -> LostMembers {
+        let has_later_data = |it: &&MemberEvidence| {
+            let successor = it.owner.and_then(|owner| find_successor(ctx.caller_dirs(), owner.cluster));
+            it.is_superseded
+                && it.view.is_none()
+                && successor.zip(it.copy()).is_some_and(|((new, _), copy)| new.precedes(copy))
+        };
+        for name in self.args.lost.iter().chain(evidence.members.iter().filter(has_later_data).map(|it| &it.name)) {
             let member = evidence.members.iter().find(|it| it.name == *name);
             left_out.entry(name.clone()).or_insert(member.map(|it| it.peer_urls.clone()).unwrap_or_default());
         }
@@ -545,11 +558,8 @@ impl RecoveryRun {
         };
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
-        if view.has_quorum()
-            && !self.options.dry_run
-            && let Err(error) = record_recovered(ctx.caller_dirs(), view)
-        {
-            ctx.warn(error.to_single_line());
+        if is_new && view.has_quorum() && !self.options.dry_run {
+            record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
         }
         let others = warn_of_other_clusters(diagnosis, request);
         let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();

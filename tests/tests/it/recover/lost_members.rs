@@ -175,13 +175,44 @@ fn replaced_cluster_is_started_only_on_request() {
         assert!(error.code() == "histories_differ" && error.help().unwrap().contains("--source infra"), "{error:?}");
     }
     assert_eq!(list_running(&cluster), [false; 3]);
-    assert_eq!(cluster.call("cluster recover", json!({ "source": "infra1", "lost": ["infra3"] })).unwrap()["ok"], true);
+    let back = json!({ "source": "infra1", "lost": ["infra3"] });
+    assert_eq!(
+        cluster.run_until_crash("sandbox", &["outcome"], Some(1), "cluster recover", &back),
+        CrashOutcome::Crashed
+    );
     cluster.run_etcdctl_on("infra1", &["put", "/back", "v"]);
     cluster.kill(&LOST);
     std::fs::rename(&away, &data).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
+    cluster.call("cluster recover", back).unwrap();
+    cluster.kill(&LOST);
     cluster.call("cluster recover", json!({})).unwrap();
     assert_eq!(list_running(&cluster), [true, true, false]);
     assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/back"]), "/back\nv\n");
+}
+
+#[test]
+fn backup_of_a_rebuilt_cluster_replaces_the_old_data() {
+    let cluster = rebuild_alone("3.6");
+    let backup = cluster.sandbox.directory().join("backup.db");
+    cluster.run_etcdctl_on("infra3", &["snapshot", "save", backup.to_str().unwrap()]);
+    cluster.kill(&["infra3"]);
+    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
+    let refused = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refused.help().unwrap().contains("--backup LOCATION --allow writes_missing"), "{refused:?}");
+    cluster.call("cluster recover", json!({ "backup": backup, "allow": ["writes_missing"] })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/new"]), "/new\nv\n");
+}
+
+#[test]
+fn no_quorum_is_started_beside_a_cluster_that_the_hosts_do_not_show() {
+    let cluster = rebuild_alone("3.6");
+    cluster.kill(&["infra3"]);
+    start_lost(&cluster);
+    hide_processes(&cluster, || {
+        let error = cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap_err();
+        assert!(error.code() == "member_unknown" && error.to_string().contains("serves cluster"), "{error:?}");
+    });
 }
 
 #[test]
