@@ -31,6 +31,7 @@ use crate::observe::hash::{DataConsistency, compare_members};
 use crate::observe::members::{ObserveDepth, observe_cluster};
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples;
+use crate::observe::state::gather::RAISED_REVISION;
 use crate::observe::state::rebuilds::{Successor, record_new_cluster};
 use crate::observe::view::ClusterView;
 use crate::profile::Profile;
@@ -279,7 +280,9 @@ impl ClusterRestore {
         let origins = self.origins.iter().cloned().chain(self.replaces.iter().map(ClusterId::to_string));
         revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision.get())?;
         let members = self.members.iter().map(|member| member.spec.name.clone()).collect();
-        let new = Successor { cluster: self.cluster_id, members, revision: Some(self.revision.get()) };
+        let is_raised =
+            self.members.iter().all(|member| member.spec.bump_revision >= Some(RAISED_REVISION.unsigned_abs()));
+        let new = Successor { cluster: self.cluster_id, members, revision: is_raised.then(|| self.revision.get()) };
         record_new_cluster(ctx.caller_dirs(), &new, &self.replaces)
     }
 

@@ -322,16 +322,23 @@ pub(super) fn refuse_replaced(
     let (old, new, names) = (diagnosis.evidence.view.cluster_id, successor.cluster, successor.members.join(", "));
     let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
     let message = format!(
-        "cluster {new} on {names} has replaced cluster {old}, but only the old data were found: {}{states}",
+        "cluster {new} on {names} has replaced cluster {old}, of which {}{states}",
         describe_holdings([best].into_iter())
     );
     let back = match unknown {
         [] => format_source(request, best),
         _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
     };
+    let has_new_data = |it: &&&DiagnosedMember<'_>| {
+        it.owner.is_some_and(|owner| owner.cluster == new) && it.copy().is_some_and(|copy| copy.database.is_ok())
+    };
+    let keep = match away.iter().find(has_new_data) {
+        Some(member) => format!("run {}", format_source(request, member)),
+        None => "make its hosts readable and repeat the command, or restore a backup of it with `--backup LOCATION --allow writes_missing`".to_owned(),
+    };
     let remedy = format!(
-        "make the data of the new cluster readable and repeat the command, or restore a backup of it with `--backup LOCATION \
-         --allow writes_missing`. To go back to the old data instead, without any later write, make sure that the new cluster is stopped, and run {back}"
+        "to keep cluster {new}, {keep}. To go back to cluster {old} without the writes of the other one, make sure that the other one is \
+         stopped, and run {back}"
     );
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
@@ -394,7 +401,8 @@ pub(crate) fn warn_of_return(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
     let (successor, _) = request.successor.as_ref().filter(|(_, has_run)| *has_run)?;
     diagnosis.get(diagnosis.best)?.copy.filter(|copy| !successor.precedes(copy))?;
     Some(format!(
-        "cluster {} had replaced this one, and its writes are not kept. The revision may have gone back: restart clients that cache data",
+        "this recovery gives up cluster {}, which had replaced this one, and its writes. If the revision goes back, restart clients \
+         that cache data",
         successor.cluster
     ))
 }

@@ -6,11 +6,12 @@ use super::planner::RecoveryRequest;
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
-use crate::id::ClusterId;
+use crate::member::ClusterMembership;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use crate::observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
 use crate::observe::unreachable_cluster::is_no_response;
+use crate::observe::view::quorum_of;
 use crate::rpc::Cluster;
 
 /// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it.
@@ -20,8 +21,10 @@ pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
         return None;
     }
     let asked = ask_endpoints(cluster, view.members.iter()).await.into_iter();
-    let unknown: Vec<_> =
-        asked.filter(|(_, id)| id.as_ref().ok() != Some(&view.cluster_id)).map(|(url, _)| url).collect();
+    let unknown: Vec<_> = asked
+        .filter(|(_, list)| !list.as_ref().is_ok_and(|it| it.cluster_id == view.cluster_id))
+        .map(|(url, _)| url)
+        .collect();
     let message = format!(
         "{} knows no other member, so it may have started a cluster of its own; the profile also has {}",
         view.join_names(|_| true),
@@ -33,16 +36,22 @@ pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvi
 }
 
 /// Asks the endpoints at which no member has responded for their cluster.
-async fn ask_other_endpoints(cluster: &Cluster, evidence: &ClusterEvidence) -> Vec<(String, Result<ClusterId>)> {
+async fn ask_other_endpoints(
+    cluster: &Cluster,
+    evidence: &ClusterEvidence,
+) -> Vec<(String, Result<ClusterMembership>)> {
     ask_endpoints(cluster, evidence.view.members.iter().filter(|member| member.known_status().is_some())).await
 }
 
-/// Returns true if a cluster is not the diagnosed one, and no process that a recovery would stop can be serving it.
-fn is_unexplained(evidence: &ClusterEvidence, id: ClusterId, lost: &[String]) -> bool {
-    let may_serve = |it: &MemberEvidence| {
-        it.owner.is_some_and(|owner| owner.cluster == id) && it.may_run() && !lost.contains(&it.name)
-    };
-    id != evidence.view.cluster_id && !evidence.members.iter().any(may_serve)
+/// Returns true if a cluster is not the diagnosed one, and could go on serving although a recovery stops the hosts that it can read.
+fn is_unexplained(evidence: &ClusterEvidence, other: &ClusterMembership, lost: &[String]) -> bool {
+    let has_data =
+        |it: &&MemberEvidence| it.owner.is_some_and(|it| it.cluster == other.cluster_id) && !lost.contains(&it.name);
+    let hosts = || evidence.members.iter().filter(has_data);
+    let voters: Vec<_> = other.members.iter().filter(|member| !member.is_learner).collect();
+    let unseen = voters.iter().filter(|voter| hosts().all(|host| host.owner.is_some_and(|it| it.member != voter.id)));
+    other.cluster_id != evidence.view.cluster_id
+        && (unseen.count() >= quorum_of(voters.len()) || !hosts().any(MemberEvidence::may_run))
 }
 
 /// Refuses to bring up a quorum while another cluster serves that it cannot stop, or while something responds that may be a lost member.
@@ -55,8 +64,10 @@ pub(crate) async fn refuse_other_servers(
     if evidence.view.has_quorum() || !has_lost && evidence.members.iter().all(|member| !member.has_host) {
         return None;
     }
-    let describe = |(url, answer): (String, Result<ClusterId>)| match answer {
-        Ok(id) => is_unexplained(evidence, id, &request.lost).then(|| format!("{url} serves cluster {id}")),
+    let describe = |(url, answer): (String, Result<ClusterMembership>)| match answer {
+        Ok(list) => {
+            is_unexplained(evidence, &list, &request.lost).then(|| format!("{url} serves cluster {}", list.cluster_id))
+        }
         Err(_) if !has_lost => None,
         Err(error) => (is_tls_failure(error.code())
             || [codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()))
@@ -90,7 +101,7 @@ pub(crate) async fn refuse_other_servers(
 pub(crate) async fn warn_of_other_servers(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<String> {
     evidence.members.iter().find(|member| member.has_host && member.disk.is_err())?;
     let asked = ask_other_endpoints(cluster, evidence).await.into_iter();
-    let others = asked.filter(|(_, answer)| answer.as_ref().is_ok_and(|id| is_unexplained(evidence, *id, &[])));
+    let others = asked.filter(|(_, answer)| answer.as_ref().is_ok_and(|list| is_unexplained(evidence, list, &[])));
     let urls = others.map(|(url, _)| url).collect::<Vec<_>>().join(" and ");
     (!urls.is_empty()).then(|| {
         format!(

@@ -160,7 +160,13 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(plan) = planner.plan_stop_for_other_side() {
         return plan;
     }
-    let joins = |name: &str| request.joining.iter().any(|it| it.name == name) || request.left_out.contains_key(name);
+    // No quorum is brought up beside another cluster that is running.
+    let is_started = !diagnosis.evidence.view.has_quorum() || request.backup.is_some();
+    let joins = |name: &str| {
+        request.joining.iter().any(|it| it.name == name)
+            || request.left_out.contains_key(name)
+            || is_started && planner.list_running_others().iter().any(|it| it.name == name)
+    };
     let of_joining = diagnosis.find_other_cluster(joins).filter(|_| request.source.is_none());
     if let Some(conflict) = diagnosis.conflict.as_ref().or(of_joining.as_ref()) {
         return RecoveryPlan::refused(advice::refuse_conflict(diagnosis, conflict, request));
@@ -209,6 +215,12 @@ impl<'d> Planner<'d> {
     /// Lists the lost members that would serve their old data if they woke up.
     fn list_frozen_lost(&self) -> impl Iterator<Item = &'d DiagnosedMember<'d>> {
         self.diagnosis.members.iter().filter(|it| self.is_lost(it) && it.process == ProcessFact::Frozen)
+    }
+
+    /// Lists the hosts that are no members, and run another cluster that has data.
+    fn list_running_others(&self) -> Members<'d> {
+        let has_data = |it: &DiagnosedMember<'_>| !it.copy().is_some_and(DataCopy::holds_nothing);
+        self.select(|it| it.view.is_none() && it.state == MemberState::OtherCluster && it.may_run() && has_data(it))
     }
 
     fn count_voters(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> usize {
@@ -315,6 +327,7 @@ impl<'d> Planner<'d> {
             it.has_host && (it.view.is_some() || it.state == MemberState::Removed || is_joining(&it.name))
         });
         stopped.extend(self.list_frozen_lost());
+        stopped.extend(self.list_running_others().into_iter().filter(|it| !is_joining(&it.name)));
         let members = self.select(|it| it.is_voter() || it.has_host && is_joining(&it.name));
         let mut plan = RecoveryPlan::default();
         let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());
@@ -380,7 +393,10 @@ impl<'d> Planner<'d> {
             let is_harmful = |it: &&DiagnosedMember<'_>| {
                 it.may_run() && it.state.needs_new_data() || it.state == MemberState::Frozen
             };
-            let superseded = self.select(|it| it.view.is_none() && it.is_superseded && !self.is_replaced(it));
+            let others = if has_quorum { Vec::new() } else { self.list_running_others() };
+            let is_given_up =
+                |it: &DiagnosedMember<'_>| it.is_superseded || others.iter().any(|other| other.at == it.at);
+            let superseded = self.select(|it| it.view.is_none() && is_given_up(it) && !self.is_replaced(it));
             let harmful = replaced.iter().chain(&stopped).chain(&superseded).copied().filter(is_harmful);
             let fenced: Members<'_> = harmful.chain(self.list_frozen_lost()).collect();
             if !fenced.is_empty() {

@@ -21,7 +21,7 @@ use crate::file::StagingDir;
 use crate::format::wal::{RaftLog, WalMetadata};
 use crate::host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
 use crate::id::{ClusterId, MemberId};
-use crate::member::Member;
+use crate::member::{ClusterMembership, Member};
 use crate::observe::diagnosis::facts::{PeerPort, probe_peer_url};
 use crate::observe::hosts::{find_driver, observe_hosts_except};
 use crate::observe::members::{ObserveDepth, observe_cluster};
@@ -221,6 +221,17 @@ async fn inspect_hosts(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<Hos
     Ok(if let HostAccess::Drivers(hosts) = observed { hosts } else { Vec::new() })
 }
 
+/// Lists the clusters that were last seen at the endpoints, or have data on the hosts of the profile that respond in time, except some.
+///
+/// # Errors
+/// The call was interrupted.
+pub(crate) async fn list_other_clusters(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<ClusterId>> {
+    let cluster = ctx.require_cluster()?;
+    let hosts = tokio::time::timeout(QUICK_TIME, inspect_hosts(ctx, except)).await.unwrap_or(Ok(Vec::new()))?;
+    let on_disk = hosts.iter().filter_map(find_owner).map(|owner| owner.cluster);
+    Ok(on_disk.chain(cluster.remembered_members().map(|list| list.cluster_id)).collect())
+}
+
 async fn gather_for(
     ctx: &CallContext<'_>,
     id: Option<ClusterId>,
@@ -276,10 +287,10 @@ async fn find_tls_error(cluster: &Cluster) -> Option<Error> {
 pub(crate) async fn ask_endpoints(
     cluster: &Cluster,
     except: impl Iterator<Item = &MemberView>,
-) -> Vec<(String, Result<ClusterId>)> {
+) -> Vec<(String, Result<ClusterMembership>)> {
     let except: Vec<_> = except.filter_map(|member| member.endpoint.as_ref()).collect();
     let others = cluster.profile().endpoints.iter().filter(|url| !except.contains(url));
-    let ask = async |url| Ok(cluster.node(url)?.list_unchecked_members(cluster.call_deadline()).await?.cluster_id);
+    let ask = async |url| cluster.node(url)?.list_unchecked_members(cluster.call_deadline()).await;
     join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
 }
 

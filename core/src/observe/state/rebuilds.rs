@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::data_copy::DataCopy;
-use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
+use super::gather::UNKNOWN_CLUSTER;
 use crate::caller_dirs::CallerDirs;
 use crate::error::{Error, Result};
 use crate::id::{ClusterId, Revision};
@@ -22,15 +22,14 @@ pub(crate) type LostMembers = BTreeMap<String, Vec<String>>;
 pub(crate) struct Successor {
     pub(crate) cluster: ClusterId,
     pub(crate) members: Vec<String>,
-    /// Its first revision; none if it is an older cluster that the operator has gone back to.
+    /// Its first revision, if that was raised above those of the old cluster.
     pub(crate) revision: Option<Revision>,
 }
 
 impl Successor {
     /// Returns true if a copy with the old cluster ID is not from before this cluster. A restore with etcdutl brings that ID back.
     pub(crate) fn precedes(&self, copy: &DataCopy) -> bool {
-        let first = self.revision.filter(|first| first.0 > RAISED_REVISION);
-        first.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
+        self.revision.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
     }
 }
 
@@ -58,14 +57,26 @@ fn update_record(dirs: &CallerDirs, cluster: ClusterId, change: impl FnOnce(&mut
     record_file(dirs, cluster).append_durably(&[&serde_json::to_string(&record).map_err(Error::internal)?])
 }
 
-fn add_successor(dirs: &CallerDirs, mut old: impl Iterator<Item = ClusterId>, new: &Successor) -> Result<()> {
-    old.try_for_each(|old| update_record(dirs, old, |record| record.successors.push(new.clone())))
+/// Gives a successor to some clusters, and to all that have replaced them.
+fn add_successor(dirs: &CallerDirs, mut old: Vec<ClusterId>, new: &Successor) -> Result<()> {
+    let mut done = vec![UNKNOWN_CLUSTER, new.cluster];
+    while let Some(cluster) = old.pop() {
+        if !done.contains(&cluster) {
+            done.push(cluster);
+            update_record(dirs, cluster, |record| {
+                record.successors.retain(|it| it.cluster != new.cluster);
+                old.extend(record.successors.iter().map(|it| it.cluster));
+                record.successors.push(new.clone());
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Records a rebuilt or restored cluster, before any host has its data.
 pub(crate) fn record_new_cluster(dirs: &CallerDirs, new: &Successor, replaced: &[ClusterId]) -> Result<()> {
     update_record(dirs, new.cluster, |record| (record.is_rebuilt, record.successors) = (true, Vec::new()))?;
-    add_successor(dirs, replaced.iter().copied().filter(|id| ![UNKNOWN_CLUSTER, new.cluster].contains(id)), new)
+    add_successor(dirs, replaced.to_vec(), new)
 }
 
 /// Records whom a rebuild leaves out, or with none, that a recovery has reported it.
@@ -74,13 +85,14 @@ pub(crate) fn record_lost(dirs: &CallerDirs, cluster: ClusterId, lost: Option<Lo
     update_record(dirs, cluster, |record| record.lost = lost)
 }
 
-/// Records that a recovery goes on with a cluster that had been replaced. It now replaces its successors.
-pub(crate) fn record_return(dirs: &CallerDirs, view: &ClusterView) -> Result<()> {
+/// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may receive writes, so each
+/// counts as replaced by the other.
+pub(crate) fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -> Result<()> {
     let (cluster, members) = (view.cluster_id, view.members.iter().map(|it| it.member.name.clone()).collect());
     record_cluster_start(dirs, cluster)?;
-    let given_up = read_record(dirs, cluster).successors.into_iter().map(|it| it.cluster);
+    let given_up = read_record(dirs, cluster).successors.iter().map(|it| it.cluster).collect();
     add_successor(dirs, given_up, &Successor { cluster, members, revision: None })?;
-    update_record(dirs, cluster, |record| record.successors.clear())
+    update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
 }
 
 pub(super) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
@@ -97,8 +109,39 @@ pub(crate) fn find_unfinished_rebuild(dirs: &CallerDirs, view: &ClusterView) -> 
     Some(lost)
 }
 
-/// Returns the last successor of a cluster that has run, or else the last one, and whether it has run.
+/// Returns the newest cluster that has replaced one, directly or not, and whether it has run. Those that have run come first.
 pub(crate) fn find_successor(dirs: &CallerDirs, cluster: ClusterId) -> Option<(Successor, bool)> {
-    let successors = read_record(dirs, cluster).successors.into_iter();
-    successors.map(|it| (it.clone(), has_run(dirs, it.cluster))).max_by_key(|(_, has_run)| *has_run)
+    let find_next = |old| {
+        let successors = read_record(dirs, old).successors.into_iter();
+        successors.map(|it| (it.clone(), has_run(dirs, it.cluster))).max_by_key(|(_, has_run)| *has_run)
+    };
+    let (mut found, mut seen) = (find_next(cluster)?, vec![cluster]);
+    while let Some((next, true)) = find_next(found.0.cluster).filter(|(next, _)| !seen.contains(&next.cluster)) {
+        seen.push(found.0.cluster);
+        found = (Successor { revision: found.0.revision, ..next }, true);
+    }
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn way_back_gives_up_all_later_clusters_and_counts_once_it_is_finished() {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = &CallerDirs::from_env(home.path().to_owned(), |_| None);
+        for (old, new) in [(1, 2), (2, 3)] {
+            let new = Successor { cluster: ClusterId(new), members: Vec::new(), revision: None };
+            record_new_cluster(dirs, &new, &[ClusterId(old)]).unwrap();
+            record_cluster_start(dirs, new.cluster).unwrap();
+        }
+        let list = || [1, 2, 3].map(|id| find_successor(dirs, ClusterId(id)).map(|(it, _)| it.cluster.0));
+        assert_eq!(list(), [Some(3), Some(3), None]);
+        let first = ClusterView::without_members(ClusterId(1));
+        record_return(dirs, &first, false).unwrap();
+        assert!(list().iter().all(Option::is_some));
+        record_return(dirs, &first, true).unwrap();
+        assert_eq!(list(), [None, Some(1), Some(1)]);
+    }
 }

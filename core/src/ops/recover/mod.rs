@@ -164,6 +164,7 @@ impl RecoveryRun {
         let request = RecoveryRequest { pinned, left_out, ..request };
         let lone = endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await;
         let refusal = lone.or(endpoints::refuse_other_servers(ctx, &gathered, &request).await);
+        let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
         if self.plans.is_empty() && interrupted.is_none() {
             self.check_source(&diagnosis)?;
@@ -182,7 +183,7 @@ impl RecoveryRun {
             }
             let refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
             return if self.options.dry_run {
-                Ok(Some(report_refusal(plan, (&diagnosis, &request), refused)))
+                Ok(Some(report_refusal(plan, (&diagnosis, &request), refused, may_start_by_hand)))
             } else {
                 Err(refused.into())
             };
@@ -190,9 +191,9 @@ impl RecoveryRun {
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
         self.advice.extend(former.filter(|line| !self.advice.contains(line)));
         if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {
-            self.advice.extend(warn_of_return(&diagnosis, &request));
-            // The members can acknowledge writes before the run ends.
-            (!self.options.dry_run).then(|| record_return(ctx.caller_dirs(), view)).transpose()?;
+            self.advice.extend(warn_of_return(&diagnosis, &request).filter(|line| !self.advice.contains(line)));
+            let is_finished = steps.is_empty() && view.has_quorum();
+            (!self.options.dry_run).then(|| record_return(ctx.caller_dirs(), view, is_finished)).transpose()?;
         }
         if steps.is_empty() && (interrupted.is_none() || self.options.dry_run) {
             return self
@@ -596,6 +597,7 @@ fn report_refusal(
     plan: ChangePlan,
     (diagnosis, request): (&ClusterDiagnosis<'_>, &RecoveryRequest),
     mut refused: PlanRefused,
+    may_start_by_hand: bool,
 ) -> ChangeReport {
     let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
     let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
@@ -604,7 +606,8 @@ fn report_refusal(
         refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
     }
     // The operator may be able to log in where etcdsh cannot. The steps suit only members that are intact or empty.
-    if refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
+    if may_start_by_hand
+        && refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
         && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
         && diagnosis.members.iter().all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData))
         && !diagnosis.evidence.view.has_quorum()

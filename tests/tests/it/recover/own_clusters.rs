@@ -73,8 +73,8 @@ fn no_choice_is_offered_while_a_disk_keeps_changing() {
     }
 }
 
-#[test]
-fn other_cluster_on_a_former_host_is_offered_as_the_source() {
+/// Removes the third member, whose own cluster has the key `/own`.
+fn start_with_former_host() -> TestCluster {
     let cluster = start_with_own_cluster();
     cluster.run_etcdctl_on("infra3", &["put", "/own", "v"]);
     let peers = cluster.profile_of_members(&["infra1", "infra2"]);
@@ -82,6 +82,22 @@ fn other_cluster_on_a_former_host_is_offered_as_the_source() {
     let id = members.lines().find(|line| line.contains("infra3")).unwrap().split(',').next().unwrap();
     let remove = || etcdsh_tests::run_command(cluster.etcdctl_for_profile(&peers).args(["member", "remove", id]), "");
     etcdsh_tests::wait_until("infra3 is removed", remove);
+    cluster
+}
+
+#[test]
+fn no_quorum_is_started_beside_the_cluster_of_a_former_host() {
+    let cluster = start_with_former_host();
+    cluster.kill(&["infra1", "infra2"]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
+    cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
+    assert_eq!(cluster.sandbox.member_rows().unwrap()[2].pid, None);
+    assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key"]), "/key\nv\n");
+}
+
+#[test]
+fn other_cluster_on_a_former_host_is_offered_as_the_source() {
+    let cluster = start_with_former_host();
     for is_running in [true, false] {
         let report = cluster.call("cluster recover", json!({})).unwrap();
         assert!(report["summary"].to_string().contains("cluster recover --source infra3"), "{is_running}: {report:#}");

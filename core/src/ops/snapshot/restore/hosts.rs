@@ -25,6 +25,7 @@ use crate::host::{DataOwner, HostView, HostWork, MemberDriver};
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::member::Member;
 use crate::observe::refusal::RefusalCode;
+use crate::observe::state::gather::list_other_clusters;
 use crate::observe::view::{MemberView, quorum_of, same_urls};
 use crate::observe::{ClusterView, ObserveDepth, observe_cluster, revision_samples};
 use crate::ops::snapshot::drill::{check_wait, find_target_version};
@@ -189,7 +190,10 @@ impl PlannedRestore {
         }
         self.check_newer_data(ctx).await?;
         run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member).await).await?;
-        self.new.replaces.extend(on_disk);
+        // The old cluster may be on other hosts of the profile.
+        let names: Vec<_> = self.new.members.iter().map(|member| &*member.spec.name).collect();
+        self.new.replaces.extend(on_disk.into_iter().chain(list_other_clusters(ctx, &names).await?));
+        self.new.replaces.sort();
         self.new.replaces.dedup();
         Ok(())
     }
