@@ -278,11 +278,19 @@ impl ClusterRestore {
     /// Records the origin of the new cluster, before it serves clients.
     pub(crate) fn record_origins(&self, ctx: &CallContext<'_>) -> Result<()> {
         let origins = self.origins.iter().cloned().chain(self.replaces.iter().map(ClusterId::to_string));
-        revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision.get())?;
+        revision_samples::record_restore(ctx.caller_dirs(), origins, self.cluster_id, self.revision.get())
+    }
+
+    fn record_as_successor(&self, ctx: &CallContext<'_>) -> Result<()> {
         let members = self.members.iter().map(|member| member.spec.name.clone()).collect();
         let is_raised =
             self.members.iter().all(|member| member.spec.bump_revision >= Some(RAISED_REVISION.unsigned_abs()));
-        let new = Successor { cluster: self.cluster_id, members, revision: is_raised.then(|| self.revision.get()) };
+        let new = Successor {
+            cluster: self.cluster_id,
+            members,
+            revision: is_raised.then(|| self.revision.get()),
+            is_unfinished_return: false,
+        };
         record_new_cluster(ctx.caller_dirs(), &new, &self.replaces)
     }
 
@@ -316,6 +324,7 @@ impl ClusterRestore {
     }
 
     async fn install_data_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
+        self.record_as_successor(ctx)?;
         run_on_all(self.list_pending(), async |member| {
             let copy = member.copy.get().ok_or_else(|| Error::internal("the new data was not copied"))?;
             ctx.check_cancelled()?;

@@ -321,24 +321,27 @@ pub(super) fn refuse_replaced(
 ) -> StepRefusal {
     let (old, new, names) = (diagnosis.evidence.view.cluster_id, successor.cluster, successor.members.join(", "));
     let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
-    let message = format!(
-        "cluster {new} on {names} has replaced cluster {old}, of which {}{states}",
-        describe_holdings([best].into_iter())
-    );
+    let history = match successor.is_unfinished_return {
+        true => format!(
+            "an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}, so both may have writes"
+        ),
+        false => format!("cluster {new} on {names} has replaced cluster {old}"),
+    };
+    let message = format!("{history}. Of cluster {old}, {}{states}", describe_holdings([best].into_iter()));
     let back = match unknown {
         [] => format_source(request, best),
         _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
     };
     let has_new_data = |it: &&&DiagnosedMember<'_>| {
-        it.owner.is_some_and(|owner| owner.cluster == new) && it.copy().is_some_and(|copy| copy.database.is_ok())
+        it.owner.is_none_or(|owner| owner.cluster == new) && it.copy().is_some_and(|copy| copy.database.is_ok())
     };
     let keep = match away.iter().find(has_new_data) {
         Some(member) => format!("run {}", format_source(request, member)),
         None => "make its hosts readable and repeat the command, or restore a backup of it with `--backup LOCATION --allow writes_missing`".to_owned(),
     };
     let remedy = format!(
-        "to keep cluster {new}, {keep}. To go back to cluster {old} without the writes of the other one, make sure that the other one is \
-         stopped, and run {back}"
+        "for the data of cluster {new}, {keep}. For those of cluster {old}, make sure that the other one is stopped, and run {back}. \
+         The writes of the cluster that you give up are not kept"
     );
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
@@ -400,11 +403,13 @@ pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: O
 pub(crate) fn warn_of_return(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
     let (successor, _) = request.successor.as_ref().filter(|(_, has_run)| *has_run)?;
     diagnosis.get(diagnosis.best)?.copy.filter(|copy| !successor.precedes(copy))?;
-    Some(format!(
-        "this recovery gives up cluster {}, which had replaced this one, and its writes. If the revision goes back, restart clients \
-         that cache data",
-        successor.cluster
-    ))
+    let what = match successor.is_unfinished_return {
+        true => "to which an unfinished recovery had begun to go back, and any writes that it has received since",
+        false => {
+            "which had replaced this one, and its writes. If the revision goes back, restart clients that cache data"
+        }
+    };
+    Some(format!("this recovery gives up cluster {}, {what}", successor.cluster))
 }
 
 /// Warns of the hosts that are no members, and have data of another cluster. Only the operator knows which cluster is the real one.

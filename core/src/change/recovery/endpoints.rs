@@ -64,14 +64,15 @@ pub(crate) async fn refuse_other_servers(
     if evidence.view.has_quorum() || !has_lost && evidence.members.iter().all(|member| !member.has_host) {
         return None;
     }
+    let has_unread_host = evidence.members.iter().any(|member| member.disk.is_err());
     let describe = |(url, answer): (String, Result<ClusterMembership>)| match answer {
         Ok(list) => {
             is_unexplained(evidence, &list, &request.lost).then(|| format!("{url} serves cluster {}", list.cluster_id))
         }
-        Err(_) if !has_lost => None,
-        Err(error) => (is_tls_failure(error.code())
-            || [codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()))
-        .then(|| error.to_single_line()),
+        // Only a quorum checks a password. The other errors can come from a member that waits for one.
+        Err(error) => (error.code() == codes::UNAUTHENTICATED && (has_lost || has_unread_host)
+            || has_lost && (is_tls_failure(error.code()) || error.code() == codes::PERMISSION_DENIED))
+            .then(|| error.to_single_line()),
     };
     // A member that waits for a quorum responds only there.
     let probe = async |(name, urls): (&String, &Vec<String>)| {

@@ -140,6 +140,11 @@ fn list_reasons(members: &[&DiagnosedMember<'_>]) -> String {
     members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect::<Vec<_>>().join("; ")
 }
 
+/// Returns true for a host that is no member, and has another cluster with data.
+fn is_other_cluster(host: &DiagnosedMember<'_>) -> bool {
+    host.view.is_none() && host.state == MemberState::OtherCluster && !host.copy().is_some_and(DataCopy::holds_nothing)
+}
+
 /// Plans the recovery of a cluster. A healthy one gets an empty plan.
 pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> RecoveryPlan {
     let planner = Planner { diagnosis, request, quorum: diagnosis.evidence.view.quorum_size() };
@@ -160,12 +165,16 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(plan) = planner.plan_stop_for_other_side() {
         return plan;
     }
-    // No quorum is brought up beside another cluster that is running.
+    // No quorum is brought up beside another cluster that is running, or that may be the real one.
     let is_started = !diagnosis.evidence.view.has_quorum() || request.backup.is_some();
     let joins = |name: &str| {
         request.joining.iter().any(|it| it.name == name)
             || request.left_out.contains_key(name)
-            || is_started && planner.list_running_others().iter().any(|it| it.name == name)
+            || is_started
+                && planner
+                    .select(is_other_cluster)
+                    .iter()
+                    .any(|it| it.name == name && (it.may_run() || !it.is_superseded))
     };
     let of_joining = diagnosis.find_other_cluster(joins).filter(|_| request.source.is_none());
     if let Some(conflict) = diagnosis.conflict.as_ref().or(of_joining.as_ref()) {
@@ -217,10 +226,8 @@ impl<'d> Planner<'d> {
         self.diagnosis.members.iter().filter(|it| self.is_lost(it) && it.process == ProcessFact::Frozen)
     }
 
-    /// Lists the hosts that are no members, and run another cluster that has data.
     fn list_running_others(&self) -> Members<'d> {
-        let has_data = |it: &DiagnosedMember<'_>| !it.copy().is_some_and(DataCopy::holds_nothing);
-        self.select(|it| it.view.is_none() && it.state == MemberState::OtherCluster && it.may_run() && has_data(it))
+        self.select(|it| is_other_cluster(it) && it.may_run())
     }
 
     fn count_voters(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> usize {
@@ -289,7 +296,12 @@ impl<'d> Planner<'d> {
         // Other hosts may have joined it since.
         let is_away = |it: &DiagnosedMember<'_>| !is_back(it) && (is_listed(it) || *has_run && it.view.is_none());
         let unknown = self.select(|it| is_away(it) && it.state == MemberState::Unknown && !has_all_back);
-        if *has_run && self.request.source.is_none() && !has_all_back && !(view.has_quorum() && unknown.is_empty()) {
+        // Without the start of its WAL, a database does not tell its cluster.
+        let has_data =
+            |it: &DiagnosedMember<'_>| it.owner.is_none() && it.copy().is_some_and(|copy| copy.database.is_ok());
+        let is_settled =
+            view.has_quorum() && unknown.is_empty() && self.select(|it| is_away(it) && has_data(it)).is_empty();
+        if *has_run && self.request.source.is_none() && !has_all_back && !is_settled {
             let away: Members<'_> = self.diagnosis.members.iter().filter(|it| is_away(it)).collect();
             return Some(advice::refuse_replaced(self.diagnosis, successor, (best, &away, &unknown), self.request));
         }

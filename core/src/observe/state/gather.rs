@@ -399,9 +399,11 @@ async fn read_evidence(
         let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
         let was_left_out =
             member.view.is_none() && member.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));
-        member.is_superseded = member
-            .find_other_cluster(view.cluster_id)
-            .is_some_and(|old| was_left_out || descends_from(ctx.caller_dirs(), view.cluster_id, old));
+        member.is_superseded = member.find_other_cluster(view.cluster_id).is_some_and(|old| {
+            let is_given_up =
+                find_successor(ctx.caller_dirs(), old).is_some_and(|(new, _)| new.cluster == view.cluster_id);
+            was_left_out || is_given_up || descends_from(ctx.caller_dirs(), view.cluster_id, old)
+        });
         member.peer_urls = member.view.as_ref().map_or(&member.peer_urls, |view| &view.member.peer_urls).clone();
     }
     let has_host = |it: &MemberView| {

@@ -24,6 +24,8 @@ pub(crate) struct Successor {
     pub(crate) members: Vec<String>,
     /// Its first revision, if that was raised above those of the old cluster.
     pub(crate) revision: Option<Revision>,
+    /// True if it is the older cluster, and a recovery has only begun to go back to it.
+    pub(crate) is_unfinished_return: bool,
 }
 
 impl Successor {
@@ -91,7 +93,7 @@ pub(crate) fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: 
     let (cluster, members) = (view.cluster_id, view.members.iter().map(|it| it.member.name.clone()).collect());
     record_cluster_start(dirs, cluster)?;
     let given_up = read_record(dirs, cluster).successors.iter().map(|it| it.cluster).collect();
-    add_successor(dirs, given_up, &Successor { cluster, members, revision: None })?;
+    add_successor(dirs, given_up, &Successor { cluster, members, revision: None, is_unfinished_return: !is_finished })?;
     update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
 }
 
@@ -116,7 +118,9 @@ pub(crate) fn find_successor(dirs: &CallerDirs, cluster: ClusterId) -> Option<(S
         successors.map(|it| (it.clone(), has_run(dirs, it.cluster))).max_by_key(|(_, has_run)| *has_run)
     };
     let (mut found, mut seen) = (find_next(cluster)?, vec![cluster]);
-    while let Some((next, true)) = find_next(found.0.cluster).filter(|(next, _)| !seen.contains(&next.cluster)) {
+    while let Some((next, true)) =
+        find_next(found.0.cluster).filter(|(next, _)| !seen.contains(&next.cluster) && !next.is_unfinished_return)
+    {
         seen.push(found.0.cluster);
         found = (Successor { revision: found.0.revision, ..next }, true);
     }
@@ -132,7 +136,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dirs = &CallerDirs::from_env(home.path().to_owned(), |_| None);
         for (old, new) in [(1, 2), (2, 3)] {
-            let new = Successor { cluster: ClusterId(new), members: Vec::new(), revision: None };
+            let new =
+                Successor { cluster: ClusterId(new), members: Vec::new(), revision: None, is_unfinished_return: false };
             record_new_cluster(dirs, &new, &[ClusterId(old)]).unwrap();
             record_cluster_start(dirs, new.cluster).unwrap();
         }

@@ -191,7 +191,7 @@ impl RecoveryRun {
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
         self.advice.extend(former.filter(|line| !self.advice.contains(line)));
         if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {
-            self.advice.extend(warn_of_return(&diagnosis, &request).filter(|line| !self.advice.contains(line)));
+            self.advice.extend(warn_of_return(&diagnosis, &request).filter(|_| self.plans.is_empty()));
             let is_finished = steps.is_empty() && view.has_quorum();
             (!self.options.dry_run).then(|| record_return(ctx.caller_dirs(), view, is_finished)).transpose()?;
         }

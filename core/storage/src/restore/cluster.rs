@@ -68,8 +68,13 @@ impl NewCluster {
         }
         members.sort_by_key(|member| member.id);
         check_ids(&members)?;
-        let ids: Vec<u8> = members.iter().flat_map(|member| member.id.0.to_be_bytes()).collect();
-        Ok(NewCluster { id: ClusterId(hash_to_id(&ids)), members, local })
+        Ok(NewCluster { id: Self::compute_id(&members), members, local })
+    }
+
+    /// Returns the ID of a cluster that has begun with these members.
+    pub fn compute_id(members: &[Member]) -> ClusterId {
+        let ids: BTreeSet<_> = members.iter().map(|member| member.id.0).collect();
+        ClusterId(hash_to_id(&ids.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<_>>()))
     }
 }
 

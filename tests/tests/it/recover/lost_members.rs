@@ -216,6 +216,18 @@ fn no_quorum_is_started_beside_a_cluster_that_the_hosts_do_not_show() {
 }
 
 #[test]
+fn rebuilt_member_without_its_wal_is_not_replaced_by_the_old_cluster() {
+    let cluster = rebuild_alone("3.6");
+    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
+    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member/wal")).unwrap();
+    start_lost(&cluster);
+    let refused = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refused.help().unwrap().contains("--source infra3"), "{refused:?}");
+    cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new"]), "/new\nv\n");
+}
+
+#[test]
 fn rebuilt_member_with_a_corrupt_database_keeps_the_writes_of_its_wal() {
     let cluster = rebuild_alone("3.6");
     let backup = cluster.sandbox.directory().join("backup.db");

@@ -93,6 +93,8 @@ fn no_quorum_is_started_beside_the_cluster_of_a_former_host() {
     cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
     assert_eq!(cluster.sandbox.member_rows().unwrap()[2].pid, None);
     assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key"]), "/key\nv\n");
+    cluster.kill(&["infra1", "infra2"]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
 }
 
 #[test]

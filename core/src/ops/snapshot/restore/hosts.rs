@@ -193,6 +193,14 @@ impl PlannedRestore {
         // The old cluster may be on other hosts of the profile.
         let names: Vec<_> = self.new.members.iter().map(|member| &*member.spec.name).collect();
         self.new.replaces.extend(on_disk.into_iter().chain(list_other_clusters(ctx, &names).await?));
+        let (stored, profile) = (&self.checked.records.members, ctx.require_cluster()?.profile());
+        let all = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
+        let mut others = all.iter().map(MemberDriver::member_name).filter(|name| !names.contains(name));
+        if others.any(|name| stored.iter().any(|member| member.name == name)) {
+            // Those hosts may be unreadable. A snapshot has no cluster ID, but it follows from the members unless they have changed.
+            let known = self.new.origins.iter().find_map(|origin| origin.parse().ok());
+            self.new.replaces.push(known.unwrap_or_else(|| crate::restore::NewCluster::compute_id(stored)));
+        }
         self.new.replaces.sort();
         self.new.replaces.dedup();
         Ok(())
