@@ -291,7 +291,7 @@ impl ClusterRestore {
             revision: is_raised.then(|| self.revision.get()),
             is_unfinished_return: false,
         };
-        record_new_cluster(ctx.caller_dirs(), &new, &self.replaces)
+        record_new_cluster(ctx.caller_dirs(), &new, self.revision.get(), &self.replaces)
     }
 
     async fn copy_data_dirs(&self, step: &RunningStep<'_>) -> Result<()> {

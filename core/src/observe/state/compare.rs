@@ -207,13 +207,17 @@ pub(super) async fn mark_other_histories(
 ) {
     let serving = evidence.members.iter().enumerate().find(|(_, member)| member.is_serving && member.is_voter());
     let Some((own, serving)) = serving.map(|(at, member)| (at, member.clone())) else { return };
+    let revision = evidence.view.newest_revision().filter(|revision| revision.0 > 0);
     for (at, file) in files.iter().enumerate().filter_map(|(at, file)| Some((at, file.as_deref()?))) {
         let (is_same, cluster) = (evidence.is_same(own, at) == Some(true), evidence.view.cluster_id);
         let member = evidence.members.get_mut(at).filter(|it| !is_same && it.find_other_cluster(cluster).is_none());
         if let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = member
             && let Ok(database) = &copy.database
         {
-            copy.is_other_history = has_other_keys(ctx, (file, database.revision), &serving).await == Some(true);
+            // An entry adds at most one revision, so only a restore can have raised it that far above that of the quorum.
+            let is_raised = revision.is_some_and(|own| database.revision.0 - own.0 > database.applied.cast_signed());
+            copy.is_other_history =
+                is_raised || has_other_keys(ctx, (file, database.revision), &serving).await == Some(true);
         }
     }
 }

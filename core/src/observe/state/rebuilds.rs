@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::data_copy::DataCopy;
-use super::gather::UNKNOWN_CLUSTER;
+use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
 use crate::caller_dirs::CallerDirs;
 use crate::error::{Error, Result};
 use crate::id::{ClusterId, Revision};
@@ -38,8 +38,8 @@ impl Successor {
 #[derive(Default, Serialize, Deserialize)]
 struct RebuildRecord {
     form: u32,
-    /// True if a rebuild or a restore has created the cluster.
-    is_rebuilt: bool,
+    /// Set if a rebuild or a restore has created the cluster.
+    first_revision: Option<Revision>,
     /// Set until a recovery has reported that rebuild.
     lost: Option<LostMembers>,
     successors: Vec<Successor>,
@@ -68,7 +68,9 @@ fn add_successor(dirs: &CallerDirs, mut old: Vec<ClusterId>, new: &Successor) ->
             update_record(dirs, cluster, |record| {
                 record.successors.retain(|it| it.cluster != new.cluster);
                 old.extend(record.successors.iter().map(|it| it.cluster));
-                record.successors.push(new.clone());
+                // A snapshot from before this cluster was raised to the same revisions.
+                let least = record.first_revision.map_or(0, |first| first.0.saturating_add(RAISED_REVISION / 2));
+                record.successors.push(Successor { revision: new.revision.filter(|it| it.0 > least), ..new.clone() });
             })?;
         }
     }
@@ -76,8 +78,13 @@ fn add_successor(dirs: &CallerDirs, mut old: Vec<ClusterId>, new: &Successor) ->
 }
 
 /// Records a rebuilt or restored cluster, before any host has its data.
-pub(crate) fn record_new_cluster(dirs: &CallerDirs, new: &Successor, replaced: &[ClusterId]) -> Result<()> {
-    update_record(dirs, new.cluster, |record| (record.is_rebuilt, record.successors) = (true, Vec::new()))?;
+pub(crate) fn record_new_cluster(
+    dirs: &CallerDirs,
+    new: &Successor,
+    first: Revision,
+    replaced: &[ClusterId],
+) -> Result<()> {
+    update_record(dirs, new.cluster, |record| (record.first_revision, record.successors) = (Some(first), Vec::new()))?;
     add_successor(dirs, replaced.to_vec(), new)
 }
 
@@ -98,7 +105,7 @@ pub(crate) fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: 
 }
 
 pub(super) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
-    read_record(dirs, cluster).is_rebuilt
+    read_record(dirs, cluster).first_revision.is_some()
 }
 
 /// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member has by now.
@@ -132,13 +139,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn revision_tells_two_clusters_apart_only_if_it_was_raised_further() {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = &CallerDirs::from_env(home.path().to_owned(), |_| None);
+        for (old, new, first) in [(1, 2, 1_000_000_005), (2, 3, 1_000_000_007), (3, 4, 2_000_000_009)] {
+            let (cluster, first) = (ClusterId(new), Revision(first));
+            let new = Successor { cluster, members: Vec::new(), revision: Some(first), is_unfinished_return: false };
+            record_new_cluster(dirs, &new, first, &[ClusterId(old)]).unwrap();
+        }
+        let is_known = |id| find_successor(dirs, ClusterId(id)).unwrap().0.revision.is_some();
+        assert_eq!([1, 2, 3].map(is_known), [true, false, true]);
+    }
+
+    #[test]
     fn way_back_gives_up_all_later_clusters_and_counts_once_it_is_finished() {
         let home = tempfile::tempdir().unwrap();
         let dirs = &CallerDirs::from_env(home.path().to_owned(), |_| None);
         for (old, new) in [(1, 2), (2, 3)] {
             let new =
                 Successor { cluster: ClusterId(new), members: Vec::new(), revision: None, is_unfinished_return: false };
-            record_new_cluster(dirs, &new, &[ClusterId(old)]).unwrap();
+            record_new_cluster(dirs, &new, Revision(1), &[ClusterId(old)]).unwrap();
             record_cluster_start(dirs, new.cluster).unwrap();
         }
         let list = || [1, 2, 3].map(|id| find_successor(dirs, ClusterId(id)).map(|(it, _)| it.cluster.0));

@@ -195,8 +195,12 @@ impl PlannedRestore {
         self.new.replaces.extend(on_disk.into_iter().chain(list_other_clusters(ctx, &names).await?));
         let (stored, profile) = (&self.checked.records.members, ctx.require_cluster()?.profile());
         let all = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
-        let mut others = all.iter().map(MemberDriver::member_name).filter(|name| !names.contains(name));
-        if others.any(|name| stored.iter().any(|member| member.name == name)) {
+        let others = all.iter().filter(|host| !names.contains(&host.member_name())).filter_map(|host| host.peer_urls());
+        let is_in_profile = |member: &Member| {
+            let has_endpoint = profile.endpoints.iter().any(|url| member.client_urls.contains(&url.to_string()));
+            has_endpoint || others.clone().any(|urls| same_urls(&urls, &member.peer_urls))
+        };
+        if stored.iter().any(is_in_profile) {
             // Those hosts may be unreadable. A snapshot has no cluster ID, but it follows from the members unless they have changed.
             let known = self.new.origins.iter().find_map(|origin| origin.parse().ok());
             self.new.replaces.push(known.unwrap_or_else(|| crate::restore::NewCluster::compute_id(stored)));
