@@ -287,7 +287,6 @@ impl<'d> Planner<'d> {
     /// Refuses to go back to a cluster that has been replaced, unless the members of the new one have done so.
     fn refuse_replaced_cluster(&self, best: &DiagnosedMember<'_>) -> Option<StepRefusal> {
         let ((successor, has_run), view) = (self.request.successor.as_ref()?, &self.diagnosis.evidence.view);
-        best.copy.filter(|copy| !successor.precedes(copy))?;
         let is_back =
             |it: &DiagnosedMember<'_>| it.is_serving || it.owner.is_some_and(|it| it.cluster == view.cluster_id);
         let is_listed = |it: &DiagnosedMember<'_>| successor.members.contains(&it.name);

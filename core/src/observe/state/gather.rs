@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use super::compare::{compare_all, drop_replaced_entries, mark_other_histories};
 use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
-use super::member_lists::{choose_member_list, list_members_of};
+use super::member_lists::{choose_member_list, infer_other_owners, list_members_of};
 use super::read_copy::{read_copy, read_log};
 use super::rebuilds::{self, find_successor};
 use crate::codes;
@@ -389,6 +389,7 @@ async fn read_evidence(
         }
     });
     let (mut members, mut files): (Vec<_>, Vec<_>) = join_all(read).await.into_iter().unzip();
+    infer_other_owners(&mut members, &view);
     if !view.confirmed {
         view = list_stored_members(ctx, view, (&members, &hosts), source)?;
     }

@@ -1,13 +1,15 @@
 //! The member lists on the disks. Raft counts votes by a member's own list, so a disk from before the cluster grew, or one that ran with
 //! `--force-new-cluster`, can elect a second leader under the same cluster ID. Everything here is pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
-use crate::format::wal::{ConfChangeKind, RaftLog};
+use crate::format::wal::{ConfChangeKind, RaftLog, WalMetadata};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
+use crate::observe::view::ClusterView;
+use crate::restore::NewCluster;
 
 type Voters = BTreeSet<MemberId>;
 
@@ -29,6 +31,38 @@ pub(super) fn list_members_of(copy: &DataCopy) -> Vec<Member> {
 
 fn list_voters<'m>(members: impl IntoIterator<Item = &'m Member>) -> Voters {
     members.into_iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
+}
+
+/// Gives an owner to each database that is shown to be of another cluster than the observed one. Only the start of a WAL has the cluster
+/// ID, but a rebuild or a restore changes all member IDs too.
+pub(super) fn infer_other_owners(members: &mut [MemberEvidence], view: &ClusterView) {
+    let list = |member: &MemberEvidence| member.copy().map(list_members_of).unwrap_or_default();
+    let confirmed = view.members.iter().filter(|_| view.confirmed);
+    let mut known: BTreeMap<_, _> = confirmed.map(|it| (it.member.id, view.cluster_id)).collect();
+    for member in members.iter() {
+        let (stored, owner) = (list(member), member.owner);
+        let is_own = owner.is_none() && NewCluster::compute_id(&stored) == view.cluster_id;
+        let Some(cluster) = owner.map(|it| it.cluster).or(is_own.then_some(view.cluster_id)) else { continue };
+        for id in stored.iter().map(|it| it.id).chain(owner.map(|it| it.member)) {
+            // Some restores leave the old members in the database.
+            known
+                .entry(id)
+                .and_modify(|it| *it = if cluster == view.cluster_id { cluster } else { *it })
+                .or_insert(cluster);
+        }
+    }
+    if !known.values().any(|cluster| *cluster == view.cluster_id) {
+        return;
+    }
+    for member in members.iter_mut().filter(|member| member.owner.is_none()) {
+        let stored = list(member);
+        let clusters = || stored.iter().filter_map(|it| known.get(&it.id).copied());
+        if !stored.is_empty() && clusters().all(|cluster| cluster != view.cluster_id) {
+            let id = stored.iter().find(|it| it.name == member.name).map_or(MemberId(0), |it| it.id);
+            let cluster = clusters().next().unwrap_or_else(|| NewCluster::compute_id(&stored));
+            member.owner = Some(WalMetadata { member: id, cluster });
+        }
+    }
 }
 
 /// The disk of a member of this cluster that has a valid database.

@@ -29,7 +29,7 @@ pub(crate) struct Successor {
 }
 
 impl Successor {
-    /// Returns true if a copy with the old cluster ID is not from before this cluster. A restore with etcdutl brings that ID back.
+    /// Returns true if a copy with the old cluster ID may be from after this cluster. A restore with etcdutl brings that ID back.
     pub(crate) fn precedes(&self, copy: &DataCopy) -> bool {
         self.revision.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
     }

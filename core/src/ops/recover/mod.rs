@@ -250,6 +250,7 @@ impl RecoveryRun {
         let has_later_data = |it: &&MemberEvidence| {
             let successor = it.owner.and_then(|owner| find_successor(ctx.caller_dirs(), owner.cluster));
             it.is_superseded
+                && !evidence.view.has_quorum()
                 && it.view.is_none()
                 && successor.zip(it.copy()).is_some_and(|((new, _), copy)| new.precedes(copy))
         };

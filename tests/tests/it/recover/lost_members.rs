@@ -228,6 +228,17 @@ fn rebuilt_member_without_its_wal_is_not_replaced_by_the_old_cluster() {
 }
 
 #[test]
+fn old_database_without_its_wal_is_no_copy_of_the_rebuilt_cluster() {
+    let cluster = rebuild_alone("3.5");
+    cluster.kill(&["infra3"]);
+    std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member/wal")).unwrap();
+    std::fs::remove_dir_all(cluster.member("infra2").data_dir().join("member")).unwrap();
+    cluster.call("cluster recover", json!({})).unwrap();
+    assert_eq!(list_running(&cluster), [false, false, true]);
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new"]), "/new\nv\n");
+}
+
+#[test]
 fn rebuilt_member_with_a_corrupt_database_keeps_the_writes_of_its_wal() {
     let cluster = rebuild_alone("3.6");
     let backup = cluster.sandbox.directory().join("backup.db");
