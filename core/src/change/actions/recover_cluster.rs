@@ -228,7 +228,7 @@ async fn choose_source(
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
-        Some((data, _)) if !is_backup => {
+        Some((data, _)) if !is_backup && gathered.evidence.view.cluster_id == step.plan().cluster_id => {
             let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
             if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())

@@ -90,7 +90,10 @@ pub(crate) async fn gather_evidence(
         let members = stored.map_or(hosts.len(), |database| database.members.len());
         let members = if member.is_serving { gathered.evidence.view.members.len() } else { members };
         let holds_data = member.copy().is_none_or(|copy| !copy.holds_nothing());
-        Some(ClusterClaim { name: member.name.clone(), cluster: member.owner?.cluster, holds_data, members })
+        // A database without an owner was not shown to be of another cluster.
+        let own = stored.and(Some(gathered.evidence.view.cluster_id)).filter(|id| *id != UNKNOWN_CLUSTER);
+        let cluster = member.owner.map(|owner| owner.cluster).or(own)?;
+        Some(ClusterClaim { name: member.name.clone(), cluster, holds_data, members })
     };
     let chosen = choose_cluster(
         ctx,
@@ -632,7 +635,12 @@ fn list_stored_members(
     let cluster = ctx.require_cluster()?;
     let remembered =
         cluster.remembered_members().filter(|list| list.cluster_id == view.cluster_id).map(|list| list.members);
-    let of_hosts = (1..).zip(hosts).map(|(number, host)| Member {
+    let is_left_out = |host: &HostObservation| {
+        let owner = read.iter().find(|it| it.name == host.view.name).and_then(|it| it.owner);
+        let successor = owner.and_then(|owner| find_successor(ctx.caller_dirs(), owner.cluster));
+        successor.is_some_and(|(new, _)| new.cluster == view.cluster_id && !new.members.contains(&host.view.name))
+    };
+    let of_hosts = (1..).zip(hosts).filter(|(_, host)| !is_left_out(host)).map(|(number, host)| Member {
         id: find_owner(host).map_or(MemberId(number), |owner| owner.member),
         name: host.view.name.clone(),
         peer_urls: host.peer_urls.clone().unwrap_or_default(),

@@ -236,7 +236,11 @@ impl RecoveryRun {
                 self.add_report(report);
                 self.plans.push((steps, None));
             }
-            Err(error) if REVEALING_CODES.contains(&error.code()) => {
+            // A diverged leader can raise an alarm for another member until it is stopped.
+            Err(error)
+                if REVEALING_CODES.contains(&error.code())
+                    || error.code() == RefusalCode::CorruptAlarm.word() && !self.options.dry_run =>
+            {
                 ctx.warn(format!("the members are diagnosed again, because {}", error.to_single_line()));
                 self.plans.push((steps, Some(error)));
             }

@@ -2,6 +2,7 @@
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{CrashOutcome, TestCluster, run_command, wait_until};
+use rstest::rstest;
 use serde_json::json;
 
 use crate::diagnosis::doctor::replace_certificate;
@@ -236,6 +237,22 @@ fn old_database_without_its_wal_is_no_copy_of_the_rebuilt_cluster() {
     cluster.call("cluster recover", json!({})).unwrap();
     assert_eq!(list_running(&cluster), [false, false, true]);
     assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new"]), "/new\nv\n");
+}
+
+#[rstest]
+#[case("infra1", "")]
+#[case("infra3", "/new\nv\n")]
+fn source_decides_between_two_clusters_without_wals(#[case] source: &str, #[case] expected: &str) {
+    let cluster = rebuild_alone("3.6");
+    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
+    start_lost(&cluster);
+    LOST.iter().for_each(|name| drop(cluster.call("sandbox stop", json!({ "member": name })).unwrap()));
+    for (name, part) in [("infra1", "member/wal"), ("infra2", "member"), ("infra3", "member/wal")] {
+        std::fs::remove_dir_all(cluster.member(name).data_dir().join(part)).unwrap();
+    }
+    cluster.call("cluster recover", json!({ "source": source })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on(source, &["get", "/new"]), expected);
+    assert_eq!(cluster.run_etcdctl_on(source, &["get", "/later"]).is_empty(), !expected.is_empty());
 }
 
 #[test]
