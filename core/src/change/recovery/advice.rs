@@ -322,25 +322,28 @@ pub(super) fn refuse_replaced(
     let (old, new, names) = (diagnosis.evidence.view.cluster_id, successor.cluster, successor.members.join(", "));
     let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
     let history = match successor.is_unfinished_return {
-        true => format!(
-            "an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}, so both may have writes"
-        ),
+        true => format!("an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}"),
         false => format!("cluster {new} on {names} has replaced cluster {old}"),
     };
-    let message = format!("{history}. Of cluster {old}, {}{states}", describe_holdings([best].into_iter()));
-    let back = match unknown {
+    let message = format!(
+        "another cluster may have later writes, because {history}: {}",
+        describe_holdings([best].into_iter()) + &states
+    );
+    let command = match unknown {
         [] => format_source(request, best),
         _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
     };
     let has_new_data = |it: &&&DiagnosedMember<'_>| {
         it.owner.is_none_or(|owner| owner.cluster == new) && it.copy().is_some_and(|copy| copy.database.is_ok())
     };
-    let keep = match away.iter().find(has_new_data) {
+    let advice = match away.iter().find(has_new_data) {
         Some(member) => format!("run {}", format_source(request, member)),
-        None => "make its hosts readable and repeat the command, or restore a backup of it with `--backup LOCATION --allow writes_missing`".to_owned(),
+        None => "make its hosts readable and repeat the command, or restore a backup of it with `--backup LOCATION \
+                 --allow writes_missing`"
+            .to_owned(),
     };
     let remedy = format!(
-        "for the data of cluster {new}, {keep}. For those of cluster {old}, make sure that the other one is stopped, and run {back}. \
+        "for the data of cluster {new}, {advice}. For those of cluster {old}, make sure that the other one is stopped, and run {command}. \
          The writes of the cluster that you give up are not kept"
     );
     refusal(RefusalCode::HistoriesDiffer, message, remedy)

@@ -31,6 +31,15 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
         member.has_host && member.state == MemberState::Unknown && member.find_tls_failure().is_none()
     };
     let whole = match plan.refusals.first() {
+        // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
+        Some(_) if let Some((new, true)) = request.successor.as_ref().filter(|(it, _)| !it.is_unfinished_return) => {
+            Some(format!(
+                "do not start these members: cluster {} on {} has replaced theirs; run `cluster recover --dry-run`, which reads all disks and \
+             backups, and shows the way back",
+                new.cluster,
+                new.members.join(", ")
+            ))
+        }
         Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
         Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
             "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),

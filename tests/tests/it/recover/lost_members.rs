@@ -263,6 +263,8 @@ fn rebuilt_member_with_a_corrupt_database_keeps_the_writes_of_its_wal() {
     cluster.run_etcdctl_on("infra3", &["put", "/last", "v"]);
     cluster.kill(&["infra3"]);
     std::fs::write(cluster.member("infra3").data_dir().join("member/snap/db"), [0xa5; 32 << 10]).unwrap();
+    let advice = cluster.call("doctor", json!({})).unwrap().to_string();
+    assert!(advice.contains("cluster recover") && !advice.contains("--source"), "{advice}");
     assert_eq!(cluster.call("cluster recover", json!({ "backup": backup })).unwrap()["ok"], true);
     assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/last"]), "/last\nv\n");
 }
