@@ -305,11 +305,8 @@ pub(super) fn refuse_all_lost(diagnosis: &ClusterDiagnosis<'_>, request: &Recove
     let old = diagnosis.members.iter().find(has_old_data);
     let back =
         old.map(|it| format!(", or go back to the data from before the rebuild with {}", format_source(request, it)));
-    refusal(
-        RefusalCode::NoHost,
-        "all voters were declared lost",
-        format!("run {RESTORE_ELSEWHERE}{}", back.unwrap_or_default()),
-    )
+    let command = RESTORE_ELSEWHERE.to_owned() + &back.unwrap_or_default();
+    refusal(RefusalCode::NoHost, "all voters were declared lost", format!("run {command}"))
 }
 
 /// `away` are the members of the successor that are not shown to have the diagnosed cluster, and `unknown` those that may still serve.

@@ -86,12 +86,7 @@ pub(crate) async fn refuse_other_servers(
         .filter(|(name, _)| evidence.members.iter().filter(has_process).all(|it| it.name != **name));
     let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unseen.map(probe))).await;
     let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
-    let who = if has_lost {
-        "a member that was declared lost may still be running"
-    } else {
-        "another cluster may have newer data"
-    };
-    let message = format!("{who}: {}", signs.join("; "));
+    let message = format!("a lost member or another cluster may still be running: {}", signs.join("; "));
     let remedy = "to keep its data, repair its host, the certificates or the login, and run `cluster recover` without options. Otherwise \
                   stop etcd there, or the proxy that responds in its place, and repeat the command. If the endpoint is wrong, correct \
                   the profile";
