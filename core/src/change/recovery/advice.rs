@@ -87,6 +87,15 @@ pub(super) fn refuse_conflict(
         );
         return refusal(conflict.code, message, remedy);
     }
+    if members().all(|member| member.is_superseded) {
+        let (old, sources) = (members().collect::<Vec<_>>(), choices.join(" or "));
+        let remedy = format!(
+            "these data are from before a rebuild or a restore, and the current cluster has no valid database. To keep its writes, run {}, \
+             with a backup of it as `--backup`. To go back to the old data without them, run {sources}",
+            format_lost(diagnosis, request, &old)
+        );
+        return refusal(conflict.code, message, remedy);
+    }
     let only_log =
         members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
     let best = diagnosis.get(diagnosis.best).and_then(|best| best.copy);
