@@ -83,12 +83,17 @@ pub(crate) async fn fetch_object(
     }
     ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
     // Corruption in transit would persist in the copy, and make a valid backup look corrupt.
-    if ctx.run_cancellable(async { Ok(differs_from_metadata(location, &object.name, &part.0).await) }).await? {
+    let differs = || ctx.run_cancellable(async { Ok(differs_from_metadata(location, &object.name, &part.0).await) });
+    let mut is_corrupt = differs().await?;
+    if is_corrupt {
         file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
         ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
+        is_corrupt = differs().await?;
     }
     file.sync_all().and_then(|()| std::fs::rename(&part.0, &path)).map_err(failed)?;
-    Ok(DatabaseFile::from_copy(&address, path, file))
+    let copy = DatabaseFile::from_copy(&address, path, file);
+    is_corrupt.then(|| copy.mark_corrupt());
+    Ok(copy)
 }
 
 /// Returns true if the object is a backup, and the SHA-256 in its metadata file differs from that of the copy.

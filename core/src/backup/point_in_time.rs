@@ -243,26 +243,39 @@ pub(crate) async fn read_state<T>(
     let from_log = catalog.find_log(route.history_id).and_then(|log| log.find_route(route.limit, None));
     if let Some(other) =
         from_log.filter(|other| route.is_snapshot() && query.base.is_none() && other.base_path != route.base_path)
-        && let Some(backup) = catalog.snapshots.backups.iter().find(|backup| backup.path == route.base_path)
-        && !has_stored_sum(ctx, backup).await?
+        && is_base_modified(ctx, catalog, &route).await?
     {
-        ctx.warn(format!("{} is corrupt, so the same revision is read from the change log", backup.path.display()));
+        ctx.warn(format!("{} is corrupt, so the same revision is read from the change log", route.base_path.display()));
         route = other;
     }
     loop {
         let error = match read(catalog, route.clone()).await {
-            Err(error) if SNAPSHOT_CORRUPTION_CODES.contains(&error.code()) && query.base.is_none() => error,
             Err(error) if error.code() == codes::SEGMENT_DAMAGED => {
                 return Err(error.with_help(
                     "`backup list --check` shows the last revision that can be restored; pass it as `--revision`",
                 ));
             }
+            Err(error) if query.base.is_none() && !error.is_retryable() && ctx.check_cancelled().is_ok() => error,
             done => return done,
         };
+        // A changed byte can also make a file look truncated, too large, or like that of another program.
+        if !SNAPSHOT_CORRUPTION_CODES.contains(&error.code())
+            && !is_base_modified(ctx, catalog, &route).await.unwrap_or(false)
+        {
+            return Err(error);
+        }
         let log = catalog.logs.logs.iter_mut().find(|log| log.manifest.history_id == route.history_id);
         let Some(older) = log.and_then(|log| log.find_route_without(&route)) else { return Err(error) };
         ctx.warn(format!("using the older base snapshot {}: {}", older.base_path.display(), error.to_single_line()));
         route = older;
+    }
+}
+
+/// Returns true if the snapshot with which a route begins differs from its metadata file.
+async fn is_base_modified(ctx: &CallContext<'_>, catalog: &BackupCatalog, route: &RecoveryRoute) -> Result<bool> {
+    match catalog.snapshots.backups.iter().find(|backup| backup.path == route.base_path) {
+        Some(backup) => Ok(!ctx.run_cancellable(has_stored_sum(ctx, backup)).await?),
+        None => Ok(false),
     }
 }
 

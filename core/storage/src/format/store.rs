@@ -37,7 +37,11 @@ pub(crate) fn check_store(image: &BoltFile) -> Result<()> {
         Ok(None) if !image.read_control().has_skipped_corruption() => {
             Err(StorageError::new(image.file_location(), StorageFileError::KeyBucketMissing))
         }
-        _ => Ok(()),
+        Ok(_) => Ok(()),
+        Err(_) => {
+            image.database_file().mark_corrupt();
+            Ok(())
+        }
     }
 }
 

@@ -7,11 +7,15 @@ use etcdsh_tests::{ProgramOutput, get_column};
 
 use super::fixtures::*;
 
-/// Changes bytes in the middle of a file, and keeps its size and time.
+/// Inverts the byte in the middle of a file.
 fn corrupt_file(path: &Path) {
+    invert_byte(path, usize::try_from(path.metadata().unwrap().len()).unwrap() / 2);
+}
+
+/// Keeps the size and the time of the file.
+fn invert_byte(path: &Path, offset: usize) {
     let (mut bytes, time) = (std::fs::read(path).unwrap(), path.metadata().unwrap().modified().unwrap());
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 0xff;
+    bytes[offset] ^= 0xff;
     std::fs::write(path, bytes).unwrap();
     std::fs::File::open(path).unwrap().set_modified(time).unwrap();
 }
@@ -42,6 +46,22 @@ fn checks_find_corruption_in_the_bucket_although_the_cache_is_intact() {
             assert!(matches!(output.status.code(), Some(1 | 4)), "{command} with {file:?}: {output:?}");
         }
         corrupt_file(&file);
+    }
+}
+
+#[test]
+fn corrupt_download_is_not_read_after_the_object_was_repaired() {
+    let (member, server) = (SingleMember::start(), S3Server::start());
+    let host = BackupHost::for_bucket(&member, &server);
+    let (state, backup) = (member.put("/k", "v"), host.save_backup(""));
+    let file = server.path_of(&backup);
+    for page in (0..std::fs::read(&file).unwrap().len()).step_by(4096) {
+        for offset in [page, page + 16] {
+            invert_byte(&file, offset);
+            assert!(!host.run(&format!("snapshot drill {backup}")).status.success(), "byte {offset}");
+            invert_byte(&file, offset);
+            assert_eq!(host.read_keys(""), state.keys, "byte {offset}");
+        }
     }
 }
 

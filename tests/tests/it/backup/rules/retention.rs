@@ -59,6 +59,14 @@ fn older_base_snapshot_is_used_and_kept_if_the_next_one_is_corrupt() {
     process.stop();
     let mut snapshots = host.list_snapshots();
     let oldest = snapshots.pop().unwrap();
+    let intact = std::fs::read(&snapshots[0]).unwrap();
+    for offset in (0..intact.len()).step_by(4096).flat_map(|page| [0, 10, 16, 24].map(|field| page + field)) {
+        let mut bytes = intact.clone();
+        bytes[offset] ^= 0xff;
+        std::fs::write(&snapshots[0], bytes).unwrap();
+        assert_eq!(host.read_keys(""), last.keys, "byte {offset}");
+    }
+    std::fs::write(&snapshots[0], intact).unwrap();
     for path in snapshots {
         let mut bytes = std::fs::read(&path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
