@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::caller_dirs::CallerDirs;
@@ -20,7 +20,7 @@ impl LineFile {
 
     /// Returns the lines that `parse` accepts. A missing or unreadable file has none.
     pub(crate) fn read_lines<T>(&self, parse: impl FnMut(&str) -> Option<T>) -> Vec<T> {
-        std::fs::read_to_string(&self.path).unwrap_or_default().lines().filter_map(parse).collect()
+        String::from_utf8_lossy(&std::fs::read(&self.path).unwrap_or_default()).lines().filter_map(parse).collect()
     }
 
     /// Adds a line that nothing depends on, so errors are ignored.
@@ -46,9 +46,13 @@ impl LineFile {
 
 fn write_lines(path: &Path, options: &mut OpenOptions, lines: &[&str]) -> io::Result<File> {
     path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
-    let mut file = options.create(true).mode(0o600).open(path)?;
+    let mut file = options.read(true).create(true).mode(0o600).open(path)?;
+    // A power failure can leave the last line without its end.
+    let mut last = *b"\n";
+    file.metadata()?.len().checked_sub(1).map(|offset| file.read_exact_at(&mut last, offset)).transpose()?;
+    let start = if last == *b"\n" { "" } else { "\n" };
     // A single write keeps the lines of two processes from interleaving.
-    file.write_all(lines.iter().flat_map(|line| [*line, "\n"]).collect::<String>().as_bytes())?;
+    file.write_all(lines.iter().fold(start.to_owned(), |text, line| text + line + "\n").as_bytes())?;
     Ok(file)
 }
 
@@ -67,5 +71,14 @@ mod tests {
         file.keep_last(3);
         assert_eq!(file.read_lines(|line| line.parse::<i32>().ok()), [2, 3]);
         assert_eq!(file.path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn torn_line_costs_no_other_line() {
+        let home = tempfile::tempdir().unwrap();
+        let file = LineFile { path: home.path().join("a.txt") };
+        std::fs::write(&file.path, b"1\nx\xc3").unwrap();
+        file.append_durably(&["2"]).unwrap();
+        assert_eq!(file.read_lines(|line| line.parse::<i32>().ok()), [1, 2]);
     }
 }
