@@ -11,19 +11,35 @@ use super::hosted_cluster::{HostKind, HostedCluster};
 use super::operations::check_replaced_member;
 use etcdsh_tests::failures::error_text;
 
+/// The number of clusters that share the calls of a replacement.
+const CLUSTERS: usize = 3;
+
+fn start_cluster(kind: HostKind) -> HostedCluster {
+    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, kind);
+    fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
+    fleet
+}
+
 #[rstest]
 #[case(HostKind::RemoteUnit, "before")]
 #[case(HostKind::RemotePod, "after")]
 fn a_replacement_succeeds_after_a_failed_ssh_call(#[case] kind: HostKind, #[case] when: &str) {
-    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, kind);
-    fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
-    // All calls take an hour, so this is opt-in.
-    if etcdsh_tests::is_full_run() {
-        let tried = (1..).take_while(|number| replace_with_failed_call(&fleet, *number, when, "")).count();
-        eprintln!("{kind:?}, {when}: {tried} calls failed");
-    }
     // The old member is removed then, and the new one must start without data.
-    assert!(replace_with_failed_call(&fleet, 1, when, "add_member"), "no call has failed");
+    assert!(replace_with_failed_call(&start_cluster(kind), 1, when, "add_member"), "no call has failed");
+}
+
+#[rstest]
+#[case(HostKind::RemoteUnit, "before")]
+#[case(HostKind::RemotePod, "after")]
+#[ignore = "takes an hour"]
+fn a_replacement_succeeds_whichever_ssh_call_fails(
+    #[case] kind: HostKind,
+    #[case] when: &str,
+    #[values(1, 2, 3)] first: usize,
+) {
+    let (fleet, numbers) = (start_cluster(kind), (first..).step_by(CLUSTERS));
+    let tried = numbers.take_while(|number| replace_with_failed_call(&fleet, *number, when, "")).count();
+    assert!(tried > 0, "no call has failed");
 }
 
 /// Replaces a member while one ssh call fails: the one with this number, counted from the start or from the end of a step. Returns whether
@@ -31,6 +47,8 @@ fn a_replacement_succeeds_after_a_failed_ssh_call(#[case] kind: HostKind, #[case
 fn replace_with_failed_call(fleet: &HostedCluster, number: usize, when: &str, behind: &str) -> bool {
     let bin = fleet.cluster.bin();
     let (calls, was_cut) = (bin.join("ssh.calls"), bin.join("was_cut"));
+    // The stand-in counts these lines at each call.
+    std::fs::write(&calls, "").unwrap();
     fleet.corrupt_database("infra2");
     let old = fleet.member_ids();
     let _ = std::fs::remove_file(&was_cut);
@@ -67,5 +85,11 @@ fn replace_with_failed_call(fleet: &HostedCluster, number: usize, when: &str, be
     assert!(answer.is_ok_and(|report| report["ok"] == true), "{attempts}");
     fleet.wait_until_healthy();
     check_replaced_member(fleet, "infra2", &old);
+    // Hundreds of archives, each with two WAL files of 64 MB, would fill the disk.
+    for entry in std::fs::read_dir(fleet.data_dir("infra2")).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().starts_with("member.aside-") {
+            std::fs::remove_dir_all(entry.path()).unwrap();
+        }
+    }
     call.is_ok()
 }
