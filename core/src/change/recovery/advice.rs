@@ -89,9 +89,11 @@ pub(super) fn refuse_conflict(
     }
     if members().all(|member| member.is_superseded) {
         let (old, sources) = (members().collect::<Vec<_>>(), choices.join(" or "));
+        let is_named = request.backup.as_ref().is_some_and(|backup| backup.is_named);
+        let backup = if is_named { "" } else { ", with a backup of it as `--backup`" };
         let remedy = format!(
-            "these data are from before a rebuild or a restore, and the current cluster has no valid database. To keep its writes, run {}, \
-             with a backup of it as `--backup`. To go back to the old data without them, run {sources}",
+            "these data are from before a rebuild or a restore, and the current cluster has no valid database. To keep its writes, run \
+             {}{backup}. To go back to the old data without them, run {sources}",
             format_lost(diagnosis, request, &old)
         );
         return refusal(conflict.code, message, remedy);
@@ -152,6 +154,13 @@ pub(super) fn refuse_unknown(
             "the cluster has no quorum"
         };
         let message = format!("{why}, and the disks of {names} cannot be read without `hosts`");
+        if let Some(warning) = warn_of_successor(request) {
+            let remedy = format!(
+                "{warning}. Stop those that run on these data, and start that cluster. If you have gone back to this one on purpose, \
+                 {CONFIGURE_HOSTS}"
+            );
+            return refusal(RefusalCode::NoHost, message, remedy);
+        }
         let steps = list_quorum_steps(diagnosis, request.source.as_deref()).join("; ");
         return refusal(
             RefusalCode::NoHost,
@@ -406,6 +415,13 @@ pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: O
         "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
          `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
     ))
+}
+
+/// Warns against starting a cluster that a rebuild or a restore has replaced.
+pub(super) fn warn_of_successor(request: &RecoveryRequest) -> Option<String> {
+    let (new, _) = request.successor.as_ref().filter(|(it, has_run)| *has_run && !it.is_unfinished_return)?;
+    let names = new.members.join(", ");
+    Some(format!("start no member on the data of this cluster: cluster {} on {names} has replaced it", new.cluster))
 }
 
 /// Warns that a recovery goes back to the data from before a rebuild or a restore.

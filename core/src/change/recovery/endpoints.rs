@@ -10,14 +10,19 @@ use crate::member::ClusterMembership;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use crate::observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
+use crate::observe::state::rebuilds::is_rebuilt;
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::quorum_of;
 use crate::rpc::Cluster;
 
-/// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it.
-pub(crate) async fn refuse_lone_cluster(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<StepRefusal> {
-    let (view, endpoints) = (&evidence.view, &cluster.profile().endpoints);
-    if evidence.members.iter().any(|member| member.has_host) || view.members.len() != 1 || endpoints.len() < 2 {
+/// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it, unless a rebuild has left them out.
+pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<StepRefusal> {
+    let (view, cluster) = (&evidence.view, ctx.require_cluster().ok()?);
+    if evidence.members.iter().any(|member| member.has_host)
+        || view.members.len() != 1
+        || cluster.profile().endpoints.len() < 2
+        || is_rebuilt(ctx.caller_dirs(), view.cluster_id)
+    {
         return None;
     }
     let asked = ask_endpoints(cluster, view.members.iter()).await.into_iter();
@@ -94,9 +99,13 @@ pub(crate) async fn refuse_other_servers(
 }
 
 /// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they return.
-pub(crate) async fn warn_of_other_servers(cluster: &Cluster, evidence: &ClusterEvidence) -> Option<String> {
-    evidence.members.iter().find(|member| member.has_host && member.disk.is_err())?;
-    let asked = ask_other_endpoints(cluster, evidence).await.into_iter();
+pub(crate) async fn warn_of_other_servers(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<String> {
+    let hosts = || evidence.members.iter().filter(|member| member.has_host);
+    let has_unseen_lost = hosts().next().is_none() && is_rebuilt(ctx.caller_dirs(), evidence.view.cluster_id);
+    if !has_unseen_lost && hosts().all(|member| member.disk.is_ok()) {
+        return None;
+    }
+    let asked = ask_other_endpoints(ctx.require_cluster().ok()?, evidence).await.into_iter();
     let others = asked.filter(|(_, answer)| answer.as_ref().is_ok_and(|list| is_unexplained(evidence, list, &[])));
     let urls = others.map(|(url, _)| url).collect::<Vec<_>>().join(" and ");
     (!urls.is_empty()).then(|| {
@@ -110,6 +119,6 @@ pub(crate) async fn warn_of_other_servers(cluster: &Cluster, evidence: &ClusterE
 /// Says what to do if no member is known at all.
 pub(crate) fn explain_silence(error: Error) -> Error {
     let help = "before you start any member, check each disk with `snapshot verify DATA_DIR`, and never start one on an empty data \
-                directory; with `hosts` from `profile init`, `cluster recover` does that";
+                directory, or on its data from before a rebuild or a restore; with `hosts` from `profile init`, `cluster recover` does that";
     if is_no_response(&error) { error.with_help(help) } else { error }.mark_not_sent()
 }

@@ -5,7 +5,9 @@ use std::pin::pin;
 
 use futures_util::future::{Either, select};
 
-use super::advice::{advise_on_member, describe_plan, refuse_conflict, suggest_for_former_member, suggest_repair};
+use super::advice::{
+    advise_on_member, describe_plan, refuse_conflict, suggest_for_former_member, suggest_repair, warn_of_successor,
+};
 use super::endpoints::refuse_lone_cluster;
 use super::planner::{RecoveryRequest, plan_recovery};
 use crate::context::CallContext;
@@ -32,14 +34,7 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
     };
     let whole = match plan.refusals.first() {
         // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
-        Some(_) if let Some((new, true)) = request.successor.as_ref().filter(|(it, _)| !it.is_unfinished_return) => {
-            Some(format!(
-                "do not start these members: cluster {} on {} has replaced theirs; run `cluster recover --dry-run`, which reads all disks and \
-             backups, and shows the way back",
-                new.cluster,
-                new.members.join(", ")
-            ))
-        }
+        Some(_) if let Some(warning) = warn_of_successor(&request) => Some(format!("{warning}; {RECOVER_ADVICE}")),
         Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
         Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
             "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),
@@ -127,7 +122,7 @@ pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView)
 
 async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
     let evidence = gather_quickly(ctx, view).await?;
-    if let Some(lone) = refuse_lone_cluster(ctx.require_cluster().ok()?, &evidence).await {
+    if let Some(lone) = refuse_lone_cluster(ctx, &evidence).await {
         ctx.warn(format!("{}; run `cluster recover --dry-run`", lone.message));
     }
     Some(advise_on_cluster(ctx, &evidence))

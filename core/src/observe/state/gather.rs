@@ -12,7 +12,7 @@ use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use super::member_lists::{choose_member_list, infer_other_owners, list_members_of};
 use super::read_copy::{read_copy, read_log};
-use super::rebuilds::{self, find_successor};
+use super::rebuilds::find_successor;
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -25,7 +25,7 @@ use crate::member::{ClusterMembership, Member};
 use crate::observe::diagnosis::facts::{PeerPort, probe_peer_url};
 use crate::observe::hosts::{find_driver, observe_hosts_except};
 use crate::observe::members::{ObserveDepth, observe_cluster};
-use crate::observe::revision_samples::{descends_from, has_run};
+use crate::observe::revision_samples::descends_from;
 use crate::observe::unreachable_cluster::{build_member_view, find_other_members, is_no_response};
 use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView, same_urls};
 use crate::profile::Profile;
@@ -68,148 +68,7 @@ pub(crate) struct GatheredEvidence {
     _staging: Option<StagingDir>,
 }
 
-/// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
-/// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost.
-///
-/// # Errors
-/// No member responds and the profile has no hosts, or the call was interrupted.
-pub(crate) async fn gather_evidence(
-    ctx: &CallContext<'_>,
-    (source, lost): (Option<&str>, &[String]),
-    pinned: Option<ClusterId>,
-) -> Result<GatheredEvidence> {
-    let (profile, hosts) = (ctx.require_cluster()?.profile(), inspect_hosts(ctx, &[]).await?);
-    let claim = |host: &HostObservation| {
-        let (name, cluster) = (host.view.name.clone(), find_owner(host)?.cluster);
-        Some(ClusterClaim { name, cluster, holds_data: true, members: hosts.len() })
-    };
-    let first = choose_cluster(ctx, hosts.iter().filter_map(claim).collect(), (source, lost), profile.cluster_id);
-    let mut gathered = gather_for(ctx, first, &hosts, source).await?;
-    let claim = |member: &MemberEvidence| {
-        let stored = member.copy().and_then(|copy| copy.database.as_ref().ok()).filter(|_| !member.is_serving);
-        let members = stored.map_or(hosts.len(), |database| database.members.len());
-        let members = if member.is_serving { gathered.evidence.view.members.len() } else { members };
-        let holds_data = member.copy().is_none_or(|copy| !copy.holds_nothing());
-        // A database without an owner was not shown to be of another cluster.
-        let own = stored.and(Some(gathered.evidence.view.cluster_id)).filter(|id| *id != UNKNOWN_CLUSTER);
-        let cluster = member.owner.map(|owner| owner.cluster).or(own)?;
-        Some(ClusterClaim { name: member.name.clone(), cluster, holds_data, members })
-    };
-    let chosen = choose_cluster(
-        ctx,
-        gathered.evidence.members.iter().filter_map(claim).collect(),
-        (source, lost),
-        profile.cluster_id,
-    );
-    if chosen != first {
-        gathered = gather_for(ctx, chosen, &hosts, source).await?;
-    }
-    let found = gathered.evidence.view.cluster_id;
-    if !is_bootstrapped_alone(&gathered.evidence, profile)
-        || pinned == Some(found)
-        || rebuilds::is_rebuilt(ctx.caller_dirs(), found)
-    {
-        return Ok(gathered);
-    }
-    // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
-    for (member, host) in gathered.evidence.members.iter_mut().zip(&hosts) {
-        // The member list of such a cluster may have the default peer URL.
-        let of_settings = async { find_driver(ctx, &host.view.name).ok()??.read_peer_urls(ctx).await };
-        member.peer_urls =
-            host.peer_urls.clone().or(of_settings.await).unwrap_or(std::mem::take(&mut member.peer_urls));
-    }
-    let id = if source.is_some() { found } else { UNKNOWN_CLUSTER };
-    read_evidence(
-        &ctx.with_cluster(gathered.cluster),
-        list_hosts_as_members(id, &gathered.evidence, source),
-        hosts,
-        EvidenceDepth::Full,
-        source,
-    )
-    .await
-}
-
-/// Returns true if the cluster has only a few of the hosts and endpoints of the profile, and no other host was ever a part of it.
-fn is_bootstrapped_alone(evidence: &ClusterEvidence, profile: &Profile) -> bool {
-    let (view, hosts) = (&evidence.view, evidence.members.iter().filter(|member| member.has_host).count());
-    let is_former =
-        |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
-    // A rebuild without some lost members leaves such a cluster too, and raises its revision.
-    let is_rebuilt = |it: &MemberEvidence| {
-        let copy = it.copy().filter(|_| it.view.is_some());
-        copy.is_some_and(|copy| {
-            copy.database.as_ref().map_or(copy.log.is_restored, |it| it.revision.0 > RAISED_REVISION)
-        })
-    };
-    view.members.len() * 2 < hosts.min(profile.endpoints.len())
-        && !evidence.members.iter().any(|member| is_former(member) || is_rebuilt(member))
-}
-
-/// Returns a cluster that has all hosts as its members. Of several hosts with one ID, the source keeps it.
-fn list_hosts_as_members(cluster_id: ClusterId, evidence: &ClusterEvidence, source: Option<&str>) -> ClusterView {
-    let databases = evidence.members.iter().filter_map(|member| member.copy()?.database.as_ref().ok());
-    let stored: Vec<_> = databases.flat_map(|database| &database.members).collect();
-    let mut members: Vec<MemberView> = Vec::new();
-    let mut hosts: Vec<_> = evidence.members.iter().filter(|member| member.has_host).collect();
-    hosts.sort_by_key(|host| Some(&*host.name) != source);
-    for (number, host) in (1..).zip(hosts) {
-        let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|known| known.member.id != *id));
-        let known = stored.iter().find(|member| member.name == host.name).filter(|_| host.peer_urls.is_empty());
-        let (name, peer_urls) = (host.name.clone(), known.map_or(&host.peer_urls, |member| &member.peer_urls).clone());
-        let member =
-            Member { id: id.unwrap_or(MemberId(number)), name, peer_urls, client_urls: Vec::new(), is_learner: false };
-        members.push(build_member_view(member, &[], false));
-    }
-    // No list on a disk takes the place of this one.
-    ClusterView { confirmed: true, ..ClusterView::unconfirmed(cluster_id, members) }
-}
-
-/// The cluster that a host has data of.
-struct ClusterClaim {
-    name: String,
-    cluster: ClusterId,
-    holds_data: bool,
-    /// The number of members that these data list.
-    members: usize,
-}
-
-fn choose_cluster(
-    ctx: &CallContext<'_>,
-    claims: Vec<ClusterClaim>,
-    (source, lost): (Option<&str>, &[String]),
-    pinned: Option<ClusterId>,
-) -> Option<ClusterId> {
-    // Members that were declared lost still have the data of the cluster that a rebuild has replaced.
-    let is_replaced = |id: &ClusterId| {
-        let is_lost = claims.iter().all(|it| it.cluster != *id || lost.contains(&it.name));
-        let mut others = claims.iter().map(|it| it.cluster).filter(|other| other != id);
-        others
-            .any(|other| descends_from(ctx.caller_dirs(), other, *id) && (is_lost || has_run(ctx.caller_dirs(), other)))
-    };
-    // The operator may have gone back to the old cluster since.
-    let is_given_up = |id: &ClusterId| {
-        let successor = find_successor(ctx.caller_dirs(), *id);
-        successor.is_some_and(|(new, has_run)| has_run && claims.iter().any(|it| it.cluster == new.cluster))
-    };
-    let rank = |id: &ClusterId| {
-        let own = || claims.iter().filter(|claim| claim.cluster == *id);
-        let (holding, members) =
-            (own().filter(|claim| claim.holds_data).count(), own().map(|claim| claim.members).max());
-        (
-            own().any(|claim| Some(&*claim.name) == source),
-            holding > 0,
-            !is_given_up(id),
-            !is_replaced(id),
-            Some(*id) == pinned,
-            members,
-            holding,
-            own().count(),
-        )
-    };
-    claims.iter().rev().map(|claim| claim.cluster).max_by_key(rank).or(pinned)
-}
-
-fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
+pub(super) fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
     if let DataOwner::Member { member, cluster } = host.view.data {
         Some(WalMetadata { member, cluster })
     } else {
@@ -217,7 +76,7 @@ fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
     }
 }
 
-async fn inspect_hosts(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<HostObservation>> {
+pub(super) async fn inspect_hosts(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<HostObservation>> {
     let drivers = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
     let names: Vec<_> = drivers.iter().map(|host| host.member_name().to_owned()).collect();
     let observed = ctx.run_cancellable(observe_hosts_except(ctx, &names, except)).await?;
@@ -235,7 +94,7 @@ pub(crate) async fn list_other_clusters(ctx: &CallContext<'_>, except: &[&str]) 
     Ok(on_disk.chain(cluster.remembered_members().map(|list| list.cluster_id)).collect())
 }
 
-async fn gather_for(
+pub(super) async fn gather_for(
     ctx: &CallContext<'_>,
     id: Option<ClusterId>,
     hosts: &[HostObservation],
@@ -372,7 +231,7 @@ fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<
     by_name.or_else(by_data).or_else(by_urls)
 }
 
-async fn read_evidence(
+pub(super) async fn read_evidence(
     ctx: &CallContext<'_>,
     mut view: ClusterView,
     mut hosts: Vec<HostObservation>,

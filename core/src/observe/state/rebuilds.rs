@@ -104,7 +104,7 @@ pub(crate) fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: 
     update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
 }
 
-pub(super) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
+pub(crate) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
     read_record(dirs, cluster).first_revision.is_some()
 }
 

@@ -5,46 +5,31 @@ mod backups;
 mod disk_writes;
 mod interrupted;
 mod later_writes;
+mod new_cluster;
+mod report;
 
+use self::report::{describe_new_cluster, join_lost, report_refusal, warn_of_lost};
 use super::prelude::*;
-use super::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
-use super::space::SpaceRecover;
-use crate::args::{Args as _, complete_args};
-use crate::change::actions::recover_cluster::{RecoveryStep, find_programs};
-use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
-use crate::change::actions::save_snapshot::new_snapshot_path;
 use crate::change::engine::journal::RunRecord;
 use crate::change::engine::lock::LocalLock;
 use crate::change::engine::{ClusterChanged, run_on_hosts};
 use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
-use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::{
-    advise_on_member, suggest_for_unread_disk, warn_of_former_members, warn_of_other_clusters, warn_of_return,
-};
+use crate::change::recovery::{suggest_for_unread_disk, warn_of_former_members, warn_of_return};
 use crate::change::refusals::add_refusals;
-use crate::change::report::PlannedStep;
-use crate::change::{
-    ChangeAction, ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, complete_plan, report_dry_run,
-};
+use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
 use crate::codes;
 use crate::context::ResumeState;
-use crate::observe::diagnosis::finding::is_nearly_full;
-use crate::observe::hosts::find_driver;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descends_from;
+use crate::observe::state::cluster_choice::gather_evidence;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
-use crate::observe::state::gather::{GatheredEvidence, gather_evidence};
-use crate::observe::state::read_copy::read_database;
-use crate::observe::state::rebuilds::{
-    LostMembers, find_successor, find_unfinished_rebuild, record_lost, record_return,
-};
-use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
-use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
-use crate::observe::view::{MemberView, same_urls};
-use crate::rpc::AlarmKind;
+use crate::observe::state::gather::GatheredEvidence;
+use crate::observe::state::rebuilds::{LostMembers, find_successor, find_unfinished_rebuild, record_return};
+use crate::observe::state::states::ClusterDiagnosis;
+use crate::observe::view::MemberView;
 
 args! {
     pub struct Args() {
@@ -162,7 +147,7 @@ impl RecoveryRun {
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
         let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let request = RecoveryRequest { pinned, left_out, ..request };
-        let lone = endpoints::refuse_lone_cluster(&gathered.cluster, &gathered.evidence).await;
+        let lone = endpoints::refuse_lone_cluster(ctx, &gathered.evidence).await;
         let refusal = lone.or(endpoints::refuse_other_servers(ctx, &gathered, &request).await);
         let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
@@ -204,7 +189,14 @@ impl RecoveryRun {
         // Another restore or recovery would change the hosts meanwhile.
         let _lock =
             recovery.new_cluster.as_ref().map(|_| LocalLock::for_restore(&ctx.caller_dirs().state)).transpose()?;
-        let new = self.plan_new_cluster(ctx, &mut plan, (&gathered, &diagnosis), (&recovery, &request)).await?;
+        let new = new_cluster::add_steps(
+            ctx,
+            &mut plan,
+            self.args.etcd.clone(),
+            (&gathered, &diagnosis),
+            (&recovery, &request),
+        )
+        .await?;
         complete_plan(&mut plan, view, self.given.clone(), &self.options);
         plan.choose_snapshot_files(false, None, ctx.caller_dirs())?;
         if new.is_none() {
@@ -380,305 +372,6 @@ impl RecoveryRun {
             ..RecoveryRequest::default()
         })
     }
-
-    /// Adds the steps that build a new cluster, if the recovery has one.
-    async fn plan_new_cluster(
-        &self,
-        ctx: &CallContext<'_>,
-        plan: &mut ChangePlan,
-        (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
-        (recovery, request): (&RecoveryPlan, &RecoveryRequest),
-    ) -> Result<Option<ClusterRestore>> {
-        let Some((data, members)) = &recovery.new_cluster else { return Ok(None) };
-        let (view, mut etcd) = (&gathered.evidence.view, self.args.etcd.clone());
-        let (source, file, revision, size, reason) = match data {
-            NewData::Backup(backup) => {
-                let size = file_source::read_file(ctx, "backup", &backup.file, |image| Ok(image.file_length())).await?;
-                let reason = format!(
-                    "confirm that no disk has more than {} (revision {})",
-                    backup.file.display(),
-                    backup.revision
-                );
-                match &backup.later_log {
-                    Some(name) => {
-                        let reason = format!(
-                            "no disk has a valid database; the WAL of {name} has later writes for {}",
-                            backup.file.display()
-                        );
-                        (
-                            name.clone(),
-                            new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
-                            backup.revision,
-                            size,
-                            reason,
-                        )
-                    }
-                    None => ("the backup".to_owned(), backup.file.clone(), backup.revision, size, reason),
-                }
-            }
-            NewData::Disk { database, log } => {
-                let missing = || Error::internal("the best copy has no database");
-                let (best, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or_else(missing)?;
-                let (own, tail) = best.copy.zip(log.copy).ok_or_else(missing)?;
-                // The binary of a process is not found any more once that has been stopped.
-                match find_programs(ctx, (&best.name, own), etcd.as_deref()).await {
-                    Ok(found) => etcd = etcd.or(found.into_iter().next().map(|program| program.path)),
-                    Err(error) if tail.count_writes_after(own) > 0 => return Err(error),
-                    Err(_) => {}
-                }
-                let local = gathered.files.get(*database).and_then(|files| files.database.as_ref()?.metadata().ok());
-                let size = local
-                    .map(|file| file.len())
-                    .or(view.statuses().map(|it| it.db_size.unsigned_abs()).max())
-                    .unwrap_or(0);
-                let more = if log.at == best.at {
-                    String::new()
-                } else {
-                    format!("; the WAL of {} has later writes", log.name)
-                };
-                let reason = format!(
-                    "too few voters have usable data for a quorum, and the best copy has {}{more}",
-                    own.describe()
-                );
-                let revision = own.database.as_ref().map_err(|_| missing())?.revision;
-                (
-                    best.name.clone(),
-                    new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
-                    revision,
-                    size,
-                    reason,
-                )
-            }
-        };
-        let mut initial_cluster = Vec::new();
-        for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
-            let joining = request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
-            let mut peer_urls =
-                choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls)).await?;
-            if let (true, NewData::Backup(backup)) = (peer_urls.is_empty(), data) {
-                let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
-                peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
-            }
-            if peer_urls.is_empty() {
-                return Err(PeerUrlsUnknown { member: member.name.clone() }.into());
-            }
-            initial_cluster.extend(peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
-        }
-        let earlier =
-            request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| it.clusters.clone());
-        let owners = diagnosis.members.iter().filter_map(|member| Some(member.owner?.cluster));
-        let replaces: std::collections::BTreeSet<_> = owners.chain(earlier).chain([view.cluster_id]).collect();
-        let data =
-            RecoveredData { file: &file, revision, size, initial_cluster, replaces: replaces.into_iter().collect() };
-        let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
-        let choose = RecoveryStep::ChooseSource { source, request: Box::new(request.clone()), file, etcd };
-        // The journal stays under the old cluster, which the hosts have until the new data are installed.
-        *plan = ChangePlan { cluster_id: view.cluster_id, ..new.plan_steps(plan.clone().with_step(choose, reason)) };
-        Ok(Some(new))
-    }
-
-    fn add_report(&mut self, report: ChangeReport) {
-        let Some(done) = &mut self.done else {
-            self.done = Some(report);
-            return;
-        };
-        done.steps.extend(report.steps);
-        done.plan.extend(report.plan);
-        done.plan.iter_mut().zip(1..).for_each(|(step, number)| step.number = number);
-        done.journal = report.journal.or(done.journal.take());
-    }
-
-    /// Frees the space of a full database, and reports the members that are still unhealthy.
-    async fn finish(
-        &mut self,
-        ctx: &CallContext<'_>,
-        mut last: ChangeReport,
-        (diagnosis, recovery, request): (&ClusterDiagnosis<'_>, &RecoveryPlan, &RecoveryRequest),
-    ) -> Result<ChangeReport> {
-        let view = &diagnosis.evidence.view;
-        let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
-        let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
-        let describe = |member: &DiagnosedMember<'_>| {
-            let remedy = match needs_steps_by_hand(member) {
-                true => CONFIGURE_HOSTS.to_owned(),
-                false => advise_on_member(diagnosis, member, request),
-            };
-            format!("{} is left alone, because {}: {remedy}", member.name, member.reason)
-        };
-        let mut problems: Vec<_> = left_alone().map(describe).collect();
-        problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
-        problems.extend(endpoints::warn_of_other_servers(ctx.require_cluster()?, diagnosis.evidence).await);
-        if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
-            problems.push(
-                "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
-                    .to_owned(),
-            );
-        }
-        let is_new = recovery.new_cluster.is_none() && find_unfinished_rebuild(ctx.caller_dirs(), view).is_some();
-        if is_new && self.built != Some(view.cluster_id) {
-            let origin = "an interrupted run has built a new cluster from a single copy, which may lack later writes";
-            self.advice.extend([origin.to_owned()].into_iter().chain(describe_new_ids(
-                request.pinned,
-                view.cluster_id,
-                None,
-            )));
-        }
-        // A new cluster has none of the old one's alarms.
-        let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
-        if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
-            let (number, reason) =
-                (crate::observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
-            last.plan.push(PlannedStep {
-                number,
-                step: "recover_space".to_owned(),
-                target: String::new(),
-                reason: reason.to_owned(),
-            });
-        } else if view.has_quorum() && (has_alarm(AlarmKind::NoSpace) || quota.is_some()) {
-            let free_space = async || {
-                let quota = quota.map(|quota| ("quota", Value::Size(quota)));
-                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
-                let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
-                let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
-                Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
-            };
-            let space = match free_space().await {
-                // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
-                Err(error) if error.code() == codes::NOSPACE && is_new => free_space().await?,
-                space => space?,
-            };
-            last.after = space.after.clone();
-            self.add_report(space);
-        }
-        let (took, healthy) = (ElapsedTime::from(self.start.elapsed()).to_words(), last.describe_voters());
-        let (first, mut report) = match self.done.take() {
-            Some(done) => (
-                format!("cluster recover finished in {took}: {healthy}"),
-                ChangeReport { after: last.after, ok: true, ..done },
-            ),
-            None if last.plan.is_empty() && !problems.is_empty() => {
-                (format!("cluster recover changed nothing: {healthy}"), last)
-            }
-            None if last.plan.is_empty() => (format!("cluster recover: there is nothing to do; {healthy}"), last),
-            None => (last.clone().with_summary().summary, last),
-        };
-        (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
-        let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
-        if is_new && view.has_quorum() && !self.options.dry_run {
-            record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
-        }
-        let others = warn_of_other_clusters(diagnosis, request);
-        let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
-        let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
-        Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
-    }
-}
-
-/// Returns the quota of a member if the next writes may exceed it.
-async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
-    let sizes = super::space::list_sizes_and_quotas(ctx, view).await.into_iter();
-    sizes.filter(|(size, quota)| is_nearly_full(*size, *quota)).map(|(_, quota)| quota).min()
-}
-
-/// Describes each member that is not healthy, except those at some positions.
-fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
-    let shown =
-        diagnosis.members.iter().filter(|it| it.view.is_some() && !it.reason.is_empty() && !except.contains(&it.at));
-    let states = shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason));
-    let is_all_read = diagnosis.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
-    // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
-    let best =
-        diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none() && is_all_read);
-    states.chain(best.map(|best| format!("the best copy of the data is on {}", best.name))).collect()
-}
-
-fn format_steps(steps: &[String]) -> String {
-    (1..).zip(steps).fold("By hand (on k3s, the unit is k3s):".to_owned(), |text, (number, step)| {
-        format!("{text}\n{number}. {step}")
-    })
-}
-
-fn report_refusal(
-    plan: ChangePlan,
-    (diagnosis, request): (&ClusterDiagnosis<'_>, &RecoveryRequest),
-    mut refused: PlanRefused,
-    may_start_by_hand: bool,
-) -> ChangeReport {
-    let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
-    let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
-    for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
-        lines.push(format_steps(&list_quorum_steps(diagnosis, request.source.as_deref())));
-        refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
-    }
-    // The operator may be able to log in where etcdsh cannot. The steps suit only members that are intact or empty.
-    if may_start_by_hand
-        && refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
-        && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
-        && diagnosis.members.iter().all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData))
-        && !diagnosis.evidence.view.has_quorum()
-    {
-        lines.push(format_steps(&list_quorum_steps(diagnosis, None)));
-    }
-    let summary = lines.join("\n");
-    ChangeReport {
-        ok: false,
-        summary,
-        refusals: refused.refusals,
-        ..report_dry_run(plan, &diagnosis.evidence.view, &[])
-    }
-}
-
-/// Tells the operator what has changed with a rebuild or a restore.
-fn describe_new_cluster(pinned: Option<ClusterId>, new: &ClusterRestore, recovery: &RecoveryPlan) -> Vec<String> {
-    let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
-    let origin = match &recovery.new_cluster {
-        Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
-            format!("the cluster was restored from {file}, and lacks all writes after its revision {}", backup.revision)
-        }
-        _ => format!(
-            "the cluster was rebuilt from a single copy, which may lack later writes; that copy is saved in {file}"
-        ),
-    };
-    let checks = new.progress.checks.borrow();
-    let failures = checks.iter().filter_map(ClusterCheck::describe_failure);
-    [origin].into_iter().chain(describe_new_ids(pinned, id, Some(revision))).chain(failures).collect()
-}
-
-fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
-    let revision = revision.map_or("a raised revision".to_owned(), |revision| format!("revision {revision}"));
-    let mut lines =
-        vec![format!("it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data")];
-    lines.extend(pinned.filter(|old| *old != id).map(|old| {
-        format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
-    }));
-    lines
-}
-
-/// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new address, unless
-/// the member's settings show that the profile is outdated.
-async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) -> Result<Vec<String>> {
-    let Some(driver) = find_driver(ctx, name)? else { return Ok(stored.to_vec()) };
-    let Some(new) = driver.peer_urls().filter(|urls| !stored.is_empty() && !same_urls(urls, stored)) else {
-        return Ok(stored.to_vec());
-    };
-    if driver.read_peer_urls(ctx).await.is_some_and(|urls| same_urls(&urls, stored)) {
-        ctx.warn(format!("{name} keeps the peer URLs {}; correct its `peer_urls` in the profile", stored.join(",")));
-        return Ok(stored.to_vec());
-    }
-    let (to, from) = (new.join(","), stored.join(","));
-    ctx.warn(format!("in the new cluster, {name} has the peer URLs {to} from the profile, instead of {from}"));
-    Ok(new)
-}
-
-fn join_lost(lost: &LostMembers, word: &str) -> Option<String> {
-    let names: Vec<_> = lost.keys().map(String::as_str).collect();
-    let (last, others) = names.split_last()?;
-    Some(if others.is_empty() { (*last).to_owned() } else { format!("{} {word} {last}", others.join(", ")) })
-}
-
-fn warn_of_lost(lost: &LostMembers) -> Option<String> {
-    let names = join_lost(lost, "or")?;
-    Some(format!("never start {names} on the old data: it could serve outdated data, or form a second cluster"))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -687,12 +380,4 @@ fn warn_of_lost(lost: &LostMembers) -> Option<String> {
 #[help("`doctor` shows the state of the members; look for the cause in their logs and on their disks")]
 struct FaultRemains {
     steps: String,
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the peer URLs of {member} are unknown")]
-#[info(code = "no_host", member, sent = SendState::Never)]
-#[help("set `peer_urls` for the member under `hosts` in the profile")]
-struct PeerUrlsUnknown {
-    member: String,
 }

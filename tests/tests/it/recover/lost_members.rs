@@ -1,5 +1,8 @@
 //! Members that are declared lost, and are running or come back.
 
+use std::process::Command;
+
+use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{CrashOutcome, TestCluster, run_command, wait_until};
 use rstest::rstest;
@@ -267,4 +270,46 @@ fn rebuilt_member_with_a_corrupt_database_keeps_the_writes_of_its_wal() {
     assert!(advice.contains("cluster recover") && !advice.contains("--source"), "{advice}");
     assert_eq!(cluster.call("cluster recover", json!({ "backup": backup })).unwrap()["ok"], true);
     assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/last"]), "/last\nv\n");
+}
+
+#[test]
+fn advice_without_hosts_starts_no_lost_member() {
+    let cluster = rebuild_alone("3.6");
+    let profile = Profile { hosts: None, cluster_id: None, ..cluster.profile() };
+    let call = |name, args| cluster.call_with_profile(&profile, name, args).unwrap();
+    let plan = || call("cluster recover", json!({ "dry_run": true }));
+    assert_eq!(plan()["ok"], true);
+    cluster.kill(&["infra3"]);
+    let steps = plan()["summary"].to_string();
+    assert!(steps.contains("on infra3") && !LOST.iter().any(|name| steps.contains(name)), "{steps}");
+    assert!(call("doctor", json!({})).to_string().contains("cluster recover --dry-run"));
+
+    start_lost(&cluster);
+    call("member list", json!({}));
+    cluster.kill(&LOST);
+    let advice = plan().to_string();
+    assert!(advice.contains("on infra3 has replaced") && !advice.contains("systemctl start"), "{advice}");
+}
+
+#[test]
+fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    let (directory, backup) = (cluster.sandbox.directory(), cluster.sandbox.directory().join("backup.db"));
+    let data = |name| cluster.member(name).data_dir().join("member");
+    let corrupt = || LOST.map(|name| std::fs::write(data(name).join("snap/db"), [0xa5; 32 << 10]).unwrap());
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    assert!(Command::new("cp").arg("-a").arg(data("infra3")).arg(directory.join("old")).status().unwrap().success());
+    corrupt();
+    cluster.call("cluster recover", json!({})).unwrap();
+    cluster.run_etcdctl_on("infra1", &["snapshot", "save", backup.to_str().unwrap()]);
+    cluster.run_etcdctl(&["put", "/new", "v"]);
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    corrupt();
+    std::fs::remove_dir_all(data("infra3")).unwrap();
+    std::fs::rename(directory.join("old"), data("infra3")).unwrap();
+    let refused = cluster.call("cluster recover", json!({ "backup": backup })).unwrap_err();
+    assert!(refused.help().unwrap().contains(&format!("--backup {} --lost infra3`.", backup.display())), "{refused:?}");
+    cluster.call("cluster recover", json!({ "backup": backup, "lost": ["infra3"] })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/new"]), "/new\nv\n");
 }

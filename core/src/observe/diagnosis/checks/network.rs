@@ -61,8 +61,8 @@ pub(crate) fn diagnose_no_response(error: &crate::Error, has_queried_all: bool, 
                  that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
             }
             _ => {
-                "check the endpoints with `profile show`, and each disk with `snapshot verify DATA_DIR`, and start the members whose \
-                 data is usable; with `hosts` from `profile init`, `cluster recover` does that"
+                "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
+                 check the disks with `snapshot verify`, and which members to start"
             }
         };
         return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);

@@ -1,0 +1,213 @@
+//! The end of a recovery, and what its result tells the operator.
+
+use super::RecoveryRun;
+use crate::args::{Args as _, complete_args};
+use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
+use crate::change::guard::PlanRefused;
+use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
+use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
+use crate::change::recovery::{advise_on_member, endpoints, warn_of_other_clusters};
+use crate::change::report::PlannedStep;
+use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
+use crate::codes;
+use crate::observe::diagnosis::finding::is_nearly_full;
+use crate::observe::refusal::RefusalCode;
+use crate::observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
+use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
+use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+use crate::ops::prelude::*;
+use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
+use crate::rpc::AlarmKind;
+
+impl RecoveryRun {
+    pub(super) fn add_report(&mut self, report: ChangeReport) {
+        let Some(done) = &mut self.done else {
+            self.done = Some(report);
+            return;
+        };
+        done.steps.extend(report.steps);
+        done.plan.extend(report.plan);
+        done.plan.iter_mut().zip(1..).for_each(|(step, number)| step.number = number);
+        done.journal = report.journal.or(done.journal.take());
+    }
+
+    /// Frees the space of a full database, and reports the members that are still unhealthy.
+    pub(super) async fn finish(
+        &mut self,
+        ctx: &CallContext<'_>,
+        mut last: ChangeReport,
+        (diagnosis, recovery, request): (&ClusterDiagnosis<'_>, &RecoveryPlan, &RecoveryRequest),
+    ) -> Result<ChangeReport> {
+        let view = &diagnosis.evidence.view;
+        let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
+        let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
+        let describe = |member: &DiagnosedMember<'_>| {
+            let remedy = match needs_steps_by_hand(member) {
+                true => CONFIGURE_HOSTS.to_owned(),
+                false => advise_on_member(diagnosis, member, request),
+            };
+            format!("{} is left alone, because {}: {remedy}", member.name, member.reason)
+        };
+        let mut problems: Vec<_> = left_alone().map(describe).collect();
+        problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
+        problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
+        if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
+            problems.push(
+                "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
+                    .to_owned(),
+            );
+        }
+        let is_new = recovery.new_cluster.is_none() && find_unfinished_rebuild(ctx.caller_dirs(), view).is_some();
+        if is_new && self.built != Some(view.cluster_id) {
+            let origin = "an interrupted run has built a new cluster from a single copy, which may lack later writes";
+            self.advice.extend([origin.to_owned()].into_iter().chain(describe_new_ids(
+                request.pinned,
+                view.cluster_id,
+                None,
+            )));
+        }
+        // A new cluster has none of the old one's alarms.
+        let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
+        if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
+            let (number, reason) =
+                (crate::observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
+            last.plan.push(PlannedStep {
+                number,
+                step: "recover_space".to_owned(),
+                target: String::new(),
+                reason: reason.to_owned(),
+            });
+        } else if view.has_quorum() && (has_alarm(AlarmKind::NoSpace) || quota.is_some()) {
+            let free_space = async || {
+                let quota = quota.map(|quota| ("quota", Value::Size(quota)));
+                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
+                let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
+                let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+                Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
+            };
+            let space = match free_space().await {
+                // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
+                Err(error) if error.code() == codes::NOSPACE && is_new => free_space().await?,
+                space => space?,
+            };
+            last.after = space.after.clone();
+            self.add_report(space);
+        }
+        let (took, healthy) = (ElapsedTime::from(self.start.elapsed()).to_words(), last.describe_voters());
+        let (first, mut report) = match self.done.take() {
+            Some(done) => (
+                format!("cluster recover finished in {took}: {healthy}"),
+                ChangeReport { after: last.after, ok: true, ..done },
+            ),
+            None if last.plan.is_empty() && !problems.is_empty() => {
+                (format!("cluster recover changed nothing: {healthy}"), last)
+            }
+            None if last.plan.is_empty() => (format!("cluster recover: there is nothing to do; {healthy}"), last),
+            None => (last.clone().with_summary().summary, last),
+        };
+        (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
+        let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
+        if is_new && view.has_quorum() && !self.options.dry_run {
+            record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
+        }
+        let others = warn_of_other_clusters(diagnosis, request);
+        let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
+        let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
+        Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
+    }
+}
+
+/// Returns the quota of a member if the next writes may exceed it.
+async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
+    let sizes = list_sizes_and_quotas(ctx, view).await.into_iter();
+    sizes.filter(|(size, quota)| is_nearly_full(*size, *quota)).map(|(_, quota)| quota).min()
+}
+
+/// Describes each member that is not healthy, except those at some positions.
+fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
+    let shown =
+        diagnosis.members.iter().filter(|it| it.view.is_some() && !it.reason.is_empty() && !except.contains(&it.at));
+    let states = shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason));
+    let is_all_read = diagnosis.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
+    // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
+    let best =
+        diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none() && is_all_read);
+    states.chain(best.map(|best| format!("the best copy of the data is on {}", best.name))).collect()
+}
+
+fn format_steps(steps: &[String]) -> String {
+    (1..).zip(steps).fold("By hand (on k3s, the unit is k3s):".to_owned(), |text, (number, step)| {
+        format!("{text}\n{number}. {step}")
+    })
+}
+
+pub(super) fn report_refusal(
+    plan: ChangePlan,
+    (diagnosis, request): (&ClusterDiagnosis<'_>, &RecoveryRequest),
+    mut refused: PlanRefused,
+    may_start_by_hand: bool,
+) -> ChangeReport {
+    let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
+    let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
+    for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
+        lines.push(format_steps(&list_quorum_steps(diagnosis, request.source.as_deref())));
+        refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
+    }
+    // The operator may be able to log in where etcdsh cannot. The steps suit only members that are intact or empty.
+    if may_start_by_hand
+        && refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
+        && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
+        && diagnosis.members.iter().all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData))
+        && !diagnosis.evidence.view.has_quorum()
+    {
+        lines.push(format_steps(&list_quorum_steps(diagnosis, None)));
+    }
+    let summary = lines.join("\n");
+    ChangeReport {
+        ok: false,
+        summary,
+        refusals: refused.refusals,
+        ..report_dry_run(plan, &diagnosis.evidence.view, &[])
+    }
+}
+
+/// Tells the operator what has changed with a rebuild or a restore.
+pub(super) fn describe_new_cluster(
+    pinned: Option<ClusterId>,
+    new: &ClusterRestore,
+    recovery: &RecoveryPlan,
+) -> Vec<String> {
+    let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
+    let origin = match &recovery.new_cluster {
+        Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
+            format!("the cluster was restored from {file}, and lacks all writes after its revision {}", backup.revision)
+        }
+        _ => format!(
+            "the cluster was rebuilt from a single copy, which may lack later writes; that copy is saved in {file}"
+        ),
+    };
+    let checks = new.progress.checks.borrow();
+    let failures = checks.iter().filter_map(ClusterCheck::describe_failure);
+    [origin].into_iter().chain(describe_new_ids(pinned, id, Some(revision))).chain(failures).collect()
+}
+
+fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
+    let revision = revision.map_or("a raised revision".to_owned(), |revision| format!("revision {revision}"));
+    let mut lines =
+        vec![format!("it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data")];
+    lines.extend(pinned.filter(|old| *old != id).map(|old| {
+        format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
+    }));
+    lines
+}
+
+pub(super) fn join_lost(lost: &LostMembers, word: &str) -> Option<String> {
+    let names: Vec<_> = lost.keys().map(String::as_str).collect();
+    let (last, others) = names.split_last()?;
+    Some(if others.is_empty() { (*last).to_owned() } else { format!("{} {word} {last}", others.join(", ")) })
+}
+
+pub(super) fn warn_of_lost(lost: &LostMembers) -> Option<String> {
+    let names = join_lost(lost, "or")?;
+    Some(format!("never start {names} on the old data: it could serve outdated data, or form a second cluster"))
+}
