@@ -154,10 +154,10 @@ pub(super) fn refuse_unknown(
             "the cluster has no quorum"
         };
         let message = format!("{why}, and the disks of {names} cannot be read without `hosts`");
-        if let Some(warning) = warn_of_successor(request) {
+        if let Some(reason) = describe_successor(request) {
             let remedy = format!(
-                "{warning}. Stop those that run on these data, and start that cluster. If you have gone back to this one on purpose, \
-                 {CONFIGURE_HOSTS}"
+                "start no member on the data of this cluster, because {reason}. Stop those that run on these data, and start the other \
+                 cluster. If you have gone back to this one on purpose, {CONFIGURE_HOSTS}"
             );
             return refusal(RefusalCode::NoHost, message, remedy);
         }
@@ -417,11 +417,10 @@ pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: O
     ))
 }
 
-/// Warns against starting a cluster that a rebuild or a restore has replaced.
-pub(super) fn warn_of_successor(request: &RecoveryRequest) -> Option<String> {
+/// Says which cluster has replaced the diagnosed one in a rebuild or a restore.
+pub(super) fn describe_successor(request: &RecoveryRequest) -> Option<String> {
     let (new, _) = request.successor.as_ref().filter(|(it, has_run)| *has_run && !it.is_unfinished_return)?;
-    let names = new.members.join(", ");
-    Some(format!("start no member on the data of this cluster: cluster {} on {names} has replaced it", new.cluster))
+    Some(format!("cluster {} on {} has replaced it", new.cluster, new.members.join(", ")))
 }
 
 /// Warns that a recovery goes back to the data from before a rebuild or a restore.

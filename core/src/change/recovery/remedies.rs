@@ -6,7 +6,7 @@ use std::pin::pin;
 use futures_util::future::{Either, select};
 
 use super::advice::{
-    advise_on_member, describe_plan, refuse_conflict, suggest_for_former_member, suggest_repair, warn_of_successor,
+    advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member, suggest_repair,
 };
 use super::endpoints::refuse_lone_cluster;
 use super::planner::{RecoveryRequest, plan_recovery};
@@ -34,7 +34,9 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Clust
     };
     let whole = match plan.refusals.first() {
         // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
-        Some(_) if let Some(warning) = warn_of_successor(&request) => Some(format!("{warning}; {RECOVER_ADVICE}")),
+        Some(_) if let Some(reason) = describe_successor(&request) => {
+            Some(format!("start no member on the data of this cluster, because {reason}; {RECOVER_ADVICE}"))
+        }
         Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
         Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
             "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),
