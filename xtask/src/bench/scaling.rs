@@ -11,10 +11,17 @@ use crate::setup::print_progress;
 
 /// The most that ten times the keys may cost.
 const FACTOR: f64 = 12.0;
+/// The runs with few keys for each run with many.
+const SMALL_RUNS: usize = 3;
 
-const COMMANDS: [&str; 23] = [
-    "backup run out",
+/// The commands that need the cluster, of which only one runs at a time.
+const CLUSTER_COMMANDS: [&str; 3] = ["backup run out", "snapshot verify b.db --live", "snapshot diff a.db --live"];
+
+const FILES: &str = "a.db a.db.age b.db log encrypted-log";
+
+const FILE_COMMANDS: [&str; 24] = [
     "snapshot verify a.db",
+    "snapshot verify b.db --against a.db",
     "snapshot status a.db",
     "snapshot restore a.db --data-dir out",
     "snapshot restore a.db --data-dir out --rewrite",
@@ -28,6 +35,7 @@ const COMMANDS: [&str; 23] = [
     "lease list --db a.db",
     "kube list --prefix /registry --db a.db",
     "kube usage --prefix /registry --db a.db",
+    "backup list log --check",
     "backup copy log out",
     "backup extract log out",
     "backup extract log out --compact",
@@ -40,7 +48,8 @@ const COMMANDS: [&str; 23] = [
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let sizes = [bench.size.keys / 2, bench.size.keys * 5];
-    let [small_runs, large_runs] = [bench.size.runs * 2 - 1, bench.size.runs.div_ceil(2)];
+    let large_runs = bench.size.runs.div_ceil(2);
+    let small_runs = large_runs * SMALL_RUNS;
     let [few, many] = sizes.map(format_count);
     let targets = sizes.map(compute_memory_target);
     let [low, high] = targets.map(format_memory);
@@ -48,8 +57,8 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
         "The keys are Kubernetes objects of 100 bytes, written in no order. `a.db` is their snapshot, and `log` a continuous backup\n\
          with one event for each. `b.db` is a snapshot after a tenth of them were changed and the history was compacted.\n\
          `a.db.age` and `encrypted-log` are encrypted copies.\n\n\
-         CPU times are the means of {small_runs} and of {large_runs} runs. Ten times the keys may cost {FACTOR} times the CPU time. The target for memory is\n\
-         64 MB plus 24 bytes per key, which is {low} and {high}."
+         CPU times are the means of {small_runs} and of {large_runs} runs, which alternate unless the command needs the cluster.\n\
+         Ten times the keys may cost {FACTOR} times the CPU time. The target for memory is 64 MB plus 24 bytes per key, which is {low} and {high}."
     );
     let columns = [
         "",
@@ -60,19 +69,45 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
         &format!("memory, {many} keys"),
     ];
     let mut table = BenchTable::with_columns("Scaling", &setup, &columns);
-    let small = measure_size(bench, sizes[0], small_runs)?;
-    let large = measure_size(bench, sizes[1], large_runs)?;
-    for ((line, small), large) in COMMANDS.iter().zip(small).zip(large) {
+    bench.run("age-keygen -o scaling-key.txt")?;
+    let small = write_files(bench, sizes[0], "small", small_runs)?;
+    let large = write_files(bench, sizes[1], "large", large_runs)?;
+    let of_cluster = small.into_iter().zip(large).map(|(small, large)| Ok([small, large]));
+    let of_files = FILE_COMMANDS.iter().map(|line| measure_alternately(bench, line, large_runs));
+    for (line, costs) in CLUSTER_COMMANDS.iter().chain(&FILE_COMMANDS).zip(of_cluster.chain(of_files)) {
+        let [small, large] = costs?;
+        print_progress("scaling", &format!("{line}: {}", format_time(large.mean_cpu_time())));
         let times = [small.mean_cpu_time(), large.mean_cpu_time()];
         let [ratio, _] = format_with_target(times[1] / times[0], Some(FACTOR), format_ratio);
         let [low, _] = format_with_target(small.memory, Some(targets[0]), format_memory);
         let [high, _] = format_with_target(large.memory, Some(targets[1]), format_memory);
         table.add_row(&[format!("`{line}`"), format_time(times[0]), format_time(times[1]), ratio, low, high]);
     }
+    bench.run("rm -r small large scaling-key.txt")?;
     Ok(table)
 }
 
-fn measure_size(bench: &BenchRun, keys: u32, runs: usize) -> Result<Vec<CommandCost>> {
+/// The speed of a shared host changes from minute to minute, by more than the margin of the target.
+fn measure_alternately(bench: &BenchRun, line: &str, large_runs: usize) -> Result<[CommandCost; 2]> {
+    let mut costs: [CommandCost; 2] = Default::default();
+    for _ in 0..large_runs {
+        for (cost, (directory, runs)) in costs.iter_mut().zip([("small", SMALL_RUNS), ("large", 1)]) {
+            let mut command = bench.command(&format!("etcdsh {line} -o jsonl"));
+            command.current_dir(directory).env("ETCDSH_IDENTITY", bench.home.join("scaling-key.txt"));
+            command.env("XDG_STATE_HOME", bench.home.join("other-host"));
+            for _ in 0..runs {
+                bench.interrupts.check_not_interrupted()?;
+                cost.add_run(&mut command, 0)?;
+                // No run may find what an earlier one has cached.
+                bench.run(&format!("rm -rf {directory}/out other-host"))?;
+            }
+        }
+    }
+    Ok(costs)
+}
+
+/// Writes the files of one size to a directory, and measures the commands that need their cluster.
+fn write_files(bench: &BenchRun, keys: u32, directory: &str, runs: usize) -> Result<Vec<CommandCost>> {
     print_progress("scaling", &format!("writing {} keys", format_count(keys)));
     let cluster = BenchCluster::start(bench, "3.6", 1)?;
     cluster.write_with_change_log(keys, "-size 100 -content kube")?;
@@ -80,26 +115,18 @@ fn measure_size(bench: &BenchRun, keys: u32, runs: usize) -> Result<Vec<CommandC
     cluster.run(&format!("./load -keys {} -size 101 -content kube", keys / 10))?;
     cluster.run(&format!("etcdctl compact --physical {}", cluster.read_revision()?))?;
     cluster.run("etcdctl snapshot save b.db")?;
-    bench.run("age-keygen -o scaling-key.txt")?;
     let recipient = bench.run("age-keygen -y scaling-key.txt")?;
     bench.run(&format!("age -r {recipient} -o a.db.age a.db"))?;
     read_trimmed(
         cluster.command_on_other_host(&format!("etcdsh backup copy log encrypted-log --encrypt-to {recipient}")),
     )?;
-    let mut costs = Vec::new();
-    for line in COMMANDS {
-        let words = format!("etcdsh {line} -o jsonl");
-        let mut command = if line.starts_with("backup run") {
-            cluster.command(&words)
-        } else {
-            cluster.command_on_other_host(&words)
-        };
-        command.env("ETCDSH_IDENTITY", "scaling-key.txt");
-        // No run may find what an earlier one has cached.
-        let [cost, _] = bench.measure(runs, [command, bench.command("rm -rf out other-host")])?;
-        print_progress("scaling", &format!("{line}: {}", format_time(cost.mean_cpu_time())));
-        costs.push(cost);
+    let measure = |line| {
+        let command = cluster.command(&format!("etcdsh {line} -o jsonl"));
+        bench.measure(runs, [command, bench.command("rm -rf out other-host")]).map(|[cost, _]| cost)
+    };
+    let costs = CLUSTER_COMMANDS.iter().map(measure).collect::<Result<_>>()?;
+    for line in ["rm extracted.db".to_owned(), format!("mkdir {directory}"), format!("mv {FILES} {directory}")] {
+        bench.run(&line)?;
     }
-    bench.run("rm -r a.db a.db.age b.db extracted.db log encrypted-log scaling-key.txt")?;
     Ok(costs)
 }
