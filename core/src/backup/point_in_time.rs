@@ -240,9 +240,10 @@ pub(crate) async fn read_state<T>(
 ) -> Result<T> {
     let mut route = catalog.select_state(ctx, query)?;
     // An operation reads a snapshot later, so one that the change log can replace is checked here.
-    let from_log = catalog.find_log(route.history_id).and_then(|log| log.find_route(route.limit, None));
-    if let Some(other) =
-        from_log.filter(|other| route.is_snapshot() && query.base.is_none() && other.base_path != route.base_path)
+    if let Some(log) = catalog.find_log(route.history_id).filter(|_| route.is_snapshot() && query.base.is_none())
+        && let Some(other) = log.find_route(route.limit, None)
+        && let Some(other) =
+            if other.base_path == route.base_path { log.clone().find_route_without(&other) } else { Some(other) }
         && is_base_modified(ctx, catalog, &route).await?
     {
         ctx.warn(format!("{} is corrupt, so the same revision is read from the change log", route.base_path.display()));

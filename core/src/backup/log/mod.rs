@@ -38,6 +38,7 @@ const LOG_FORMAT: u32 = 1;
 const MAX_JSON_SIZE: u64 = 16 << 20;
 
 /// A manifest, with the files that exist of what it names.
+#[derive(Clone)]
 pub(crate) struct ChangeLog {
     pub(crate) manifest: LogManifest,
     /// The number of the manifest entry, and the time at which the location received it.

@@ -169,6 +169,7 @@ pub(crate) struct LogSegment {
 }
 
 /// A file of a segment, which may be incomplete or unused.
+#[derive(Clone)]
 pub(super) struct LogFile {
     pub(super) chain: u32,
     pub(super) range: SegmentRange,

@@ -50,7 +50,7 @@ fn older_base_snapshot_is_used_and_kept_if_the_next_one_is_corrupt() {
     let member = SingleMember::start();
     let host = BackupHost::for_dir(&member);
     let process = host.start_follow("--base-every 3s");
-    member.put("/k", "1");
+    let first = member.put("/k", "1");
     process.wait_for(BASE_SAVED, 2);
     process.stop();
     let process = host.spawn_follow("");
@@ -73,6 +73,7 @@ fn older_base_snapshot_is_used_and_kept_if_the_next_one_is_corrupt() {
         std::fs::write(path, bytes).unwrap();
     }
     assert_eq!(host.read_keys(""), last.keys);
+    host.check_revision(&first);
 
     let_seconds_pass(3);
     let process = host.spawn_follow("--keep-changes 1s --keep-last 1");
