@@ -1,5 +1,6 @@
 //! The plan for members without a host driver, as commands to run on each host.
 
+use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::rpc::AlarmKind;
 use crate::units::quote_argument;
@@ -34,6 +35,17 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
     let check = silent.iter().map(|member| {
         format!("on {}, if etcd is not running, run `snapshot verify DATA_DIR` and `wal list DATA_DIR`", member.name)
     });
+    // A restore resets the term and the index, so an older disk can look newer.
+    let select = match diagnosis.evidence.view.cluster_id {
+        UNKNOWN_CLUSTER => {
+            "stop if the WALs differ in `cluster_id`: some are from before a restore, or of another cluster".to_owned()
+        }
+        id => format!(
+            "neither count nor use a disk whose WAL has another `cluster_id` than {id}, with which this cluster was last seen. If a \
+             restore has changed the ID since, use only the disks with the new one"
+        ),
+    };
+    let select = (!silent.is_empty()).then_some(select);
     let start = format!(
         "if at least {} voters are running or usable, run `systemctl start etcd` on each usable one, first on that with the last \
          term and index, and never on an empty data directory",
@@ -42,7 +54,7 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
     let rebuild = "otherwise run `systemctl stop etcd` on every host, and on that with the last term and index, follow \
                    `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`. That loses the last writes, which only its WAL has, and which \
                    only `cluster recover` with `hosts` keeps";
-    stop.chain(save).chain(check).chain([start, rebuild.to_owned()]).collect()
+    stop.chain(save).chain(check).chain(select).chain([start, rebuild.to_owned()]).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.

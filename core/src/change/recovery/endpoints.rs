@@ -15,14 +15,11 @@ use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::quorum_of;
 use crate::rpc::Cluster;
 
-/// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it, unless a rebuild has left them out.
+/// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it.
 pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<StepRefusal> {
     let (view, cluster) = (&evidence.view, ctx.require_cluster().ok()?);
-    if evidence.members.iter().any(|member| member.has_host)
-        || view.members.len() != 1
-        || cluster.profile().endpoints.len() < 2
-        || is_rebuilt(ctx.caller_dirs(), view.cluster_id)
-    {
+    let has_hosts = evidence.members.iter().any(|member| member.has_host);
+    if has_hosts || view.members.len() != 1 || cluster.profile().endpoints.len() < 2 {
         return None;
     }
     let asked = ask_endpoints(cluster, view.members.iter()).await.into_iter();
@@ -30,14 +27,28 @@ pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &Cluste
         .filter(|(_, list)| !list.as_ref().is_ok_and(|it| it.cluster_id == view.cluster_id))
         .map(|(url, _)| url)
         .collect();
+    if unknown.len() < 2 {
+        return None;
+    }
+    let (name, id, urls) = (view.join_names(|_| true), view.cluster_id, unknown.join(" and "));
+    if is_rebuilt(ctx.caller_dirs(), id) {
+        let message = format!(
+            "{name} knows no other member, so a rebuild has left them out, or it ran with --force-new-cluster; the profile also has {urls}"
+        );
+        let remedy = format!(
+            "run `wal list DATA_DIR` on those hosts. Unless it shows the `cluster_id` {id}, never start them on these data: remove them \
+             from `endpoints`, and run only {name}. If it does, and they were not removed, they may have later writes: stop {name}, check \
+             their disks with `snapshot verify DATA_DIR`, and start those that are usable. With `hosts` from `profile init`, \
+             `cluster recover` compares the disks"
+        );
+        return Some(refusal(RefusalCode::NoHost, message, remedy));
+    }
     let message = format!(
-        "{} knows no other member, so it may have started a cluster of its own; the profile also has {}",
-        view.join_names(|_| true),
-        unknown.join(" and ")
+        "{name} knows no other member, so it may have started a cluster of its own; the profile also has {urls}"
     );
     let remedy = "if those hosts are members, stop this one, check their disks with `snapshot verify DATA_DIR`, and start those that are \
                   usable; with `hosts` from `profile init`, `cluster recover` does that. Otherwise remove them from `endpoints`";
-    (unknown.len() > 1).then(|| refusal(RefusalCode::NoHost, message, remedy))
+    Some(refusal(RefusalCode::NoHost, message, remedy))
 }
 
 /// Asks the endpoints at which no member has responded for their cluster.

@@ -82,7 +82,9 @@ impl RecoveryRun {
                 let quota = quota.map(|quota| ("quota", Value::Size(quota)));
                 let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
                 let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
-                let args = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+                let mut args: ChangeArgs<_> =
+                    ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+                args.options.allow.clone_from(&self.options.allow);
                 Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
             };
             let space = match free_space().await {

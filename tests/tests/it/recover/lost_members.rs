@@ -278,10 +278,11 @@ fn advice_without_hosts_starts_no_lost_member() {
     let profile = Profile { hosts: None, cluster_id: None, ..cluster.profile() };
     let call = |name, args| cluster.call_with_profile(&profile, name, args).unwrap();
     let plan = || call("cluster recover", json!({ "dry_run": true }));
-    assert_eq!(plan()["ok"], true);
+    let id = cluster.call("cluster recover", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let expected = format!("Unless it shows the `cluster_id` {id}, never start them");
+    assert!(plan().to_string().contains(&expected), "{}", plan());
     cluster.kill(&["infra3"]);
-    let steps = plan()["summary"].to_string();
-    assert!(steps.contains("on infra3") && !LOST.iter().any(|name| steps.contains(name)), "{steps}");
+    assert!(plan().to_string().contains(&expected), "{}", plan());
     assert!(call("doctor", json!({})).to_string().contains("cluster recover --dry-run"));
 
     start_lost(&cluster);
@@ -301,13 +302,22 @@ fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     cluster.kill(&["infra1", "infra2", "infra3"]);
     assert!(Command::new("cp").arg("-a").arg(data("infra3")).arg(directory.join("old")).status().unwrap().success());
     corrupt();
-    cluster.call("cluster recover", json!({})).unwrap();
+    let id = cluster.call("cluster recover", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     cluster.run_etcdctl_on("infra1", &["snapshot", "save", backup.to_str().unwrap()]);
     cluster.run_etcdctl(&["put", "/new", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     corrupt();
     std::fs::remove_dir_all(data("infra3")).unwrap();
     std::fs::rename(directory.join("old"), data("infra3")).unwrap();
+    let profile = Profile { hosts: None, cluster_id: None, ..cluster.profile() };
+    let steps = cluster.call_with_profile(&profile, "cluster recover", json!({ "dry_run": true })).unwrap().to_string();
+    assert!(steps.contains(&format!("another `cluster_id` than {id}")), "{steps}");
+    let (database, away) = (data("infra2").join("snap/db"), directory.join("away"));
+    std::fs::rename(&database, &away).unwrap();
+    std::fs::create_dir(&database).unwrap();
+    let unread = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(unread.code() == "member_unknown" && unread.to_string().contains("infra2"), "{unread:?}");
+    std::fs::remove_dir(&database).and_then(|()| std::fs::rename(&away, &database)).unwrap();
     let refused = cluster.call("cluster recover", json!({ "backup": backup })).unwrap_err();
     assert!(refused.help().unwrap().contains(&format!("--backup {} --lost infra3`.", backup.display())), "{refused:?}");
     cluster.call("cluster recover", json!({ "backup": backup, "lost": ["infra3"] })).unwrap();
