@@ -154,6 +154,11 @@ pub(super) fn refuse_unknown(
             "the cluster has no quorum"
         };
         let message = format!("{why}, and the disks of {names} cannot be read without `hosts`");
+        if request.successor.as_ref().is_some_and(|(it, _)| it.is_unfinished_return) {
+            let message =
+                format!("{message}; a recovery has begun to go back to an older cluster, so both may have writes");
+            return refusal(RefusalCode::NoHost, message, format!("start no member by hand, but {CONFIGURE_HOSTS}"));
+        }
         if let Some(reason) = describe_successor(request) {
             let remedy = format!(
                 "start no member on the data of this cluster, because {reason}. Stop those that run on these data, and start the other \

@@ -7,6 +7,14 @@ use crate::units::quote_argument;
 
 pub(crate) const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init` (except on k3s), and run `cluster recover`";
 
+/// Says how `wal list` and `snapshot verify` show that a valid disk is not one of this cluster.
+fn describe_foreign_disk(diagnosis: &ClusterDiagnosis<'_>) -> String {
+    let view = &diagnosis.evidence.view;
+    let id = if view.cluster_id == UNKNOWN_CLUSTER { "the others".to_owned() } else { view.cluster_id.to_string() };
+    let voters = view.join_names(|it| !it.member.is_learner && it.member.has_started());
+    format!("has another `cluster_id` than {id}, or its `members` lack one of {voters}")
+}
+
 /// Lists the steps that bring back a quorum, with the data of `source` if the operator has chosen one.
 pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Vec<String> {
     if let Some(source) = source {
@@ -35,16 +43,13 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
     let check = silent.iter().map(|member| {
         format!("on {}, if etcd is not running, run `snapshot verify DATA_DIR` and `wal list DATA_DIR`", member.name)
     });
-    // A restore resets the term and the index, so an older disk can look newer.
-    let select = match diagnosis.evidence.view.cluster_id {
-        UNKNOWN_CLUSTER => {
-            "stop if the WALs differ in `cluster_id`: some are from before a restore, or of another cluster".to_owned()
-        }
-        id => format!(
-            "neither count nor use a disk whose WAL has another `cluster_id` than {id}, with which this cluster was last seen. If a \
-             restore has changed the ID since, use only the disks with the new one"
-        ),
-    };
+    // The last member list may be that of the wrong cluster, and a restore resets the term and the index.
+    let select = format!(
+        "do the same on any other host that should be a member, and stop here if a disk {}. It is then from before or after a restore, \
+         of a cluster that a member has started, or has run with --force-new-cluster. To go on, compare the data with `snapshot diff`, \
+         count only the disks of the cluster that you keep, and never start the others",
+        describe_foreign_disk(diagnosis)
+    );
     let select = (!silent.is_empty()).then_some(select);
     let start = format!(
         "if at least {} voters are running or usable, run `systemctl start etcd` on each usable one, first on that with the last \
@@ -78,14 +83,19 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
         }
         if member.state == MemberState::Unknown {
             check.extend([
-                format!("on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`"),
+                format!("on {host}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR` and `wal list DATA_DIR`"),
                 format!(
                     "if that revision is above the one that `quorum` shows, or the other members may have lost their data, stop here: \
                      neither start nor replace {host}, and copy its directory. Only `cluster recover` with `hosts` compares the disks"
                 ),
                 format!(
-                    "on {host}, unless the data is missing, corrupt or at revision 0, run `systemctl restart etcd`, and skip its other steps \
-                     unless the log shows that it is outdated"
+                    "if the data of {host} is missing, corrupt or at revision 0, or its disk {}, never start it on that disk, which could \
+                     shut the other members down; go on with its other steps",
+                    describe_foreign_disk(diagnosis)
+                ),
+                format!(
+                    "otherwise, on {host}, remove any --force-new-cluster from its settings, run `systemctl restart etcd`, and skip its \
+                     other steps unless the log shows that it is outdated"
                 ),
             ]);
         }

@@ -10,7 +10,7 @@ use crate::member::ClusterMembership;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use crate::observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
-use crate::observe::state::rebuilds::is_rebuilt;
+use crate::observe::state::rebuilds::{find_successor, is_rebuilt};
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::quorum_of;
 use crate::rpc::Cluster;
@@ -19,7 +19,13 @@ use crate::rpc::Cluster;
 pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<StepRefusal> {
     let (view, cluster) = (&evidence.view, ctx.require_cluster().ok()?);
     let has_hosts = evidence.members.iter().any(|member| member.has_host);
-    if has_hosts || view.members.len() != 1 || cluster.profile().endpoints.len() < 2 {
+    // The planner names the cluster that has replaced a stopped one.
+    let is_replaced = find_successor(ctx.caller_dirs(), view.cluster_id).is_some_and(|(_, has_run)| has_run);
+    if has_hosts
+        || view.members.len() != 1
+        || cluster.profile().endpoints.len() < 2
+        || is_replaced && !view.has_quorum()
+    {
         return None;
     }
     let asked = ask_endpoints(cluster, view.members.iter()).await.into_iter();
@@ -31,7 +37,7 @@ pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &Cluste
         return None;
     }
     let (name, id, urls) = (view.join_names(|_| true), view.cluster_id, unknown.join(" and "));
-    if is_rebuilt(ctx.caller_dirs(), id) {
+    if is_rebuilt(ctx.caller_dirs(), id) && !is_replaced {
         let message = format!(
             "{name} knows no other member, so a rebuild has left them out, or it ran with --force-new-cluster; the profile also has {urls}"
         );

@@ -190,6 +190,9 @@ fn replaced_cluster_is_started_only_on_request() {
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
     cluster.call("cluster recover", back).unwrap();
     cluster.kill(&LOST);
+    let profile = Profile { hosts: None, cluster_id: None, ..cluster.profile() };
+    let steps = cluster.call_with_profile(&profile, "cluster recover", json!({ "dry_run": true })).unwrap().to_string();
+    assert!(steps.contains("infra1") && !steps.contains("only infra3"), "{steps}");
     cluster.call("cluster recover", json!({})).unwrap();
     assert_eq!(list_running(&cluster), [true, true, false]);
     assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/back"]), "/back\nv\n");
@@ -311,7 +314,7 @@ fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     std::fs::rename(directory.join("old"), data("infra3")).unwrap();
     let profile = Profile { hosts: None, cluster_id: None, ..cluster.profile() };
     let steps = cluster.call_with_profile(&profile, "cluster recover", json!({ "dry_run": true })).unwrap().to_string();
-    assert!(steps.contains(&format!("another `cluster_id` than {id}")), "{steps}");
+    assert!(steps.contains(&format!("stop here if a disk has another `cluster_id` than {id}")), "{steps}");
     let (database, away) = (data("infra2").join("snap/db"), directory.join("away"));
     std::fs::rename(&database, &away).unwrap();
     std::fs::create_dir(&database).unwrap();

@@ -127,6 +127,22 @@ fn write_that_a_forced_new_cluster_lacks_is_kept(#[values(false, true)] is_servi
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
+#[test]
+fn steps_by_hand_do_not_restart_a_forced_member_beside_the_quorum() {
+    let cluster = force_beside_later_write(Some("/key/2"));
+    for member in &NAMES[1..] {
+        cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+    }
+    cluster.run_etcdctl_on("infra2", &["put", "/key/3", "v"]);
+    let profile = etcdsh_core::profile::Profile { hosts: None, ..cluster.profile() };
+    let steps = cluster.call_with_profile(&profile, "cluster recover", json!({ "dry_run": true })).unwrap()["summary"]
+        .to_string();
+    let guard = steps.find("its `members` lack one of").expect(&steps);
+    assert!(guard < steps.find("systemctl restart").unwrap(), "{steps}");
+    let disk = cluster.call("snapshot verify", json!({ "file": cluster.member("infra1").data_dir() })).unwrap();
+    assert_eq!(disk["members"], json!(["infra1"]), "{disk:#}");
+}
+
 /// infra1 is forced, and gets two new peers. Both lists have three members, and each side has a write of its own.
 #[rstest]
 #[case::old_side_beside_the_serving_one("infra2", ["infra1", "infra2", "infra3"], "/key/old", &[])]
