@@ -7,6 +7,9 @@ use crate::units::quote_argument;
 
 pub(crate) const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init` (except on k3s), and run `cluster recover`";
 
+const REMOVE_FORCE_FLAG: &str = "on every host, remove --force-new-cluster and ETCD_FORCE_NEW_CLUSTER from the settings of etcd, if they \
+                                 are there: a member that starts with them shuts the others down";
+
 /// Says how `wal list` and `snapshot verify` show that a valid disk is not one of this cluster.
 fn describe_foreign_disk(diagnosis: &ClusterDiagnosis<'_>) -> String {
     let view = &diagnosis.evidence.view;
@@ -50,16 +53,20 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
          count only the disks of the cluster that you keep, and never start the others",
         describe_foreign_disk(diagnosis)
     );
-    let select = (!silent.is_empty()).then_some(select);
+    let frozen = "stop etcd wherever it is running, but its log has stopped: a member that waits for a quorum logs its elections";
+    let checks = [frozen.to_owned()].into_iter().chain(check).chain([select]).filter(|_| !silent.is_empty());
     let start = format!(
         "if at least {} voters are running or usable, run `systemctl start etcd` on each usable one, first on that with the last \
-         term and index, and never on an empty data directory",
+         term and index, and never on an empty data directory. Keep the clients away until `quorum` shows at least the highest \
+         `revision` of any disk",
         diagnosis.evidence.view.quorum_size()
     );
-    let rebuild = "otherwise run `systemctl stop etcd` on every host, and on that with the last term and index, follow \
-                   `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`. That loses the last writes, which only its WAL has, and which \
-                   only `cluster recover` with `hosts` keeps";
-    stop.chain(save).chain(check).chain(select).chain([start, rebuild.to_owned()]).collect()
+    // A corrupt WAL hides its last index, and the restore takes only the database.
+    let rebuild = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and on that with the highest \
+                   `revision`, even if its WAL is corrupt, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`. \
+                   If its database is corrupt, take the next one. That loses the last writes, which only a WAL has, and which only \
+                   `cluster recover` with `hosts` keeps";
+    stop.chain(save).chain(checks).chain([REMOVE_FORCE_FLAG.to_owned(), start, rebuild.to_owned()]).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.
@@ -74,6 +81,9 @@ pub(crate) fn needs_steps_by_hand(member: &DiagnosedMember<'_>) -> bool {
 /// down, and a new member could copy the data of one that differs.
 pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
     let (mut check, mut stop, mut remove, mut join) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let has_alarm = diagnosis.evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+    // The alarm can name a member whose data are right.
+    let allow = if has_alarm { " --allow corrupt_alarm" } else { "" };
     for member in diagnosis.members.iter().filter(|member| needs_steps_by_hand(member)) {
         let (host, urls) = (&member.name, quote_argument(&member.peer_urls.join(",")));
         let has_started = member.view.as_ref().is_some_and(|view| view.member.has_started());
@@ -94,13 +104,12 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
                     describe_foreign_disk(diagnosis)
                 ),
                 format!(
-                    "otherwise, on {host}, remove any --force-new-cluster from its settings, run `systemctl restart etcd`, and skip its \
-                     other steps unless the log shows that it is outdated"
+                    "otherwise, on {host}, run `systemctl restart etcd`, and skip its other steps unless the log shows that it is outdated"
                 ),
             ]);
         }
         stop.push(format!("on {host}, run `systemctl stop etcd` and `mv DATA_DIR/member DATA_DIR/member.old`; keep that, as it may have writes of its own"));
-        remove.push(format!("here, run `member remove {}`", quote_argument(host)));
+        remove.push(format!("here, run `member remove {}{allow}`", quote_argument(host)));
         join.push(format!("here, run `member add {name} --peer-urls {urls}`"));
         join.push(format!("on {host}, start etcd with the settings that this prints"));
         join.extend(
@@ -113,8 +122,10 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
                 .to_owned(),
         );
     }
-    if diagnosis.evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-        join.push("here, run `alarm disarm`".to_owned());
+    if has_alarm {
+        join.push(
+            "here, run `cluster recover`, which disarms the CORRUPT alarm if the members have the same data".to_owned(),
+        );
     }
-    [check, stop, remove, join].concat()
+    [vec![REMOVE_FORCE_FLAG.to_owned()], check, stop, remove, join].concat()
 }

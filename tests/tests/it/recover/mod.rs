@@ -1,5 +1,6 @@
 //! `cluster recover` on real etcd. The faults are injected by signals and by changing files, and etcdctl checks the result.
 
+mod by_hand;
 mod cases;
 mod faults;
 mod lost_members;
