@@ -114,8 +114,8 @@ pub(super) enum RpcFailure {
          the profile"
     )]
     #[help(
-        "pass endpoints of one cluster only, or select one with `--cluster-id`. If a member runs as its own cluster, replace it \
-         with `member replace --allow data_in_use`"
+        "pass endpoints of one cluster only, or select one with `--cluster-id`. If members run as clusters of their own, \
+         `cluster recover` replaces them; without `hosts` in the profile, stop them first"
     )]
     ClusterMismatch { found: ClusterId, known: String, expected: ClusterId },
 }

@@ -166,12 +166,7 @@ pub(super) fn refuse_unknown(
             );
             return refusal(RefusalCode::NoHost, message, remedy);
         }
-        let steps = list_quorum_steps(diagnosis, request.source.as_deref()).join("; ");
-        return refusal(
-            RefusalCode::NoHost,
-            message,
-            format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {steps}"),
-        );
+        return refuse_without_hosts(diagnosis, request, message);
     }
     let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let best = diagnosis
@@ -199,6 +194,15 @@ pub(super) fn refuse_unknown(
         ),
     };
     refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+pub(super) fn refuse_without_hosts(
+    diagnosis: &ClusterDiagnosis<'_>,
+    request: &RecoveryRequest,
+    message: String,
+) -> StepRefusal {
+    let steps = list_quorum_steps(diagnosis, request).join("; ");
+    refusal(RefusalCode::NoHost, message, format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {steps}"))
 }
 
 /// Says what to do if the host of a member responds, but its disk or its port decides nothing.

@@ -1,5 +1,6 @@
 //! The plan for members without a host driver, as commands to run on each host.
 
+use super::planner::{LoneMember, RecoveryRequest};
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::rpc::AlarmKind;
@@ -18,9 +19,12 @@ fn describe_foreign_disk(diagnosis: &ClusterDiagnosis<'_>) -> String {
     format!("has another `cluster_id` than {id}, or its `members` lack one of {voters}")
 }
 
-/// Lists the steps that bring back a quorum, with the data of `source` if the operator has chosen one.
-pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Vec<String> {
-    if let Some(source) = source {
+/// Lists the steps that bring back a quorum, with the data of the source if the operator has chosen one.
+pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Vec<String> {
+    if let Some(lone) = &request.lone {
+        return list_lone_steps(diagnosis, lone);
+    }
+    if let Some(source) = &request.source {
         let (name, file) = (quote_argument(source), quote_argument(&format!("{source}.db")));
         return vec![
             "stop the clients, because later writes are lost".to_owned(),
@@ -43,30 +47,57 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, source: Option
         let (name, file) = (quote_argument(&member.name), quote_argument(&format!("{}.db", member.name)));
         format!("here, run `snapshot save {file} --member {name}`, and leave {} running", member.name)
     });
-    let check = silent.iter().map(|member| {
-        format!("on {}, if etcd is not running, run `snapshot verify DATA_DIR` and `wal list DATA_DIR`", member.name)
+    let hosts: Vec<_> = silent.iter().map(|member| member.name.clone()).collect();
+    let quorum = format!("at least {} voters", diagnosis.evidence.view.quorum_size());
+    stop.chain(save).chain(list_start_steps(&hosts, &describe_foreign_disk(diagnosis), &quorum)).collect()
+}
+
+/// Lists those steps if the only known member list may be wrong, so that the endpoints stand for the members.
+fn list_lone_steps(diagnosis: &ClusterDiagnosis<'_>, lone: &LoneMember) -> Vec<String> {
+    let view = &diagnosis.evidence.view;
+    let (name, id, urls) = (view.join_names(|_| true), view.cluster_id, lone.other_endpoints.join(" and "));
+    let first = match lone.is_rebuilt {
+        true => format!(
+            "on the hosts of {urls}, run `wal list DATA_DIR`. Unless it shows the `cluster_id` {id}, or if you have removed those members, \
+             never start them on these data: remove them from `endpoints`, run only {name}, and stop here"
+        ),
+        false => format!("if the hosts of {urls} should not be members, remove them from `endpoints`, and stop here"),
+    };
+    let stop = format!("on {name}, and on any other host that serves a cluster of its own, run `systemctl stop etcd`");
+    let hosts: Vec<_> =
+        [name].into_iter().chain(lone.other_endpoints.iter().map(|url| format!("the host of {url}"))).collect();
+    let foreign = "differs from the others in `cluster_id` or in `members`";
+    [vec![first, stop], list_start_steps(&hosts, foreign, "more than half of the `members`")].concat()
+}
+
+/// Lists the steps that check the disks of some hosts, and start or rebuild the cluster. `foreign` says which disk is not one of it.
+fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str) -> Vec<String> {
+    let frozen = "stop etcd wherever it is running, but its log has stopped: a member that waits for a quorum logs its elections";
+    let check = hosts.iter().map(|host| {
+        format!("on {host}, if etcd is not running, run `snapshot verify DATA_DIR` and `wal list DATA_DIR`")
     });
     // The last member list may be that of the wrong cluster, and a restore resets the term and the index.
     let select = format!(
-        "do the same on any other host that should be a member, and stop here if a disk {}. It is then from before or after a restore, \
-         of a cluster that a member has started, or has run with --force-new-cluster. To go on, compare the data with `snapshot diff`, \
-         count only the disks of the cluster that you keep, and never start the others",
-        describe_foreign_disk(diagnosis)
+        "do the same on any other host that should be a member, and stop here if a disk {foreign}. It is then from before or after a \
+         restore, of a cluster that a member has started, or has run with --force-new-cluster. To go on, compare the data with \
+         `snapshot diff`, count only the disks of the cluster that you keep, and never start the others. A cluster whose WAL has no \
+         writes has nothing to keep"
     );
-    let frozen = "stop etcd wherever it is running, but its log has stopped: a member that waits for a quorum logs its elections";
-    let checks = [frozen.to_owned()].into_iter().chain(check).chain([select]).filter(|_| !silent.is_empty());
+    let checks = [frozen.to_owned()].into_iter().chain(check).chain([select]).filter(|_| !hosts.is_empty());
     let start = format!(
-        "if at least {} voters are running or usable, run `systemctl start etcd` on each usable one, first on that with the last \
-         term and index, and never on an empty data directory. Keep the clients away until `quorum` shows at least the highest \
-         `revision` of any disk",
-        diagnosis.evidence.view.quorum_size()
+        "if {quorum} are running or usable, run `systemctl start etcd` on each usable one, first on that with the last term and index, \
+         and never on an empty data directory. Keep the clients away until `quorum` shows at least the highest `revision` of any disk \
+         that counts"
     );
     // A corrupt WAL hides its last index, and the restore takes only the database.
-    let rebuild = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and on that with the highest \
-                   `revision`, even if its WAL is corrupt, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`. \
-                   If its database is corrupt, take the next one. That loses the last writes, which only a WAL has, and which only \
-                   `cluster recover` with `hosts` keeps";
-    stop.chain(save).chain(checks).chain([REMOVE_FORCE_FLAG.to_owned(), start, rebuild.to_owned()]).collect()
+    let choose = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and choose the database with \
+                  the highest `revision` that is not corrupt, even if its WAL is. On that host, compare it with a copy of each other one \
+                  by `snapshot verify DATA_DIR/member/snap/db --against COPY`, and stop here if their histories differ";
+    let rebuild = "there, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`, and keep all old directories. \
+                   That loses the last writes, which only a WAL has, and which only `cluster recover` with `hosts` keeps";
+    let again = "in either case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps \
+                 for the others";
+    checks.chain([REMOVE_FORCE_FLAG, &start, choose, rebuild, again].map(str::to_owned)).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.

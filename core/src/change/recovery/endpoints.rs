@@ -2,7 +2,7 @@
 
 use futures_util::future::{join, join_all};
 
-use super::planner::RecoveryRequest;
+use super::planner::{LoneMember, RecoveryRequest};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{Error, Result};
@@ -12,11 +12,11 @@ use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFa
 use crate::observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
 use crate::observe::state::rebuilds::{find_successor, is_rebuilt};
 use crate::observe::unreachable_cluster::is_no_response;
-use crate::observe::view::quorum_of;
+use crate::observe::view::{ClusterView, quorum_of};
 use crate::rpc::Cluster;
 
-/// Refuses to take a cluster for that of the profile if most endpoints are not shown to belong to it.
-pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<StepRefusal> {
+/// Finds out whether a cluster may not be that of the profile, because most endpoints are not shown to belong to it.
+pub(crate) async fn find_lone_member(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<LoneMember> {
     let (view, cluster) = (&evidence.view, ctx.require_cluster().ok()?);
     let has_hosts = evidence.members.iter().any(|member| member.has_host);
     // The planner names the cluster that has replaced a stopped one.
@@ -33,28 +33,19 @@ pub(crate) async fn refuse_lone_cluster(ctx: &CallContext<'_>, evidence: &Cluste
         .filter(|(_, list)| !list.as_ref().is_ok_and(|it| it.cluster_id == view.cluster_id))
         .map(|(url, _)| url)
         .collect();
-    if unknown.len() < 2 {
-        return None;
+    let is_rebuilt = is_rebuilt(ctx.caller_dirs(), view.cluster_id) && !is_replaced;
+    (unknown.len() > 1).then_some(LoneMember { other_endpoints: unknown, is_rebuilt })
+}
+
+impl LoneMember {
+    pub(super) fn describe(&self, view: &ClusterView) -> String {
+        let cause = match self.is_rebuilt {
+            true => "a rebuild has left them out, or it ran with --force-new-cluster",
+            false => "it may have started a cluster of its own",
+        };
+        let (name, urls) = (view.join_names(|_| true), self.other_endpoints.join(" and "));
+        format!("{name} knows no other member, so {cause}; the profile also has {urls}")
     }
-    let (name, id, urls) = (view.join_names(|_| true), view.cluster_id, unknown.join(" and "));
-    if is_rebuilt(ctx.caller_dirs(), id) && !is_replaced {
-        let message = format!(
-            "{name} knows no other member, so a rebuild has left them out, or it ran with --force-new-cluster; the profile also has {urls}"
-        );
-        let remedy = format!(
-            "run `wal list DATA_DIR` on those hosts. Unless it shows the `cluster_id` {id}, never start them on these data: remove them \
-             from `endpoints`, and run only {name}. If it does, and they were not removed, they may have later writes: stop {name}, check \
-             their disks with `snapshot verify DATA_DIR`, and start those that are usable. With `hosts` from `profile init`, \
-             `cluster recover` compares the disks"
-        );
-        return Some(refusal(RefusalCode::NoHost, message, remedy));
-    }
-    let message = format!(
-        "{name} knows no other member, so it may have started a cluster of its own; the profile also has {urls}"
-    );
-    let remedy = "if those hosts are members, stop this one, check their disks with `snapshot verify DATA_DIR`, and start those that are \
-                  usable; with `hosts` from `profile init`, `cluster recover` does that. Otherwise remove them from `endpoints`";
-    Some(refusal(RefusalCode::NoHost, message, remedy))
 }
 
 /// Asks the endpoints at which no member has responded for their cluster.

@@ -43,6 +43,17 @@ pub struct RecoveryRequest {
     /// The `cluster_id` of the profile.
     #[serde(default)]
     pub(crate) pinned: Option<ClusterId>,
+    #[serde(skip)]
+    pub(crate) lone: Option<LoneMember>,
+}
+
+/// A cluster of one, in a profile that has no hosts, and more endpoints.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LoneMember {
+    /// Those that are not shown to belong to it.
+    pub(crate) other_endpoints: Vec<String>,
+    /// True if a rebuild or a restore has created it.
+    pub(crate) is_rebuilt: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +159,13 @@ fn is_other_cluster(host: &DiagnosedMember<'_>) -> bool {
 /// Plans the recovery of a cluster. A healthy one gets an empty plan.
 pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> RecoveryPlan {
     let planner = Planner { diagnosis, request, quorum: diagnosis.evidence.view.quorum_size() };
+    if let Some(lone) = &request.lone {
+        return RecoveryPlan::refused(advice::refuse_without_hosts(
+            diagnosis,
+            request,
+            lone.describe(&diagnosis.evidence.view),
+        ));
+    }
     if !request.lost.is_empty() && planner.count_voters(|_| true) == 0 {
         return RecoveryPlan::refused(advice::refuse_all_lost(diagnosis, request));
     }

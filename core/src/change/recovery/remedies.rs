@@ -8,8 +8,8 @@ use futures_util::future::{Either, select};
 use super::advice::{
     advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member, suggest_repair,
 };
-use super::endpoints::refuse_lone_cluster;
-use super::planner::{RecoveryRequest, plan_recovery};
+use super::endpoints::find_lone_member;
+use super::planner::{LoneMember, RecoveryRequest, plan_recovery};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::host::DataOwner;
@@ -23,10 +23,10 @@ use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE, rebuild
 use crate::observe::view::ClusterView;
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
-fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> ClusterAdvice {
+fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Option<LoneMember>) -> ClusterAdvice {
     let successor = rebuilds::find_successor(ctx.caller_dirs(), evidence.view.cluster_id);
     let (diagnosis, request) =
-        (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest { successor, ..RecoveryRequest::default() });
+        (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest { successor, lone, ..RecoveryRequest::default() });
     let plan = plan_recovery(&diagnosis, &request);
     // A quick look leaves out large disks, and `cluster recover` reads them.
     let is_unread = |member: &DiagnosedMember<'_>| {
@@ -124,10 +124,11 @@ pub(crate) async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView)
 
 async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
     let evidence = gather_quickly(ctx, view).await?;
-    if let Some(lone) = refuse_lone_cluster(ctx, &evidence).await {
-        ctx.warn(format!("{}; run `cluster recover --dry-run`", lone.message));
+    let lone = find_lone_member(ctx, &evidence).await;
+    if let Some(lone) = &lone {
+        ctx.warn(format!("{}; run `cluster recover --dry-run`", lone.describe(&evidence.view)));
     }
-    Some(advise_on_cluster(ctx, &evidence))
+    Some(advise_on_cluster(ctx, &evidence, lone))
 }
 
 /// Refuses to archive the data of a member that may have writes that the quorum lacks.

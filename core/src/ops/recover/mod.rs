@@ -146,9 +146,9 @@ impl RecoveryRun {
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
         let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
-        let request = RecoveryRequest { pinned, left_out, ..request };
-        let lone = endpoints::refuse_lone_cluster(ctx, &gathered.evidence).await;
-        let refusal = lone.or(endpoints::refuse_other_servers(ctx, &gathered, &request).await);
+        let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
+        let request = RecoveryRequest { pinned, left_out, lone, ..request };
+        let refusal = endpoints::refuse_other_servers(ctx, &gathered, &request).await;
         let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
         if self.plans.is_empty() && interrupted.is_none() {

@@ -152,7 +152,7 @@ pub(super) fn report_refusal(
     let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
     let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
     for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
-        lines.push(format_steps(&list_quorum_steps(diagnosis, request.source.as_deref())));
+        lines.push(format_steps(&list_quorum_steps(diagnosis, request)));
         refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
     }
     // The operator may be able to log in where etcdsh cannot. The steps suit only members that are intact or empty.
@@ -162,7 +162,7 @@ pub(super) fn report_refusal(
         && diagnosis.members.iter().all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData))
         && !diagnosis.evidence.view.has_quorum()
     {
-        lines.push(format_steps(&list_quorum_steps(diagnosis, None)));
+        lines.push(format_steps(&list_quorum_steps(diagnosis, &RecoveryRequest::default())));
     }
     let summary = lines.join("\n");
     ChangeReport {

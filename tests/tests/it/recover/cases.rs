@@ -645,6 +645,8 @@ fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
     cluster.kill(&["infra1", "infra3"]);
     let error = cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap_err();
     assert_eq!(error.code(), "no_host");
+    let safeguards = ["--force-new-cluster", "last term and index", "highest `revision`", "restore plan"];
+    assert!(safeguards.iter().all(|words| error.help().unwrap().contains(words)), "{error:?}");
     let warnings = RefCell::new(Vec::new());
     let collect = |event: &OperationEvent| {
         if let OperationEvent::Warning { message } = event {

@@ -282,7 +282,8 @@ fn advice_without_hosts_starts_no_lost_member() {
     let call = |name, args| cluster.call_with_profile(&profile, name, args).unwrap();
     let plan = || call("cluster recover", json!({ "dry_run": true }));
     let id = cluster.call("cluster recover", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
-    let expected = format!("Unless it shows the `cluster_id` {id}, never start them");
+    let expected =
+        format!("Unless it shows the `cluster_id` {id}, or if you have removed those members, never start them");
     assert!(plan().to_string().contains(&expected), "{}", plan());
     cluster.kill(&["infra3"]);
     assert!(plan().to_string().contains(&expected), "{}", plan());
