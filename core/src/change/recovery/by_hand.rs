@@ -1,6 +1,6 @@
 //! The plan for members without a host driver, as commands to run on each host.
 
-use super::planner::{LoneMember, RecoveryRequest};
+use super::planner::{BackupCopy, LoneMember, RecoveryRequest};
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use crate::rpc::AlarmKind;
@@ -22,7 +22,7 @@ fn describe_foreign_disk(diagnosis: &ClusterDiagnosis<'_>) -> String {
 /// Lists the steps that bring back a quorum, with the data of the source if the operator has chosen one.
 pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Vec<String> {
     if let Some(lone) = &request.lone {
-        return list_lone_steps(diagnosis, lone);
+        return list_lone_steps(diagnosis, lone, request.backup.as_ref());
     }
     if let Some(source) = &request.source {
         let (name, file) = (quote_argument(source), quote_argument(&format!("{source}.db")));
@@ -49,11 +49,13 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &Reco
     });
     let hosts: Vec<_> = silent.iter().map(|member| member.name.clone()).collect();
     let quorum = format!("at least {} voters", diagnosis.evidence.view.quorum_size());
-    stop.chain(save).chain(list_start_steps(&hosts, &describe_foreign_disk(diagnosis), &quorum)).collect()
+    stop.chain(save)
+        .chain(list_start_steps(&hosts, &describe_foreign_disk(diagnosis), &quorum, request.backup.as_ref()))
+        .collect()
 }
 
 /// Lists those steps if the only known member list may be wrong, so that the endpoints stand for the members.
-fn list_lone_steps(diagnosis: &ClusterDiagnosis<'_>, lone: &LoneMember) -> Vec<String> {
+fn list_lone_steps(diagnosis: &ClusterDiagnosis<'_>, lone: &LoneMember, backup: Option<&BackupCopy>) -> Vec<String> {
     let view = &diagnosis.evidence.view;
     let (name, id, urls) = (view.join_names(|_| true), view.cluster_id, lone.other_endpoints.join(" and "));
     let first = match lone.is_rebuilt {
@@ -64,14 +66,22 @@ fn list_lone_steps(diagnosis: &ClusterDiagnosis<'_>, lone: &LoneMember) -> Vec<S
         false => format!("if the hosts of {urls} should not be members, remove them from `endpoints`, and stop here"),
     };
     let stop = format!("on {name}, and on any other host that serves a cluster of its own, run `systemctl stop etcd`");
-    let hosts: Vec<_> =
-        [name].into_iter().chain(lone.other_endpoints.iter().map(|url| format!("the host of {url}"))).collect();
-    let foreign = "differs from the others in `cluster_id` or in `members`";
-    [vec![first, stop], list_start_steps(&hosts, foreign, "more than half of the `members`")].concat()
+    [vec![first, stop], list_endpoint_steps(Some(name), &lone.other_endpoints, backup)].concat()
+}
+
+/// Lists those steps for the hosts of some endpoints, and for a member at another one.
+pub(crate) fn list_endpoint_steps(member: Option<String>, urls: &[String], backup: Option<&BackupCopy>) -> Vec<String> {
+    let hosts: Vec<_> = member.into_iter().chain(urls.iter().map(|url| format!("the host of {url}"))).collect();
+    list_start_steps(
+        &hosts,
+        "differs from the others in `cluster_id` or in `members`",
+        "more than half of the `members`",
+        backup,
+    )
 }
 
 /// Lists the steps that check the disks of some hosts, and start or rebuild the cluster. `foreign` says which disk is not one of it.
-fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str) -> Vec<String> {
+fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Option<&BackupCopy>) -> Vec<String> {
     let frozen = "stop etcd wherever it is running, but its log has stopped: a member that waits for a quorum logs its elections";
     let check = hosts.iter().map(|host| {
         format!("on {host}, if etcd is not running, run `snapshot verify DATA_DIR` and `wal list DATA_DIR`")
@@ -80,21 +90,23 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str) -> Vec<String
     let select = format!(
         "do the same on any other host that should be a member, and stop here if a disk {foreign}. It is then from before or after a \
          restore, of a cluster that a member has started, or has run with --force-new-cluster. To go on, compare the data with \
-         `snapshot diff`, count only the disks of the cluster that you keep, and never start the others. A cluster whose WAL has no \
-         writes has nothing to keep"
+         `snapshot diff`, count only the disks of the cluster that you keep, and never start the others. A cluster has nothing to keep \
+         if it is at revision 0 or 1, and its WAL has no writes"
     );
     let checks = [frozen.to_owned()].into_iter().chain(check).chain([select]).filter(|_| !hosts.is_empty());
+    let backup = backup.map(|it| format!(" ({} has revision {})", it.file.display(), it.revision)).unwrap_or_default();
     let start = format!(
         "if {quorum} are running or usable, run `systemctl start etcd` on each usable one, first on that with the last term and index, \
          and never on an empty data directory. Keep the clients away until `quorum` shows at least the highest `revision` of any disk \
-         that counts"
+         that counts, and of the newest backup{backup}"
     );
     // A corrupt WAL hides its last index, and the restore takes only the database.
-    let choose = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and choose the database with \
-                  the highest `revision` that is not corrupt, even if its WAL is. On that host, compare it with a copy of each other one \
-                  by `snapshot verify DATA_DIR/member/snap/db --against COPY`, and stop here if their histories differ";
-    let rebuild = "there, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored`, and keep all old directories. \
-                   That loses the last writes, which only a WAL has, and which only `cluster recover` with `hosts` keeps";
+    let choose = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and choose the database or the \
+                  backup with the highest `revision` that is not corrupt; a corrupt WAL does no harm. Compare it with a copy of each other \
+                  valid one (DATA_DIR/member/snap/db) by `snapshot verify FILE --against COPY`, and stop here if the histories have diverged";
+    let rebuild = "follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored` on its host, or \
+                   `snapshot restore plan BACKUP`, and keep all old directories. That loses the last writes, which only a WAL has, and \
+                   which only `cluster recover` with `hosts` keeps";
     let again = "in either case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps \
                  for the others";
     checks.chain([REMOVE_FORCE_FLAG, &start, choose, rebuild, again].map(str::to_owned)).collect()

@@ -5,13 +5,12 @@ use futures_util::future::{join, join_all};
 use super::planner::{LoneMember, RecoveryRequest};
 use crate::codes;
 use crate::context::CallContext;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::member::ClusterMembership;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use crate::observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
 use crate::observe::state::rebuilds::{find_successor, is_rebuilt};
-use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::{ClusterView, quorum_of};
 use crate::rpc::Cluster;
 
@@ -122,11 +121,4 @@ pub(crate) async fn warn_of_other_servers(ctx: &CallContext<'_>, evidence: &Clus
              `cluster recover`"
         )
     })
-}
-
-/// Says what to do if no member is known at all.
-pub(crate) fn explain_silence(error: Error) -> Error {
-    let help = "before you start any member, check each disk with `snapshot verify DATA_DIR`, and never start one on an empty data \
-                directory, or on its data from before a rebuild or a restore; with `hosts` from `profile init`, `cluster recover` does that";
-    if is_no_response(&error) { error.with_help(help) } else { error }.mark_not_sent()
 }

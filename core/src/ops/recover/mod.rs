@@ -8,7 +8,7 @@ mod later_writes;
 mod new_cluster;
 mod report;
 
-use self::report::{describe_new_cluster, join_lost, report_refusal, warn_of_lost};
+use self::report::{describe_new_cluster, join_lost, report_refusal, report_silence, warn_of_lost};
 use super::prelude::*;
 use crate::change::engine::journal::RunRecord;
 use crate::change::engine::lock::LocalLock;
@@ -29,6 +29,7 @@ use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFa
 use crate::observe::state::gather::GatheredEvidence;
 use crate::observe::state::rebuilds::{LostMembers, find_successor, find_unfinished_rebuild, record_return};
 use crate::observe::state::states::ClusterDiagnosis;
+use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::MemberView;
 
 args! {
@@ -132,7 +133,12 @@ impl RecoveryRun {
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
         let choice = (self.args.source.as_deref(), &self.args.lost[..]);
-        let gathered = gather_evidence(outer, choice, pinned).await.map_err(endpoints::explain_silence)?;
+        let gathered = match gather_evidence(outer, choice, pinned).await.map_err(Error::mark_not_sent) {
+            Err(error) if is_no_response(&error) => {
+                return report_silence(outer, error, self.options.dry_run).map(Some);
+            }
+            gathered => gathered?,
+        };
         let (connected, view) = (outer.with_cluster(Arc::clone(&gathered.cluster)), &gathered.evidence.view);
         let interrupted = interrupted::find_run(outer, &gathered.evidence)?;
         let resumed = interrupted

@@ -1,23 +1,28 @@
 //! The end of a recovery, and what its result tells the operator.
 
-use super::RecoveryRun;
+use super::{ClusterRecover, RecoveryRun};
 use crate::args::{Args as _, complete_args};
 use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
 use crate::change::guard::PlanRefused;
-use crate::change::recovery::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
+use crate::change::recovery::by_hand::{
+    CONFIGURE_HOSTS, list_endpoint_steps, list_member_steps, list_quorum_steps, needs_steps_by_hand,
+};
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
 use crate::change::recovery::{advise_on_member, endpoints, warn_of_other_clusters};
 use crate::change::report::PlannedStep;
 use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
 use crate::codes;
 use crate::observe::diagnosis::finding::is_nearly_full;
-use crate::observe::refusal::RefusalCode;
+use crate::observe::refusal::{RefusalCode, refusal};
+use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::ops::prelude::*;
 use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
 use crate::rpc::AlarmKind;
+
+const REFUSED: &str = "dry run of cluster recover: nothing was changed, and the recovery would be refused";
 
 impl RecoveryRun {
     pub(super) fn add_report(&mut self, report: ChangeReport) {
@@ -149,8 +154,7 @@ pub(super) fn report_refusal(
     mut refused: PlanRefused,
     may_start_by_hand: bool,
 ) -> ChangeReport {
-    let first = "dry run of cluster recover: nothing was changed, and the recovery would be refused".to_owned();
-    let mut lines = [vec![first], describe_states(diagnosis, &[])].concat();
+    let mut lines = [vec![REFUSED.to_owned()], describe_states(diagnosis, &[])].concat();
     for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
         lines.push(format_steps(&list_quorum_steps(diagnosis, request)));
         refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
@@ -171,6 +175,28 @@ pub(super) fn report_refusal(
         refusals: refused.refusals,
         ..report_dry_run(plan, &diagnosis.evidence.view, &[])
     }
+}
+
+/// Says what to do if no endpoint responds, and neither hosts nor an earlier call tell the members.
+///
+/// # Errors
+/// It is no dry run.
+pub(super) fn report_silence(ctx: &CallContext<'_>, error: Error, is_dry_run: bool) -> Result<ChangeReport> {
+    if !is_dry_run {
+        return Err(error.with_help(
+            "start no member yet: write `hosts` with `profile init` (except on k3s), or follow the steps of `cluster recover --dry-run`",
+        ));
+    }
+    let urls: Vec<_> = ctx.require_cluster()?.profile().endpoints.iter().map(ToString::to_string).collect();
+    let message = format!("no member responds, and no disk can be read without `hosts`: {}", error.to_single_line());
+    let remedy = format!("check the endpoints with `profile show`. Then {CONFIGURE_HOSTS}, or follow the steps above");
+    let view = ClusterView::without_members(UNKNOWN_CLUSTER);
+    Ok(ChangeReport {
+        ok: false,
+        summary: format!("{REFUSED}\n{}", format_steps(&list_endpoint_steps(None, &urls, None))),
+        refusals: vec![refusal(RefusalCode::NoHost, message, remedy)],
+        ..report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, &view), &view, &[])
+    })
 }
 
 /// Tells the operator what has changed with a rebuild or a restore.

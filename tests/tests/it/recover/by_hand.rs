@@ -48,3 +48,16 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
     assert_eq!(cluster.run_etcdctl(&["alarm", "list"]), "", "{steps}");
     broken.check_recovered();
 }
+
+#[test]
+fn stopped_cluster_that_was_never_seen_gets_the_steps_for_its_endpoints() {
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    drop(std::fs::remove_dir_all(cluster.caller.dirs.state.join("members")));
+    let output = run_without_hosts(&cluster, "cluster recover --dry-run");
+    let host = format!("on the host of {}", cluster.member("infra2").client_url());
+    let expected = [&host, "last term and index", "restore plan BACKUP", "no_host"];
+    assert!(output.status.code() == Some(4) && expected.iter().all(|it| output.stdout.contains(it)), "{output:?}");
+    let output = run_without_hosts(&cluster, "cluster recover");
+    assert!(output.status.code() == Some(1) && output.stderr.contains("--dry-run"), "{output:?}");
+}
