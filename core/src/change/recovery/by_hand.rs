@@ -94,22 +94,27 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
          if it is at revision 0 or 1, and its WAL has no writes"
     );
     let checks = [frozen.to_owned()].into_iter().chain(check).chain([select]).filter(|_| !hosts.is_empty());
-    let backup = backup.map(|it| format!(" ({} has revision {})", it.file.display(), it.revision)).unwrap_or_default();
     let start = format!(
         "if {quorum} are running or usable, run `systemctl start etcd` on each usable one, first on that with the last term and index, \
          and never on an empty data directory. Keep the clients away until `quorum` shows at least the highest `revision` of any disk \
-         that counts, and of the newest backup{backup}"
+         that counts"
     );
     // A corrupt WAL hides its last index, and the restore takes only the database.
-    let choose = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and choose the database or the \
-                  backup with the highest `revision` that is not corrupt; a corrupt WAL does no harm. Compare it with a copy of each other \
-                  valid one (DATA_DIR/member/snap/db) by `snapshot verify FILE --against COPY`, and stop here if the histories have diverged";
-    let rebuild = "follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored` on its host, or \
-                   `snapshot restore plan BACKUP`, and keep all old directories. That loses the last writes, which only a WAL has, and \
-                   which only `cluster recover` with `hosts` keeps";
-    let again = "in either case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps \
+    let choose = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and choose the database with the \
+                  highest `revision` that is not corrupt; a corrupt WAL does no harm. Compare it with a copy of each other valid one \
+                  (DATA_DIR/member/snap/db) by `snapshot verify FILE --against COPY`, and stop here if the histories have diverged";
+    let named = backup.map(|it| format!(" ({} has revision {})", it.file.display(), it.revision)).unwrap_or_default();
+    let backup = format!(
+        "if a backup has a higher revision than the started cluster or the chosen database{named}, compare it by `snapshot verify BACKUP` \
+         with `--live` or `--against FILE`. If the history is the same, or if no database is valid, run `systemctl stop etcd` on every host, \
+         and choose the backup. Otherwise either may have writes that the other lacks, as after a rollback: decide by `snapshot diff`"
+    );
+    let rebuild = "if you have chosen a database, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored` on its host, \
+                   or for a backup `snapshot restore plan BACKUP`, and keep all old directories. That loses the last writes, which only a \
+                   WAL has, and which only `cluster recover` with `hosts` keeps";
+    let again = "in any case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps \
                  for the others";
-    checks.chain([REMOVE_FORCE_FLAG, &start, choose, rebuild, again].map(str::to_owned)).collect()
+    checks.chain([REMOVE_FORCE_FLAG, &start, choose, &backup, rebuild, again].map(str::to_owned)).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.

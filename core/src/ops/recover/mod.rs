@@ -383,7 +383,10 @@ impl RecoveryRun {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the fault has come back after these steps: {steps}")]
 #[info(code = "fault_remains")]
-#[help("`doctor` shows the state of the members; look for the cause in their logs and on their disks")]
+#[help(
+    "`doctor` shows the state of the members; look for the cause in their logs and on their disks. If a replaced member differs again, \
+     the majority may be wrong: `hash --keys` lists the keys, and `cluster recover --source MEMBER` keeps the data of one member"
+)]
 struct FaultRemains {
     steps: String,
 }
