@@ -106,8 +106,10 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
     let named = backup.map(|it| format!(" ({} has revision {})", it.file.display(), it.revision)).unwrap_or_default();
     let backup = format!(
         "if a backup has a higher revision than the started cluster or the chosen database{named}, compare it by `snapshot verify BACKUP` \
-         with `--live` or `--against FILE`. If the history is the same, or if no database is valid, run `systemctl stop etcd` on every host, \
-         and choose the backup. Otherwise either may have writes that the other lacks, as after a rollback: decide by `snapshot diff`"
+         with `--live` or `--against FILE`. Choose it only if the history is the same, and you know that nobody has restored the cluster \
+         or rolled it back since that backup, or if no database is valid; then run `systemctl stop etcd` on every host. Otherwise either \
+         may have writes that the other lacks: decide by `snapshot diff keys BACKUP` with `--live` or FILE, where `removed` means that \
+         only the backup has a key"
     );
     let rebuild = "if you have chosen a database, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored` on its host, \
                    or for a backup `snapshot restore plan BACKUP`, and keep all old directories. That loses the last writes, which only a \
