@@ -87,7 +87,7 @@ fn failed_calls_have_codes_and_help() {
     protocol: https://10.0.0.1:2379
       help:
     cluster_mismatch: https://10.0.0.1:2379 https://10.0.0.2:2379
-      help: `--cluster-id` `member replace --allow data_in_use`
+      help: `--cluster-id` `cluster recover` `hosts`
     plain_to_tls_port: 2 https://10.0.0.1:1 https://10.0.0.1:2
       help: `--cacert` https://10.0.0.1:1
     "#);
