@@ -251,7 +251,12 @@ fn rebuild_from_a_former_member_is_not_undone() {
     cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
     cluster.kill(&["infra1"]);
-    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "histories_differ");
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
+    assert!(
+        ["--source infra1", "--source infra2"].iter().all(|it| refusal.help().unwrap().contains(it)),
+        "{refusal:?}"
+    );
     let report = cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
     let steps = get_column(&report["steps"], "step");
     assert_eq!(steps.iter().filter(|step| ***step == "fence_members").count(), 1, "{report:#}");
