@@ -27,9 +27,12 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &Reco
     if let Some(source) = &request.source {
         let (name, file) = (quote_argument(source), quote_argument(&format!("{source}.db")));
         return vec![
+            "on each host whose etcd is not running, run `snapshot verify DATA_DIR`, and stop here if its `revision` is above that of the \
+             source: that disk has writes that these steps lose"
+                .to_owned(),
             "stop the clients, because later writes are lost".to_owned(),
             format!("here, run `snapshot save {file} --member {name}`"),
-            format!("run `systemctl stop etcd` on every host, and follow `snapshot restore plan {file}`"),
+            format!("run `systemctl stop etcd` on every host, follow `snapshot restore plan {file}`, and keep all old directories"),
         ];
     }
     // `snapshot verify` finds nothing wrong with the data of another cluster, or with outdated ones.
