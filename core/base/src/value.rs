@@ -1,4 +1,4 @@
-//! The common value tree. Reports are converted into a [`Value`] once, by [`to_value`]. Arguments are read from one, in [`crate::args`]. A
+//! The common value tree. Reports are converted into a [`Value`] once, by [`to_value`]. Arguments are read from one, in [`args`](mod@crate::args). A
 //! front end only converts between `Value` and its own language.
 
 use std::borrow::Cow;

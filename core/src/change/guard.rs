@@ -15,7 +15,7 @@ use crate::rpc::AlarmKind;
 use crate::units::escape_word;
 use crate::value::Value;
 
-/// A plan that may be executed. Only [`approve_plan`] creates it.
+/// A plan that may be executed. Only `approve_plan` creates it.
 #[derive(Debug)]
 pub struct ApprovedPlan {
     plan: ChangePlan,

@@ -70,7 +70,7 @@ pub trait HostDriver: Debug + Send + Sync {
     /// error only with a start configuration, which it would ignore.
     async fn start(&self, ctx: &CallContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
 
-    /// Restarts the process with this flag of [`defragment_flag`].
+    /// Restarts the process with this flag of `defragment_flag`.
     async fn restart_defragmented(&self, ctx: &CallContext<'_>, flag: &str, timeout: Duration) -> Result<()>;
 
     /// Restarts the process with the same settings, or starts it if it does not run.

@@ -1,4 +1,4 @@
-//! The interactive shell. [`editor`] reads text, [`input`] cuts it into inputs, and [`execute`] and [`dot_commands`]
+//! The interactive shell. `editor` reads text, `input` cuts it into inputs, and `execute` and `dot_commands`
 //! run them.
 
 pub(crate) mod cli_line;

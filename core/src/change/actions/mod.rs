@@ -174,7 +174,7 @@ pub trait Action {
 
     // Conditions for skipping the step.
 
-    /// Returns why there is nothing to do, if so. [`ClusterView::find_reason_to_skip`] decides whether the view can be trusted.
+    /// Returns why there is nothing to do, if so. `ClusterView::find_reason_to_skip` decides whether the view can be trusted.
     fn find_done_reason(&self, _view: &ClusterView) -> Option<String> {
         None
     }
@@ -243,7 +243,7 @@ pub trait Action {
         Ok(())
     }
 
-    /// Performs the action, through [`RunningStep::send`] or on a host.
+    /// Performs the action, through `RunningStep::send` or on a host.
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect>;
 
     /// Returns the caller's closure that performs it, if there is one, with the record that it gets.

@@ -1,4 +1,4 @@
-//! The [`planner`] that leads from the states of the members back to health. `health`, `doctor` and `cluster recover` share it, so their
+//! The `planner` that leads from the states of the members back to health. `health`, `doctor` and `cluster recover` share it, so their
 //! answers cannot differ.
 
 mod advice;

@@ -1,4 +1,4 @@
-//! The state of each member, from all [`evidence`] together. Only [`cluster_choice`], [`gather`], [`read_copy`], [`rebuilds`] and `compare` do I/O.
+//! The state of each member, from all `evidence` together. Only `cluster_choice`, `gather`, `read_copy`, `rebuilds` and `compare` do I/O.
 
 mod advice;
 pub(crate) mod cluster_choice;

@@ -41,7 +41,7 @@ impl TemporaryKey {
     }
 }
 
-/// An open file whose reads and writes pass through its [`TemporaryKey`], if it has one.
+/// An open file whose reads and writes pass through its `TemporaryKey`, if it has one.
 #[derive(Debug)]
 pub struct DataFile {
     pub(super) file: File,

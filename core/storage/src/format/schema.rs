@@ -5,7 +5,7 @@
 //! | ------ | --- | --- | --- |
 //! | `meta` | `consistent_index`, `term`, `confState`, … | | [`AppliedState`] |
 //! | `cluster` | `clusterVersion`, `downgrade` | text, JSON | [`ClusterRecords`] |
-//! | `members` | member ID in hex, without leading zeros | JSON | [`Member`](crate::member::Member) |
+//! | `members` | member ID in hex, without leading zeros | JSON | [`Member`] |
 //! | `members_removed` | member ID in hex | `removed` | [`ClusterRecords`] |
 //! | `alarm` | a message | empty | [`Alarm`] |
 //! | `auth`, `authUsers`, `authRoles` | | | [`UserRecord`], [`RoleRecord`] |

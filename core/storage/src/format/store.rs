@@ -12,7 +12,7 @@ use super::storage_error::{Result, StorageError, StorageFileError};
 /// Opens a snapshot or the database of a stopped member, and checks that etcd wrote it.
 ///
 /// # Errors
-/// The file cannot be opened, or [`check_store`] fails.
+/// The file cannot be opened, or `check_store` fails.
 pub fn open_store(file: impl Into<DatabaseFile>, control: Arc<ReadControl>) -> Result<BoltFile> {
     let image = BoltFile::open_with_control(file, control)?;
     check_store(&image)?;

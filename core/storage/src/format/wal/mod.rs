@@ -1,7 +1,7 @@
 //! The WAL (write-ahead log) of a member: its raft entries, in files of about 64 MB.
 //!
 //! In reading order: the files ([`WalSegment`]), one record in its frame, the content of records ([`RecordContent`]),
-//! all records in order ([`WalReader`]), the summary of a WAL ([`WalSummary`]), and a new WAL ([`WalWriter`]).
+//! all records in order (`WalReader`), the summary of a WAL ([`WalSummary`]), and a new WAL ([`WalWriter`]).
 
 mod raft_log;
 mod record_content;
@@ -206,7 +206,7 @@ struct OpenSegment {
 /// A WAL record with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalRecord<'r> {
-    /// The index of its file in [`WalReader::segments`].
+    /// The index of its file in `WalReader::segments`.
     pub segment: usize,
     /// The offset of its frame, in bytes.
     pub offset: u64,
