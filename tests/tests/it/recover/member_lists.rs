@@ -252,7 +252,7 @@ fn rebuild_from_a_former_member_is_not_undone() {
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
     cluster.kill(&["infra1"]);
     let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
+    assert_eq!(refusal.code(), "histories_differ", "{refusal:?}");
     assert!(
         ["--source infra1", "--source infra2"].iter().all(|it| refusal.help().unwrap().contains(it)),
         "{refusal:?}"
