@@ -202,7 +202,7 @@ impl WatchSource {
         let timeout = if is_hurried { profile.timeout.min(Duration::from_secs(1)) } else { profile.timeout };
         let view = observe_cluster(&Arc::new(shared.cluster.with_timeout(timeout)), ObserveDepth::Reads).await?;
         let view = view.require_access()?;
-        let (chosen, _) = choose_member(&view, None, None)?;
+        let chosen = choose_member(&view, None, None)?;
         let endpoint = chosen.endpoint.as_ref().ok_or_else(|| Error::internal("a healthy member has no endpoint"))?;
         let leader = view.find_leader().map(|leader| leader.member.id);
         let mut voters = view.list_serving_voters();

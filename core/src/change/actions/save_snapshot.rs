@@ -183,7 +183,7 @@ pub(crate) async fn save_to_file(
     ctx: &CallContext<'_>,
     file: NewFile,
     path: &Path,
-    (source, revision): (&MemberView, Revision),
+    source: &MemberView,
     idle: ElapsedTime,
     start: Instant,
 ) -> Result<(SavedSnapshot, SavedFileInfo)> {
@@ -191,18 +191,19 @@ pub(crate) async fn save_to_file(
     let endpoint =
         source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
     let node = cluster.node(endpoint)?;
+    // The status in the view may be from before the member had applied the last acknowledged write.
+    let status = cluster.ask_status(&node, cluster.call_deadline()).await?;
     let (finished, version) = copy_stream(ctx, &node, file, cluster.call_deadline(), idle.to_duration()).await?;
-    let etcd = source.known_status().map(|status| escape_word(&status.version)).unwrap_or_default();
     let saved = SavedSnapshot {
         path: path.to_string_lossy().into_owned(),
         size: ByteSize::new(finished.size),
         sha256: finished.sha256.clone(),
         file_sha256: finished.sha256.clone(),
         data_sha256: finished.data_sha256.clone(),
-        revision,
+        revision: status.revision,
         member_id: source.member.id,
         member: source.member.display_name(),
-        version: if version.is_empty() { etcd } else { escape_word(&version) },
+        version: escape_word(if version.is_empty() { &status.version } else { &version }),
         took: start.elapsed().into(),
     };
     Ok((saved, finished))
@@ -217,13 +218,12 @@ pub(crate) fn choose_member<'v>(
     view: &'v ClusterView,
     wanted: Option<&MemberRef>,
     except: Option<MemberId>,
-) -> Result<(&'v MemberView, Revision)> {
+) -> Result<&'v MemberView> {
     let find_revision = |m: &MemberView| m.known_status().map(|status| status.revision);
     if let Some(wanted) = wanted {
         let member = view.select_member(wanted)?;
-        let revision =
-            find_revision(member).ok_or_else(|| MemberNotResponding { member: member.member.display_name() })?;
-        return Ok((member, revision));
+        find_revision(member).ok_or_else(|| MemberNotResponding { member: member.member.display_name() })?;
+        return Ok(member);
     }
     let leader = view.find_leader().map(|m| m.member.id);
     let is_fit = |m: &&MemberView| {
@@ -234,7 +234,7 @@ pub(crate) fn choose_member<'v>(
     let fit = view.members.iter().filter(|m| !has_voters || !m.member.is_learner).filter(is_fit);
     let known = fit.filter_map(|m| Some((m, find_revision(m)?)));
     let best = known.max_by_key(|(m, revision)| (Some(m.member.id) != leader, *revision));
-    Ok(best.ok_or(NoSnapshotSource)?)
+    Ok(best.ok_or(NoSnapshotSource)?.0)
 }
 
 /// Copies the stream to the file. A separate thread hashes and writes while the next chunks arrive.
@@ -429,7 +429,7 @@ mod tests {
         let view = ClusterView { confirmed: false, ..build_view(members) };
         let chosen = |wanted: Option<&str>| {
             let wanted = wanted.map(|name| MemberRef(name.to_owned()));
-            choose_member(&view, wanted.as_ref(), None).map(|(member, _)| member.member.display_name())
+            choose_member(&view, wanted.as_ref(), None).map(|member| member.member.display_name())
         };
         assert_eq!(chosen(Some("infra2")).unwrap(), "infra2");
         let errors = [chosen(Some("infra1")), chosen(None)].map(Result::unwrap_err);
