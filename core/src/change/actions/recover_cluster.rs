@@ -221,7 +221,7 @@ async fn choose_source(
 ) -> Result<StepEffect> {
     let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
     let gathered = gather_evidence(ctx, (request.source.as_deref(), &request.lost), request.pinned).await?;
-    let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.source.as_deref(), &request.lost);
+    let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {
         return Err(PlanRefused { operation: step.plan().operation, refusals: plan.refusals }.into());

@@ -501,7 +501,6 @@ pub(crate) fn advise_on_member(
     let closed: Vec<_> =
         closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
     let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
-    let learner = learner.map(|it| quote_argument(&it.name));
     match member.state {
         _ if member.view.is_none() => format!(
             "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
@@ -536,11 +535,14 @@ pub(crate) fn advise_on_member(
             format_lost(diagnosis, request, &[member])
         ),
         _ if !obstacles.is_empty() => format!("repair {obstacles} first, and then run `cluster recover`"),
-        _ if learner.is_some() => {
-            let learner = learner.unwrap_or_default();
+        _ if let Some(learner) = learner => {
+            // A learner returns no hash, and may have copied the data of a leader that has diverged.
+            let is_trusted =
+                learner.state.is_serving() && diagnosis.members.iter().all(|it| it.state != MemberState::Diverged);
+            let name = quote_argument(&learner.name);
+            let promote = if is_trusted { format!("`member promote {name}` or ") } else { String::new() };
             format!(
-                "etcd admits only one learner, and a new member joins as one: run `member promote {learner}` or `member remove {learner}`, \
-                 and then `cluster recover`"
+                "etcd admits only one learner, and a new member joins as one: run {promote}`member remove {name}`, and then `cluster recover`"
             )
         }
         _ if view.alarms.is_empty() => "repair the other members first, and then run `cluster recover`".to_owned(),

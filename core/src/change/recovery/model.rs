@@ -365,7 +365,7 @@ impl ModelCluster {
         for round in 0..self.hosts.len() + 2 {
             let evidence = self.gather_evidence();
             let backup = request.backup.clone().filter(|_| round == 0);
-            let diagnosis = ClusterDiagnosis::new(&evidence, request.source.as_deref(), &request.lost);
+            let diagnosis = ClusterDiagnosis::new(&evidence, request.data_choice());
             let plan = plan_recovery(&diagnosis, &RecoveryRequest { backup, ..request.clone() });
             if plan.steps.is_empty() {
                 assert!(plan.refusals.is_empty() || round == 0, "it refuses after a change: {:?}", plan.refusals);

@@ -11,12 +11,12 @@ use crate::change::actions::{
     SaveSnapshot, StartMember,
 };
 use crate::change::{ChangeAction, PlanStep};
-use crate::id::{ClusterId, Revision};
+use crate::id::{ClusterId, MemberId, Revision};
 use crate::observe::refusal::StepRefusal;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::rebuilds::{LostMembers, Successor};
-use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use crate::observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
 use crate::rpc::AlarmKind;
 
 /// What the operator has decided, and what an interrupted run has left.
@@ -26,7 +26,10 @@ pub struct RecoveryRequest {
     pub(crate) source: Option<String>,
     /// The members that will never come back.
     pub(crate) lost: Vec<String>,
-    /// Those, and the members that an unfinished rebuild has left out. The data of the latter count again.
+    /// The members whose data were given up for those of the source. That still holds when the source has been stopped.
+    #[serde(default)]
+    pub(crate) given_up: Vec<MemberId>,
+    /// The lost members, and those that an unfinished rebuild has left out. The data of the latter count again.
     #[serde(default)]
     pub(crate) left_out: LostMembers,
     /// The cluster that a rebuild or a restore has put in the place of this one, and whether it has run.
@@ -45,6 +48,12 @@ pub struct RecoveryRequest {
     pub(crate) pinned: Option<ClusterId>,
     #[serde(skip)]
     pub(crate) lone: Option<LoneMember>,
+}
+
+impl RecoveryRequest {
+    pub(crate) fn data_choice(&self) -> DataChoice<'_> {
+        DataChoice { source: self.source.as_deref(), lost: &self.lost, given_up: &self.given_up }
+    }
 }
 
 /// A cluster of one, in a profile that has no hosts, and more endpoints.

@@ -18,15 +18,17 @@ use crate::observe::refusal::{RefusalCode, StepRefusal};
 use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::{RAISED_REVISION, gather_about, gather_quickly, has_same_faults, observe_briefly};
-use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use crate::observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
 use crate::observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE, rebuilds};
 use crate::observe::view::ClusterView;
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
 fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Option<LoneMember>) -> ClusterAdvice {
     let successor = rebuilds::find_successor(ctx.caller_dirs(), evidence.view.cluster_id);
-    let (diagnosis, request) =
-        (ClusterDiagnosis::new(evidence, None, &[]), RecoveryRequest { successor, lone, ..RecoveryRequest::default() });
+    let (diagnosis, request) = (
+        ClusterDiagnosis::new(evidence, DataChoice::default()),
+        RecoveryRequest { successor, lone, ..RecoveryRequest::default() },
+    );
     let plan = plan_recovery(&diagnosis, &request);
     // A quick look leaves out large disks, and `cluster recover` reads them.
     let is_unread = |member: &DiagnosedMember<'_>| {
@@ -147,7 +149,7 @@ pub(crate) async fn refuse_last_copy(
         return Ok(None);
     }
     let Ok(evidence) = gather_about(ctx, view).await else { return ctx.check_cancelled().map(|()| None) };
-    let (diagnosis, at) = (ClusterDiagnosis::new(&evidence, None, &[]), evidence.find(name));
+    let (diagnosis, at) = (ClusterDiagnosis::new(&evidence, DataChoice::default()), evidence.find(name));
     let conflict = diagnosis.conflict.as_ref().filter(|it| match it.code {
         RefusalCode::WritesMissing => at.is_some_and(|at| it.members.contains(&at)),
         // Until one history is chosen, nothing shows which copies can be spared. `data_in_use` protects the data of another cluster.

@@ -4,6 +4,7 @@ use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::codes;
 use crate::host::ExitCause;
+use crate::id::MemberId;
 use crate::observe::refusal::{MAX_OTHERS_LAG, RefusalCode};
 use crate::observe::view::shorten_failure;
 
@@ -120,6 +121,19 @@ pub(crate) struct DataConflict {
     pub(crate) members: Vec<usize>,
 }
 
+const TWO_HISTORIES: &str = "the members have different histories, each with writes that another one lacks";
+
+/// What the operator has decided about the data of the members.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DataChoice<'c> {
+    /// The member whose data are kept.
+    pub(crate) source: Option<&'c str>,
+    /// The members whose data do not count.
+    pub(crate) lost: &'c [String],
+    /// The members whose later writes were given up while the source was serving.
+    pub(crate) given_up: &'c [MemberId],
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterDiagnosis<'e> {
     pub(crate) evidence: &'e ClusterEvidence,
@@ -127,6 +141,8 @@ pub(crate) struct ClusterDiagnosis<'e> {
     /// The member whose copy has every committed write of the other valid ones.
     pub(crate) best: Option<usize>,
     pub(crate) conflict: Option<DataConflict>,
+    /// The members whose data were given up for those of the source.
+    pub(crate) given_up: Vec<MemberId>,
 }
 
 /// Returns the state that the data of a member decide alone.
@@ -273,8 +289,8 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
 }
 
 impl<'e> ClusterDiagnosis<'e> {
-    /// Diagnoses all members. `source` is the member whose data the operator has chosen, and the data of the `lost` ones do not count.
-    pub(crate) fn new(evidence: &'e ClusterEvidence, source: Option<&str>, lost: &[String]) -> Self {
+    /// Diagnoses all members.
+    pub(crate) fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, given_up }: DataChoice<'_>) -> Self {
         // The WAL of another member shows that the profile is right about its place.
         let is_wal_missing =
             source.is_none() && evidence.members.iter().all(|it| it.copy().is_none_or(|copy| copy.log.owner.is_none()));
@@ -295,11 +311,11 @@ impl<'e> ClusterDiagnosis<'e> {
             DiagnosedMember { evidence: member, state, reason, at, copy: member.copy().filter(|_| counts) }
         };
         let members = evidence.members.iter().enumerate().map(diagnose).collect();
-        let mut diagnosis = ClusterDiagnosis { evidence, members, best: None, conflict: None };
+        let mut diagnosis = ClusterDiagnosis { evidence, members, best: None, conflict: None, given_up: Vec::new() };
         let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
         diagnosis.prefer_later_logs();
-        source.into_iter().for_each(|source| diagnosis.follow_source(source));
+        source.into_iter().for_each(|source| diagnosis.follow_source(source, given_up));
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
         diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
@@ -344,19 +360,22 @@ impl<'e> ClusterDiagnosis<'e> {
         }
     }
 
-    /// Gives up the data that contradict those of the chosen member.
-    fn follow_source(&mut self, source: usize) {
+    /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the writes that it lacks.
+    fn follow_source(&mut self, source: usize, given_up: &[MemberId]) {
         let Some((chosen, own)) = self.members.get(source).and_then(|it| Some((it.clone(), it.copy?))) else { return };
         let (evidence, name) = (self.evidence, &chosen.name);
         for member in self.members.iter_mut().filter(|member| member.at != source) {
             let Some(copy) = member.copy else { continue };
             let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
+            let id = member.owner.map(|owner| owner.member).or(member.view.as_ref().map(|view| view.member.id));
+            let has_gone_on = chosen.is_serving || id.is_some_and(|id| given_up.contains(&id));
             let is_other_history = is_newer
-                && (chosen.is_serving || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
+                && (has_gone_on || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
                 || member.is_serving && !chosen.is_serving && !copy.covers(own);
             if is_other_history {
                 member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));
                 member.copy = None;
+                self.given_up.extend(id);
             } else if evidence.is_same(source, member.at) == Some(false) {
                 (member.state, member.reason) =
                     (MemberState::Diverged, format!("its data differs from that of {name}"));
@@ -444,7 +463,7 @@ impl<'e> ClusterDiagnosis<'e> {
             |(_, copy): &(&DiagnosedMember<'_>, &DataCopy)| valid.clone().all(|(_, other)| copy.covers(other));
         let Some((best, own)) = serving.or_else(|| valid.clone().filter(covers_all).max_by_key(rank)) else {
             let members: Vec<_> = valid.clone().map(|(member, _)| member.at).collect();
-            let problem = "the members have different histories, each with writes that another one lacks".to_owned();
+            let problem = TWO_HISTORIES.to_owned();
             return (!members.is_empty()).then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members));
         };
         // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
@@ -457,6 +476,15 @@ impl<'e> ClusterDiagnosis<'e> {
         let (name, at, is_serving) = (best.name.clone(), best.at, best.is_serving);
         let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
         self.best = Some(at);
+        // A copy that a majority has outvoted is not among the valid ones, and may still be one of two histories.
+        let is_apart = |at: &usize| members.get(*at).and_then(|it| it.copy).is_some_and(|copy| !copy.covers(own));
+        if !is_serving && newer.iter().any(is_apart) {
+            return Some(self.build_conflict(
+                RefusalCode::HistoriesDiffer,
+                TWO_HISTORIES.to_owned(),
+                [newer, vec![at]].concat(),
+            ));
+        }
         if !newer.is_empty() {
             let who = if is_serving { "the quorum that is serving" } else { "the majority of the voters" };
             // etcd 3.4 can have a write in its database that --force-new-cluster has cut from its WAL.

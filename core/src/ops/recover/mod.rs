@@ -28,7 +28,7 @@ use crate::observe::state::cluster_choice::gather_evidence;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::GatheredEvidence;
 use crate::observe::state::rebuilds::{LostMembers, find_successor, find_unfinished_rebuild, record_return};
-use crate::observe::state::states::ClusterDiagnosis;
+use crate::observe::state::states::{ClusterDiagnosis, DataChoice};
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::MemberView;
 
@@ -132,10 +132,10 @@ impl RecoveryRun {
     /// Diagnoses the cluster, and carries out the plan. Returns the report if no other round follows.
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
-        let choice = (self.args.source.as_deref(), &self.args.lost[..]);
-        let gathered = match gather_evidence(outer, choice, pinned).await.map_err(Error::mark_not_sent) {
+        let (source, lost) = (self.args.source.as_deref(), &self.args.lost[..]);
+        let gathered = match gather_evidence(outer, (source, lost), pinned).await.map_err(Error::mark_not_sent) {
             Err(error) if is_no_response(&error) => {
-                return report_silence(outer, error, self.options.dry_run).map(Some);
+                return report_silence(outer, error, self).map(Some);
             }
             gathered => gathered?,
         };
@@ -149,7 +149,8 @@ impl RecoveryRun {
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.as_ref(), unfinished.as_ref())?;
         }
-        let diagnosis = ClusterDiagnosis::new(&gathered.evidence, self.args.source.as_deref(), &self.args.lost);
+        let given_up = &interrupted.as_ref().map(|run| interrupted::list_given_up(run, source)).unwrap_or_default();
+        let diagnosis = ClusterDiagnosis::new(&gathered.evidence, DataChoice { source, lost, given_up });
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
         let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
@@ -370,6 +371,7 @@ impl RecoveryRun {
         Ok(RecoveryRequest {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
+            given_up: diagnosis.given_up.clone(),
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,

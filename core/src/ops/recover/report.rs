@@ -51,7 +51,7 @@ impl RecoveryRun {
                 true => CONFIGURE_HOSTS.to_owned(),
                 false => advise_on_member(diagnosis, member, request),
             };
-            format!("{} is left alone, because {}: {remedy}", member.name, member.reason)
+            format!("{} is not repaired, because {}: {remedy}", member.name, member.reason)
         };
         let mut problems: Vec<_> = left_alone().map(describe).collect();
         problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
@@ -181,11 +181,14 @@ pub(super) fn report_refusal(
 ///
 /// # Errors
 /// It is no dry run.
-pub(super) fn report_silence(ctx: &CallContext<'_>, error: Error, is_dry_run: bool) -> Result<ChangeReport> {
-    if !is_dry_run {
+pub(super) fn report_silence(ctx: &CallContext<'_>, error: Error, run: &RecoveryRun) -> Result<ChangeReport> {
+    if !run.options.dry_run {
         return Err(error.with_help(
             "start no member yet: write `hosts` with `profile init` (except on k3s), or follow the steps of `cluster recover --dry-run`",
         ));
+    }
+    if run.args.source.is_some() || run.args.backup.is_some() || !run.args.lost.is_empty() {
+        ctx.warn("no member is known, so the steps do not consider `--source`, `--lost` or `--backup`".to_owned());
     }
     let urls: Vec<_> = ctx.require_cluster()?.profile().endpoints.iter().map(ToString::to_string).collect();
     let message = format!("no member responds, and no disk can be read without `hosts`: {}", error.to_single_line());

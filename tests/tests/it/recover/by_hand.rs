@@ -58,6 +58,8 @@ fn stopped_cluster_that_was_never_seen_gets_the_steps_for_its_endpoints() {
     let host = format!("on the host of {}", cluster.member("infra2").client_url());
     let expected = [&host, "last term and index", "restore plan BACKUP", "no_host"];
     assert!(output.status.code() == Some(4) && expected.iter().all(|it| output.stdout.contains(it)), "{output:?}");
+    let output = run_without_hosts(&cluster, "cluster recover --dry-run --source infra1");
+    assert!(output.stderr.contains("do not consider `--source`"), "{output:?}");
     let output = run_without_hosts(&cluster, "cluster recover");
     assert!(output.status.code() == Some(1) && output.stderr.contains("--dry-run"), "{output:?}");
 }

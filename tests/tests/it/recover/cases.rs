@@ -9,7 +9,7 @@ use rstest::rstest;
 use serde_json::{Value as Json, json};
 
 use super::faults::Fault::{self, *};
-use super::faults::{BrokenCluster, MemberFault};
+use super::faults::{BrokenCluster, MemberFault, damage_disk};
 use crate::diagnosis::doctor::replace_certificate;
 
 fn break_cluster(version: &str, faults: &[Fault]) -> BrokenCluster {
@@ -226,6 +226,22 @@ fn learner_does_not_keep_the_members_from_starting() {
 }
 
 #[test]
+fn learner_beside_a_diverged_member_is_not_promoted() {
+    let broken = break_cluster("3.6", &[Nothing; 3]);
+    let cluster = &broken.cluster;
+    let added = cluster.call("member add", json!({ "name": "extra", "peer_urls": [cluster.find_free_peer_url()] }));
+    let start = &added.unwrap()["start"]["ETCD_INITIAL_CLUSTER"];
+    cluster.call("sandbox join", json!({ "member": "extra", "initial_cluster": start })).unwrap();
+    damage_disk(cluster, (1, "infra2"), ChangedValue);
+    let report = broken.recover(json!({})).unwrap();
+    let summary = read_summary(&report);
+    assert!(summary.contains("`member remove extra`") && !summary.contains("member promote"), "{report:#}");
+    cluster.call("member remove", json!({ "member": "extra" })).unwrap();
+    broken.recover(json!({})).unwrap();
+    broken.check_recovered();
+}
+
+#[test]
 fn restore_refuses_to_drop_newer_users() {
     let broken = break_cluster("3.6", &[Nothing]);
     let (cluster, file) = (&broken.cluster, broken.cluster.home().join("a.db"));
@@ -321,7 +337,7 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] versio
         assert_eq!(error.code(), "unauthenticated");
     }
     let dry = broken.recover(json!({ "source": "infra3", "dry_run": true })).unwrap();
-    assert!(list_steps(&dry) == ["fence_members"] && !read_summary(&dry).contains("left alone"), "{dry:#}");
+    assert!(list_steps(&dry) == ["fence_members"] && !read_summary(&dry).contains("not repaired"), "{dry:#}");
     broken.recover(json!({ "source": "infra3" })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new", "--print-value-only"]), "v\n");
     let rows = cluster.sandbox.member_rows().unwrap();
@@ -394,6 +410,28 @@ fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::P
         restore.args(["--name", name, "--initial-advertise-peer-urls", &row.peer_url]);
         restore.args(arguments.split('\0').filter(|it| it.starts_with("--initial-cluster=") || it.contains("-token=")));
         etcdsh_tests::run_command(&mut restore, "").unwrap();
+    }
+}
+
+/// A quorum has gone back to older disks, one of them with a changed value, and the stopped infra3 has later writes.
+#[rstest]
+fn writes_that_a_serving_source_gives_up_do_not_return_in_the_rebuild(#[values(false, true)] is_interrupted: bool) {
+    let broken = BrokenCluster::start("3.5", 2, &[Stale, Stale, Killed].map(Into::into)).unwrap();
+    let (cluster, args) = (&broken.cluster, json!({ "source": "infra1" }));
+    damage_disk(cluster, (1, "infra2"), ChangedValue);
+    for member in ["infra1", "infra2"] {
+        cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+    }
+    let before = cluster.run_etcdctl_on("infra1", &["get", "--prefix", "/key"]);
+    assert!(!before.contains("late"), "{before}");
+    if is_interrupted {
+        let outcome = cluster.run_until_crash("sandbox", &["outcome fence_members"], Some(1), "cluster recover", &args);
+        assert_eq!(outcome, CrashOutcome::Crashed);
+    }
+    let report = cluster.call("cluster recover", args).unwrap();
+    assert!(report["steps"].to_string().contains("the database of infra1 is the best copy"), "{report:#}");
+    for name in ["infra1", "infra2", "infra3"] {
+        assert_eq!(cluster.run_etcdctl_on(name, &["get", "--prefix", "/key"]), before, "{name}");
     }
 }
 

@@ -204,7 +204,7 @@ impl BrokenCluster {
     }
 }
 
-fn damage_disk(cluster: &TestCluster, (at, name): (usize, &str), fault: Fault) {
+pub(super) fn damage_disk(cluster: &TestCluster, (at, name): (usize, &str), fault: Fault) {
     let data = cluster.member(name).data_dir();
     if !matches!(fault, Fault::Nothing | Fault::Frozen) {
         cluster.kill(&[name]);

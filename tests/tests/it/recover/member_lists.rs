@@ -243,14 +243,18 @@ fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
 }
 
 /// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.
-#[test]
-fn rebuild_from_a_former_member_is_not_undone() {
+#[rstest]
+fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: bool) {
     let cluster = force_beside_later_write(Some("/key/2"));
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
-    cluster.kill(&["infra1"]);
+    // After a stop, both databases have the last write, so they differ at one revision.
+    match is_killed {
+        true => cluster.kill(&["infra1"]),
+        false => drop(cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap()),
+    }
     let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
     assert_eq!(refusal.code(), "histories_differ", "{refusal:?}");
     assert!(
