@@ -66,7 +66,8 @@ pub(super) fn refuse_conflict(
     conflict: &DataConflict,
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let members = || conflict.members.iter().filter_map(|at| diagnosis.members.get(*at));
+    let at_stake = diagnosis.list_at_stake(conflict);
+    let members = || at_stake.iter().copied();
     let has_database =
         |member: &&DiagnosedMember<'_>| member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok());
     let choices: Vec<_> = members().filter(has_database).map(|it| format_source(request, it)).collect();
@@ -424,6 +425,13 @@ pub(crate) fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: O
         "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
          `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
     ))
+}
+
+/// Warns of the writes that the choice of a source gives up.
+pub(crate) fn warn_of_given_up(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
+    let source = request.source.as_ref().filter(|_| !diagnosis.given_up.is_empty())?;
+    let held = describe_holdings(diagnosis.given_up.iter().filter_map(|at| diagnosis.members.get(*at)));
+    Some(format!("this recovery gives up the writes that {source} lacks: {held}"))
 }
 
 /// Says which cluster has replaced the diagnosed one in a rebuild or a restore.

@@ -8,6 +8,8 @@ use crate::units::quote_argument;
 
 pub(crate) const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init` (except on k3s), and run `cluster recover`";
 
+const RESTORE_DATA_DIR: &str = "snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored";
+
 const REMOVE_FORCE_FLAG: &str = "on every host, remove --force-new-cluster and ETCD_FORCE_NEW_CLUSTER from the settings of etcd, if they \
                                  are there: a member that starts with them shuts the others down";
 
@@ -28,7 +30,7 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &Reco
         let (name, file) = (quote_argument(source), quote_argument(&format!("{source}.db")));
         return vec![
             "on each host whose etcd is not running, run `snapshot verify DATA_DIR`, and stop here if its `revision` is above that of the \
-             source: that disk has writes that these steps lose"
+             source: that disk has writes that these steps lose. To keep them, pass that member as `--source`"
                 .to_owned(),
             "stop the clients, because later writes are lost".to_owned(),
             format!("here, run `snapshot save {file} --member {name}`"),
@@ -55,6 +57,14 @@ pub(crate) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &Reco
     stop.chain(save)
         .chain(list_start_steps(&hosts, &describe_foreign_disk(diagnosis), &quorum, request.backup.as_ref()))
         .collect()
+}
+
+/// Says how to keep the data of a member that does not serve.
+pub(crate) fn suggest_for_stopped_source(name: &str) -> String {
+    format!(
+        "to read its disk, {CONFIGURE_HOSTS}. By hand: run `systemctl stop etcd` on every host, follow `{RESTORE_DATA_DIR}` on {name}, \
+         and keep all old directories. That loses the writes that only other members have, and the last ones, which only its WAL has"
+    )
 }
 
 /// Lists those steps if the only known member list may be wrong, so that the endpoints stand for the members.
@@ -114,12 +124,13 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
          may have writes that the other lacks: decide by `snapshot diff keys BACKUP` with `--live` or FILE, where `removed` means that \
          only the backup has a key"
     );
-    let rebuild = "if you have chosen a database, follow `snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored` on its host, \
-                   or for a backup `snapshot restore plan BACKUP`, and keep all old directories. That loses the last writes, which only a \
-                   WAL has, and which only `cluster recover` with `hosts` keeps";
+    let rebuild = format!(
+        "if you have chosen a database, follow `{RESTORE_DATA_DIR}` on its host, or for a backup `snapshot restore plan BACKUP`, and keep \
+         all old directories. That loses the last writes, which only a WAL has, and which only `cluster recover` with `hosts` keeps"
+    );
     let again = "in any case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps \
                  for the others";
-    checks.chain([REMOVE_FORCE_FLAG, &start, choose, &backup, rebuild, again].map(str::to_owned)).collect()
+    checks.chain([REMOVE_FORCE_FLAG, &start, choose, &backup, &rebuild, again].map(str::to_owned)).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.

@@ -26,9 +26,9 @@ pub struct RecoveryRequest {
     pub(crate) source: Option<String>,
     /// The members that will never come back.
     pub(crate) lost: Vec<String>,
-    /// The members whose data were given up for those of the source. That still holds when the source has been stopped.
+    /// The ID of the source, if it was serving. The writes that it lacks stay given up when it has been stopped.
     #[serde(default)]
-    pub(crate) given_up: Vec<MemberId>,
+    pub(crate) served_as: Option<MemberId>,
     /// The lost members, and those that an unfinished rebuild has left out. The data of the latter count again.
     #[serde(default)]
     pub(crate) left_out: LostMembers,
@@ -52,7 +52,7 @@ pub struct RecoveryRequest {
 
 impl RecoveryRequest {
     pub(crate) fn data_choice(&self) -> DataChoice<'_> {
-        DataChoice { source: self.source.as_deref(), lost: &self.lost, given_up: &self.given_up }
+        DataChoice { source: self.source.as_deref(), lost: &self.lost, served_as: self.served_as }
     }
 }
 

@@ -130,8 +130,8 @@ pub(crate) struct DataChoice<'c> {
     pub(crate) source: Option<&'c str>,
     /// The members whose data do not count.
     pub(crate) lost: &'c [String],
-    /// The members whose later writes were given up while the source was serving.
-    pub(crate) given_up: &'c [MemberId],
+    /// The ID of the source, if it was serving until the recovery stopped it.
+    pub(crate) served_as: Option<MemberId>,
 }
 
 #[derive(Debug, Clone)]
@@ -141,8 +141,10 @@ pub(crate) struct ClusterDiagnosis<'e> {
     /// The member whose copy has every committed write of the other valid ones.
     pub(crate) best: Option<usize>,
     pub(crate) conflict: Option<DataConflict>,
-    /// The members whose data were given up for those of the source.
-    pub(crate) given_up: Vec<MemberId>,
+    /// The ID of the source, if it is serving, or was until the recovery stopped it.
+    pub(crate) served_as: Option<MemberId>,
+    /// The positions of the members whose writes are given up, because the source lacks them.
+    pub(crate) given_up: Vec<usize>,
 }
 
 /// Returns the state that the data of a member decide alone.
@@ -290,7 +292,7 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
 
 impl<'e> ClusterDiagnosis<'e> {
     /// Diagnoses all members.
-    pub(crate) fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, given_up }: DataChoice<'_>) -> Self {
+    pub(crate) fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, served_as }: DataChoice<'_>) -> Self {
         // The WAL of another member shows that the profile is right about its place.
         let is_wal_missing =
             source.is_none() && evidence.members.iter().all(|it| it.copy().is_none_or(|copy| copy.log.owner.is_none()));
@@ -311,11 +313,12 @@ impl<'e> ClusterDiagnosis<'e> {
             DiagnosedMember { evidence: member, state, reason, at, copy: member.copy().filter(|_| counts) }
         };
         let members = evidence.members.iter().enumerate().map(diagnose).collect();
-        let mut diagnosis = ClusterDiagnosis { evidence, members, best: None, conflict: None, given_up: Vec::new() };
+        let mut diagnosis =
+            ClusterDiagnosis { evidence, members, best: None, conflict: None, served_as: None, given_up: Vec::new() };
         let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
         diagnosis.prefer_later_logs();
-        source.into_iter().for_each(|source| diagnosis.follow_source(source, given_up));
+        source.into_iter().for_each(|source| diagnosis.follow_source(source, served_as));
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
         diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
@@ -361,21 +364,21 @@ impl<'e> ClusterDiagnosis<'e> {
     }
 
     /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the writes that it lacks.
-    fn follow_source(&mut self, source: usize, given_up: &[MemberId]) {
+    fn follow_source(&mut self, source: usize, served_as: Option<MemberId>) {
         let Some((chosen, own)) = self.members.get(source).and_then(|it| Some((it.clone(), it.copy?))) else { return };
         let (evidence, name) = (self.evidence, &chosen.name);
+        self.served_as =
+            chosen.owner.map(|owner| owner.member).filter(|id| chosen.is_serving || served_as == Some(*id));
         for member in self.members.iter_mut().filter(|member| member.at != source) {
             let Some(copy) = member.copy else { continue };
             let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
-            let id = member.owner.map(|owner| owner.member).or(member.view.as_ref().map(|view| view.member.id));
-            let has_gone_on = chosen.is_serving || id.is_some_and(|id| given_up.contains(&id));
             let is_other_history = is_newer
-                && (has_gone_on || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
+                && (self.served_as.is_some() || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
                 || member.is_serving && !chosen.is_serving && !copy.covers(own);
             if is_other_history {
                 member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));
                 member.copy = None;
-                self.given_up.extend(id);
+                self.given_up.extend(is_newer.then_some(member.at));
             } else if evidence.is_same(source, member.at) == Some(false) {
                 (member.state, member.reason) =
                     (MemberState::Diverged, format!("its data differs from that of {name}"));
@@ -416,7 +419,31 @@ impl<'e> ClusterDiagnosis<'e> {
         }
     }
 
+    /// Lists the members of a conflict, and all others with writes that the choice of one of them could give up.
+    pub(crate) fn list_at_stake(&self, conflict: &DataConflict) -> Vec<&DiagnosedMember<'e>> {
+        let listed = || conflict.members.iter().filter_map(|at| self.members.get(*at));
+        let has_more = |other: &&DiagnosedMember<'_>| {
+            let lacks =
+                |it: &DiagnosedMember<'_>| it.copy.zip(other.log_copy()).is_some_and(|(own, copy)| !own.covers(copy));
+            !other.is_serving && !conflict.members.contains(&other.at) && listed().any(lacks)
+        };
+        let mut members = conflict.members.clone();
+        members.extend(self.members.iter().filter(has_more).map(|member| member.at));
+        if members != conflict.members {
+            self.sort_by_data(&mut members);
+        }
+        let others = self.find_other_cluster(|_| false).map(|other| other.members).unwrap_or_default();
+        members.extend(others.into_iter().filter(|at| Some(*at) != self.best && !conflict.members.contains(at)));
+        members.into_iter().filter_map(|at| self.members.get(at)).collect()
+    }
+
     fn build_conflict(&self, code: RefusalCode, problem: String, mut members: Vec<usize>) -> DataConflict {
+        self.sort_by_data(&mut members);
+        DataConflict { code, problem, members }
+    }
+
+    /// Puts the member with the most data first.
+    fn sort_by_data(&self, members: &mut [usize]) {
         let measure = |at: &usize| {
             let copy = self.members.get(*at).and_then(|member| member.evidence.copy());
             let revision = copy.and_then(|copy| Some(copy.database.as_ref().ok()?.revision.0));
@@ -424,7 +451,6 @@ impl<'e> ClusterDiagnosis<'e> {
             std::cmp::Reverse(revision.map(|revision| revision.saturating_add(later)))
         };
         members.sort_by_key(measure);
-        DataConflict { code, problem, members }
     }
 
     /// Finds members that differ at one revision, although no majority shows which one is right.

@@ -59,10 +59,9 @@ fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
     })
 }
 
-/// Lists the members whose data a rebuild from this source has given up.
-pub(super) fn list_given_up(run: &RunRecord, source: Option<&str>) -> Vec<MemberId> {
-    let request = find_source(run).map(|(request, _)| request).filter(|request| request.source.as_deref() == source);
-    request.map(|request| request.given_up).unwrap_or_default()
+/// Finds the request with which a run has planned a new cluster.
+pub(super) fn find_request(run: &RunRecord) -> Option<RecoveryRequest> {
+    find_source(run).map(|(request, _)| request)
 }
 
 fn find_install(run: &RunRecord) -> Option<&StepRecord> {

@@ -15,9 +15,10 @@ use crate::change::engine::lock::LocalLock;
 use crate::change::engine::{ClusterChanged, run_on_hosts};
 use crate::change::guard::PlanRefused;
 use crate::change::hosts::check_hosts_ready;
+use crate::change::recovery::by_hand::suggest_for_stopped_source;
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::{suggest_for_unread_disk, warn_of_former_members, warn_of_return};
+use crate::change::recovery::{suggest_for_unread_disk, warn_of_former_members, warn_of_given_up, warn_of_return};
 use crate::change::refusals::add_refusals;
 use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
 use crate::codes;
@@ -149,8 +150,8 @@ impl RecoveryRun {
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.as_ref(), unfinished.as_ref())?;
         }
-        let given_up = &interrupted.as_ref().map(|run| interrupted::list_given_up(run, source)).unwrap_or_default();
-        let diagnosis = ClusterDiagnosis::new(&gathered.evidence, DataChoice { source, lost, given_up });
+        let served_as = interrupted.as_ref().and_then(interrupted::find_request).and_then(|earlier| earlier.served_as);
+        let diagnosis = ClusterDiagnosis::new(&gathered.evidence, DataChoice { source, lost, served_as });
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
         let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
@@ -181,7 +182,9 @@ impl RecoveryRun {
             };
         }
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
-        self.advice.extend(former.filter(|line| !self.advice.contains(line)));
+        for line in former.into_iter().chain(warn_of_given_up(&diagnosis, &request)) {
+            self.advice.extend((!self.advice.contains(&line)).then_some(line));
+        }
         if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {
             self.advice.extend(warn_of_return(&diagnosis, &request).filter(|_| self.plans.is_empty()));
             let is_finished = steps.is_empty() && view.has_quorum();
@@ -334,6 +337,7 @@ impl RecoveryRun {
             && disk.as_ref().map_or(true, |copy| copy.is_none() && interrupted.is_none())
         {
             let help = match find("source", name)?.disk {
+                Err(_) if !find("source", name)?.has_host => suggest_for_stopped_source(name),
                 Err(_) if find("source", name)?.process == ProcessFact::Running => suggest_for_unread_disk(name),
                 _ => "`cluster recover --dry-run` shows which members have data".to_owned(),
             };
@@ -354,10 +358,15 @@ impl RecoveryRun {
         (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
         interrupted: Option<&RunRecord>,
     ) -> Result<RecoveryRequest> {
+        let earlier = interrupted.and_then(interrupted::find_request);
+        let has_own_data = earlier
+            .is_some_and(|it| it.served_as.is_some() && it.served_as == diagnosis.served_as && it.backup.is_none());
         let backup = match interrupted.and_then(interrupted::find_installed) {
             Some((file, replaced)) => Some(backups::open_installed(ctx, &file, replaced).await?),
             // A cluster that an earlier round has built has the backup.
             None if self.done.is_some() => None,
+            // The source has gone on without the later writes of the profile's backups too.
+            None if has_own_data && self.args.backup.is_none() => None,
             None => {
                 backups::find_backup(
                     ctx,
@@ -371,7 +380,7 @@ impl RecoveryRun {
         Ok(RecoveryRequest {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
-            given_up: diagnosis.given_up.clone(),
+            served_as: diagnosis.served_as,
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,

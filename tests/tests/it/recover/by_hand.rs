@@ -8,7 +8,7 @@ use super::faults::Fault::{ChangedValue, Nothing};
 use super::faults::{BrokenCluster, MemberFault};
 
 /// `--endpoints` takes the place of the sandbox's profile, and so of its hosts.
-fn run_without_hosts(cluster: &TestCluster, line: &str) -> ProgramOutput {
+pub(super) fn run_without_hosts(cluster: &TestCluster, line: &str) -> ProgramOutput {
     let urls = ["infra1", "infra2", "infra3"].map(|name| cluster.member(name).client_url().to_string());
     let mut etcdsh = cluster.command(find_program("etcdsh"));
     ProgramOutput::run(etcdsh.args(line.split(' ')).args(["--endpoints", &urls.join(","), "-o", "json"]))

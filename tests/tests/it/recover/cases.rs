@@ -413,28 +413,6 @@ fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::P
     }
 }
 
-/// A quorum has gone back to older disks, one of them with a changed value, and the stopped infra3 has later writes.
-#[rstest]
-fn writes_that_a_serving_source_gives_up_do_not_return_in_the_rebuild(#[values(false, true)] is_interrupted: bool) {
-    let broken = BrokenCluster::start("3.5", 2, &[Stale, Stale, Killed].map(Into::into)).unwrap();
-    let (cluster, args) = (&broken.cluster, json!({ "source": "infra1" }));
-    damage_disk(cluster, (1, "infra2"), ChangedValue);
-    for member in ["infra1", "infra2"] {
-        cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
-    }
-    let before = cluster.run_etcdctl_on("infra1", &["get", "--prefix", "/key"]);
-    assert!(!before.contains("late"), "{before}");
-    if is_interrupted {
-        let outcome = cluster.run_until_crash("sandbox", &["outcome fence_members"], Some(1), "cluster recover", &args);
-        assert_eq!(outcome, CrashOutcome::Crashed);
-    }
-    let report = cluster.call("cluster recover", args).unwrap();
-    assert!(report["steps"].to_string().contains("the database of infra1 is the best copy"), "{report:#}");
-    for name in ["infra1", "infra2", "infra3"] {
-        assert_eq!(cluster.run_etcdctl_on(name, &["get", "--prefix", "/key"]), before, "{name}");
-    }
-}
-
 /// The only newer data are a user, which has no revision. The old WAL of infra2 must not be applied to them, with or without its database.
 #[rstest]
 #[case::intact(false, "histories_differ")]

@@ -6,5 +6,6 @@ mod faults;
 mod lost_members;
 mod matrix;
 mod member_lists;
+mod older_quorum;
 mod oracle;
 mod own_clusters;
