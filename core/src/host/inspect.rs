@@ -210,7 +210,7 @@ fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
 }
 
 /// Explains why the member is unhealthy, if the log shows one of these reasons.
-fn find_exit_reason(lines: &[String]) -> Option<String> {
+pub(super) fn find_exit_reason(lines: &[String]) -> Option<String> {
     if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
         return Some(format!(
             "peer certificates are rejected ({}); give each member a certificate for its own addresses, signed by a CA that all members \

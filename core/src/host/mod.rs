@@ -555,5 +555,7 @@ async fn wait_until_stable(
         return Ok(());
     }
     let lines = end_of_log(&driver.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
-    Err(HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into())
+    let reason = inspect::find_exit_reason(&lines);
+    let error = HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into();
+    Err(reason.as_deref().into_iter().fold(error, crate::Error::with_help))
 }

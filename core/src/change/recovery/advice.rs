@@ -499,8 +499,12 @@ pub(crate) fn advise_on_member(
     request: &RecoveryRequest,
 ) -> String {
     let (name, view) = (quote_argument(&member.name), &diagnosis.evidence.view);
+    let waiting = diagnosis.members.iter().filter(|it| it.is_voter() && it.state == MemberState::Waiting);
+    let is_cut_off = waiting.count() >= view.quorum_size();
+    // Without a quorum, a member that waits for one has no fault of its own.
     let is_obstacle = |it: &&DiagnosedMember<'_>| {
-        it.is_voter() && it.at != member.at && !it.state.is_serving() && !it.state.can_start()
+        let is_fit = it.state.can_run() && (it.state != MemberState::Waiting || !view.has_quorum());
+        it.is_voter() && it.at != member.at && !is_fit
     };
     let obstacles =
         diagnosis.members.iter().filter(is_obstacle).filter(|it| !it.state.needs_new_data() || !it.has_host);
@@ -521,14 +525,12 @@ pub(crate) fn advise_on_member(
              in the manual",
             closed.join("; ")
         ),
-        MemberState::Waiting
-            if !obstacles.is_empty() && diagnosis.members.iter().any(|it| it.is_voter() && !it.state.can_run()) =>
-        {
+        MemberState::Waiting if !obstacles.is_empty() && !is_cut_off && !view.has_quorum() => {
             format!("leave it running, and repair {obstacles}")
         }
         MemberState::Waiting => {
-            "check its log, the network between the peer ports, and the peer certificates. If no member responds, \
-                                 also check the endpoints and the login: the cluster may be serving other clients"
+            "check its log, the network between the peer ports, and the peer certificates; `doctor` finds expired ones. If no member \
+             responds, also check the endpoints and the login: the cluster may be serving other clients"
                 .to_owned()
         }
         MemberState::Unstarted => {
@@ -542,6 +544,7 @@ pub(crate) fn advise_on_member(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
             format_lost(diagnosis, request, &[member])
         ),
+        _ if is_cut_off => "run `cluster recover` again when the running members reach each other".to_owned(),
         _ if !obstacles.is_empty() => format!("repair {obstacles} first, and then run `cluster recover`"),
         _ if let Some(learner) = learner => {
             // A learner returns no hash, and may have copied the data of a leader that has diverged.

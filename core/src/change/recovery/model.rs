@@ -248,7 +248,7 @@ impl ModelCluster {
         let values: Vec<_> = hosts().filter_map(read).collect();
         let pairs = values.iter().flat_map(|(a, one)| values.iter().map(move |(b, other)| ((*a, *b), one == other)));
         let (members, comparisons) = (hosts().map(describe).collect(), pairs.filter(|((a, b), _)| a < b).collect());
-        ClusterEvidence { view, members, comparisons }
+        ClusterEvidence { view, members, comparisons, first_revision: None }
     }
 
     fn stop(&mut self, name: &str) {

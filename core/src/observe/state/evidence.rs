@@ -7,7 +7,7 @@ use super::gather::RAISED_REVISION;
 use crate::codes;
 use crate::format::wal::WalMetadata;
 use crate::host::ExitCause;
-use crate::id::ClusterId;
+use crate::id::{ClusterId, Revision};
 use crate::observe::view::{ClusterView, MemberFailure, MemberView};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,6 +100,8 @@ pub(crate) struct ClusterEvidence {
     pub(crate) members: Vec<MemberEvidence>,
     /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower one first.
     pub(crate) comparisons: BTreeMap<(usize, usize), bool>,
+    /// The revision with which a rebuild or a restore from this host has created the cluster.
+    pub(crate) first_revision: Option<Revision>,
 }
 
 impl ClusterEvidence {
@@ -123,7 +125,8 @@ impl ClusterEvidence {
         });
         let (other, _, database) = used.max_by_key(|(.., database)| database.map(|it| it.revision))?;
         let raised = Some(own.revision).filter(|revision| revision.0 > RAISED_REVISION);
-        (raised.is_none() || own.compacted != raised || database.and_then(|it| it.compacted) != raised).then_some(other)
+        let is_shared = [database.and_then(|it| it.compacted), self.first_revision].contains(&raised);
+        (raised.is_none() || own.compacted != raised || !is_shared).then_some(other)
     }
 
     /// Marks the newly restored members that the operator may have meant to keep: they may have other data than the used ones, or could form a

@@ -108,6 +108,13 @@ pub(crate) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
     read_record(dirs, cluster).first_revision.is_some()
 }
 
+/// Returns the revision that a cluster was created with, unless restores with one token have given its ID to different data.
+pub(crate) fn find_first_revision(dirs: &CallerDirs, cluster: ClusterId) -> Option<Revision> {
+    let all =
+        record_file(dirs, cluster).read_lines(|line| serde_json::from_str::<RebuildRecord>(line).ok()?.first_revision);
+    all.first().copied().filter(|first| all.iter().all(|it| it == first))
+}
+
 /// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member has by now.
 pub(crate) fn find_unfinished_rebuild(dirs: &CallerDirs, view: &ClusterView) -> Option<LostMembers> {
     let mut lost = read_record(dirs, view.cluster_id).lost?;

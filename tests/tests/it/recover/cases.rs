@@ -848,14 +848,45 @@ fn expired_certificates_are_named_instead_of_a_lost_quorum() {
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "tls_expired");
 }
 
+/// With this flag, etcd exits for a reason that the diagnosis does not know.
+const MISSING_KEYS: &str = "--auth-token=jwt,pub-key=/none,priv-key=/none,sign-method=RS256";
+
+fn set_flags(cluster: &TestCluster, at: usize, flags: &[&str]) {
+    let path = cluster.sandbox.directory().join("state.json");
+    let mut state: Json = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    state["members"][at]["flags"] = json!(flags);
+    std::fs::write(path, state.to_string()).unwrap();
+}
+
+#[test]
+fn member_that_misses_the_first_election_of_a_rebuild_keeps_its_data() {
+    let broken = break_cluster("3.5", &[Killed, Wiped, Wiped]);
+    set_flags(&broken.cluster, 2, &[MISSING_KEYS]);
+    broken.recover(json!({})).unwrap_err();
+    set_flags(&broken.cluster, 2, &[]);
+    broken.cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);
+    let report = broken.recover(json!({})).unwrap();
+    assert_eq!(list_steps(&report), ["start_with_data"], "{report:#}");
+    broken.check_recovered();
+}
+
+#[test]
+fn members_that_do_not_reach_each_other_are_not_told_to_repair_each_other() {
+    let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
+    set_flags(&broken.cluster, 0, &["--peer-cert-allowed-cn=nobody"]);
+    for member in ["infra1", "infra2"] {
+        broken.cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+    }
+    let report = broken.recover(json!({})).unwrap();
+    let summary = read_summary(&report);
+    assert!(summary.contains("peer certificates") && !summary.contains("repair infra"), "{report:#}");
+}
+
 /// Each round would archive a data directory, and save a snapshot.
 #[test]
 fn member_that_exits_after_each_replacement_ends_the_recovery() {
     let broken = break_cluster("3.5", &[Nothing, Nothing, Wiped]);
-    let path = broken.cluster.sandbox.directory().join("state.json");
-    let mut state: Json = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-    state["members"][2]["flags"] = json!(["--auth-token=jwt,pub-key=/none,priv-key=/none,sign-method=RS256"]);
-    std::fs::write(path, state.to_string()).unwrap();
+    set_flags(&broken.cluster, 2, &[MISSING_KEYS]);
     let error = broken.recover(json!({})).unwrap_err();
     assert!(format!("{error:?}").contains("invalid auth options"), "{error:#?}");
     assert!(broken.cluster.call("change list", json!({})).unwrap().as_array().unwrap().len() <= 3);
