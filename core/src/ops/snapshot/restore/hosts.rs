@@ -18,7 +18,6 @@ use crate::change::{ChangeOptions, ChangePlan, ChangeReport};
 use crate::codes;
 use crate::context::{CallContext, ResumeState};
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
-use crate::event::OperationEvent;
 use crate::file::StagingDir;
 use crate::file_source;
 use crate::host::{DataOwner, HostView, HostWork, MemberDriver};
@@ -111,11 +110,7 @@ impl PlannedRestore {
             self.check_old_members_stopped().await?;
         }
         if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
-            let message = format!(
-                "{member} has revision {revision}, which is newer than the snapshot: restoring from that member's \
-                 data would lose fewer writes"
-            );
-            ctx.send_event(&OperationEvent::Warning { message });
+            ctx.warn(format!("{member} has revision {revision}, which is newer than the snapshot"));
         }
         Ok(())
     }
@@ -425,7 +420,10 @@ pub(super) enum RestoreRefusal {
         "the cluster may still serve clients: too few members respond, but {running} of {members} etcd processes are running"
     )]
     #[info(code = "cluster_serves")]
-    #[help("run `health` from a host that can reach all members. If the cluster is down, add `--allow cluster_serves`")]
+    #[help(
+        "run `health` from a host that can reach all members. If the cluster is down, `cluster recover` brings it back with its newest \
+         data. To replace them, even if they are newer than the snapshot, add `--allow cluster_serves`"
+    )]
     ClusterMayServe { running: usize, members: usize, source: Error },
     #[error("peer URL {url} is still in use by a member that is not part of the new cluster")]
     #[info(code = "member_answers")]
@@ -702,7 +700,7 @@ mod tests {
           help: `--allow data_in_use` `--initial-cluster-token` `member replace`
         cluster_serves: 2 3
           because:
-          help: `--allow cluster_serves` `health`
+          help: `--allow cluster_serves` `cluster recover` `health`
         snapshot_unsound (file): /b.db
           help: `--skip-hash-check` `snapshot verify`
         invalid_argument (target_version): 3.6.16 3.7.0 infra1

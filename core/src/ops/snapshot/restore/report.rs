@@ -154,20 +154,20 @@ impl PlannedRestore {
         }
         if let Some((revision, member)) = self.find_newer_member() {
             let new = self.new.find_member(&member);
-            let (instruction, more) =
-                match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
-                    None => ("Stop the member, and pass its data directory".to_owned(), ""),
-                    Some((archive, host_name)) => {
-                        // The cluster ID is in the WAL.
-                        let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
-                        (format!("The data is archived in {} on {host_name}: pass that directory", archive.data), more)
-                    }
-                };
-            advice.push(format!(
-                "{member} had revision {revision}, which is newer than the snapshot: restoring from that member's \
-                 data loses fewer writes. {instruction} instead of the snapshot, with `--skip-hash-check` and \
-                 `--allow cluster_serves`{more}"
-            ));
+            let remedy = match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
+                None => "to keep the newest data of all members, run `cluster recover` instead".to_owned(),
+                Some((archive, host_name)) => {
+                    // The cluster ID is in the WAL.
+                    let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
+                    format!(
+                        "its data is archived in {} on {host_name}. To go back, pass that directory instead of the snapshot, with \
+                         `--skip-hash-check` and `--allow cluster_serves`{more}. Compare it first with the other archives, by \
+                         `snapshot verify` and `wal list`: they may have more, and a restore takes no writes from a WAL",
+                        archive.data
+                    )
+                }
+            };
+            advice.push(format!("{member} had revision {revision}, which is newer than the snapshot: {remedy}"));
         }
         let is_left = |name: &&String| !name.is_empty() && self.new.find_member(name).is_none();
         let left: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
