@@ -227,7 +227,7 @@ pub(super) fn find_exit_reason(lines: &[String]) -> Option<String> {
 /// member from serving.
 fn is_rejected_certificate(line: &str) -> bool {
     let is_about = |words: &[&str]| words.iter().any(|word| line.contains(word));
-    is_about(&["peer", "prober", "rejected connection: "])
+    is_about(&["peer", "prober", "rejected connection: ", "cluster response"])
         && is_about(&["x509: ", "tls: "])
         && !line.contains("client endpoint")
 }
@@ -281,6 +281,7 @@ mod tests {
         for line in [
             "rejected connection on peer endpoint: remote error: tls: bad certificate",
             "rejected connection: remote error: tls: bad certificate",
+            "failed to get cluster response: remote error: tls: expired certificate",
             "prober detected unhealthy status: tls: failed to verify certificate: x509: certificate is valid for 10.0.0.1, not 10.0.0.2",
         ] {
             assert!(reason(line).unwrap().contains(line), "{line}");

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use crate::change::actions::{Action, ActionTraits};
+use crate::change::actions::{Action, ActionTraits, RemoveMember};
 use crate::change::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::change::hosts::{ClosureCall, HostClosures, check_data_present, find_foreign_data, require_driver};
 use crate::codes;
@@ -153,10 +153,12 @@ impl Action for StartMember {
     /// A resumed run starts the new member with the data that it has.
     fn advise_after_stop(&self, run: &Executor<'_>, after: &ClusterView, code: &str) -> Option<String> {
         let id = after.find_by_peer_urls(&self.peer_urls).filter(|m| !m.is_serving())?.member.id;
+        // The run may have stopped before it removed the old member.
+        let is_old = run.plan().actions().any(|action| *action == RemoveMember { id }.into());
         let has_failed =
             [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
                 .contains(&code);
-        (has_failed && !run.closures.has_closure()).then(|| {
+        (has_failed && !is_old && !run.closures.has_closure()).then(|| {
             format!(
                 "if the new member's data is corrupt, for example after a power failure, run \
                  `member remove {id}` first"

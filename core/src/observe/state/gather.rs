@@ -12,7 +12,7 @@ use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use super::member_lists::{choose_member_list, infer_other_owners, list_members_of};
 use super::read_copy::{read_copy, read_log};
-use super::rebuilds::{find_first_revision, find_successor};
+use super::rebuilds::{find_revision_at_creation, find_successor};
 use crate::codes;
 use crate::context::CallContext;
 use crate::endpoint::Endpoint;
@@ -275,7 +275,7 @@ pub(super) async fn read_evidence(
     let others = view.members.iter().filter(|member| !has_host(member));
     members.extend(join_all(others.map(|member| describe_without_host(ctx, &view, member, depth))).await);
     files.resize_with(members.len(), DiskCopy::default);
-    let first_revision = find_first_revision(ctx.caller_dirs(), view.cluster_id);
+    let first_revision = find_revision_at_creation(ctx.caller_dirs(), view.cluster_id);
     let mut evidence = ClusterEvidence { view, members, comparisons: BTreeMap::new(), first_revision };
     evidence.mark_own_quorums();
     let databases: Vec<_> = files.iter().map(|copy| copy.database.clone()).collect();

@@ -109,7 +109,7 @@ pub(crate) fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
 }
 
 /// Returns the revision that a cluster was created with, unless restores with one token have given its ID to different data.
-pub(crate) fn find_first_revision(dirs: &CallerDirs, cluster: ClusterId) -> Option<Revision> {
+pub(crate) fn find_revision_at_creation(dirs: &CallerDirs, cluster: ClusterId) -> Option<Revision> {
     let all =
         record_file(dirs, cluster).read_lines(|line| serde_json::from_str::<RebuildRecord>(line).ok()?.first_revision);
     all.first().copied().filter(|first| all.iter().all(|it| it == first))

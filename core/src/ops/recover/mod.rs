@@ -52,6 +52,9 @@ pub(crate) struct ClusterRecover;
 const REVEALING_CODES: [&str; 5] =
     [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::DATA_DIFFER, codes::STALE_PLAN];
 
+const CHECK_PEER_LINKS: &str = "if a member is running but does not serve, check the network between the peer ports, and the peer certificates; \
+                                `cluster recover --dry-run` shows the state of each member";
+
 impl Operation for ClusterRecover {
     const SPEC: OperationSpec = OperationSpec {
         name: "cluster recover",
@@ -190,7 +193,9 @@ impl RecoveryRun {
             let is_finished = steps.is_empty() && view.has_quorum();
             (!self.options.dry_run).then(|| record_return(ctx.caller_dirs(), view, is_finished)).transpose()?;
         }
-        if steps.is_empty() && (interrupted.is_none() || self.options.dry_run) {
+        // Only the journal of the interrupted run knows which members still have to join.
+        let stays_open = !request.joining.is_empty() && !recovery.left_alone.is_empty();
+        if steps.is_empty() && (interrupted.is_none() || stays_open || self.options.dry_run) {
             return self
                 .finish(ctx, report_dry_run(plan, view, &[]), (&diagnosis, &recovery, &request))
                 .await
@@ -246,6 +251,7 @@ impl RecoveryRun {
                 ctx.warn(format!("the members are diagnosed again, because {}", error.to_single_line()));
                 self.plans.push((steps, Some(error)));
             }
+            Err(error) if error.code() == codes::WAIT_TIMEOUT => return Err(error.with_help(CHECK_PEER_LINKS)),
             Err(error) => return Err(error),
         }
         Ok(None)

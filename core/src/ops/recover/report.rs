@@ -21,6 +21,7 @@ use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::ops::prelude::*;
 use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
 use crate::rpc::AlarmKind;
+use crate::units::quote_argument;
 
 const REFUSED: &str = "dry run of cluster recover: nothing was changed, and the recovery would be refused";
 
@@ -118,7 +119,12 @@ impl RecoveryRun {
             record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
         }
         let others = warn_of_other_clusters(diagnosis, request);
-        let lines = [vec![first], states, others, problems, std::mem::take(&mut self.advice)].concat();
+        let learners = diagnosis.members.iter().filter(|it| it.is_serving && !it.is_voter() && problems.is_empty());
+        let learners = learners.filter(|_| recovery.steps.is_empty()).map(|it| {
+            format!("{} is a learner; if it should vote, run `member promote {}`", it.name, quote_argument(&it.name))
+        });
+        let lines =
+            [vec![first], states, others, learners.collect(), problems, std::mem::take(&mut self.advice)].concat();
         let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }

@@ -871,6 +871,29 @@ fn member_that_misses_the_first_election_of_a_rebuild_keeps_its_data() {
 }
 
 #[test]
+fn learner_of_an_interrupted_recovery_is_promoted_after_a_run_that_left_it_alone() {
+    let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
+    let (cluster, args) = (&broken.cluster, json!({}));
+    let outcome = cluster.run_until_crash("sandbox", &["outcome start_member"], Some(1), "cluster recover", &args);
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    replace_certificate(cluster.sandbox.directory(), "infra3", -1, "127.0.0.1");
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == false && list_steps(&report).is_empty(), "{report:#}");
+    replace_certificate(cluster.sandbox.directory(), "infra3", 30, "127.0.0.1");
+    cluster.call("cluster recover", args).unwrap();
+    broken.check_recovered();
+}
+
+#[test]
+fn timeout_before_a_replacement_does_not_advise_to_remove_the_old_member() {
+    let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
+    set_flags(&broken.cluster, 0, &["--peer-cert-allowed-cn=nobody"]);
+    let error = broken.recover(json!({ "wait": "3s" })).unwrap_err();
+    let help = error.help().unwrap();
+    assert!(help.contains("peer certificates") && !help.contains("member remove"), "{error:?}");
+}
+
+#[test]
 fn members_that_do_not_reach_each_other_are_not_told_to_repair_each_other() {
     let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
     set_flags(&broken.cluster, 0, &["--peer-cert-allowed-cn=nobody"]);
