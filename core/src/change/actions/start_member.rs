@@ -153,12 +153,13 @@ impl Action for StartMember {
     /// A resumed run starts the new member with the data that it has.
     fn advise_after_stop(&self, run: &Executor<'_>, after: &ClusterView, code: &str) -> Option<String> {
         let id = after.find_by_peer_urls(&self.peer_urls).filter(|m| !m.is_serving())?.member.id;
-        // The run may have stopped before it removed the old member.
+        // The run may have stopped before it removed the old member, and a recovery replaces a corrupt one itself.
         let is_old = run.plan().actions().any(|action| *action == RemoveMember { id }.into());
+        let is_recovery = run.plan().operation == "cluster recover";
         let has_failed =
             [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
                 .contains(&code);
-        (has_failed && !is_old && !run.closures.has_closure()).then(|| {
+        (has_failed && !is_old && !is_recovery && !run.closures.has_closure()).then(|| {
             format!(
                 "if the new member's data is corrupt, for example after a power failure, run \
                  `member remove {id}` first"

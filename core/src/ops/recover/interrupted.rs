@@ -9,6 +9,7 @@ use crate::change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
 use crate::change::engine::ClusterChanged;
 use crate::change::engine::journal::{RunRecord, StepRecord, list_runs};
 use crate::change::recovery::planner::{JoiningMember, RecoveryRequest, ReplacedData};
+use crate::context::ResumeState;
 use crate::observe::revision_samples::descends_from;
 use crate::observe::state::evidence::ClusterEvidence;
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
@@ -39,7 +40,7 @@ pub(super) fn has_declared_lost(run: &RunRecord, name: &str) -> bool {
 }
 
 /// Lists the members that a run has planned to let join.
-pub(super) fn list_joining(run: &RunRecord) -> Vec<JoiningMember> {
+pub(super) fn list_joining(run: &ResumeState) -> Vec<JoiningMember> {
     let actions: Vec<_> = run.planned.iter().filter_map(|step| ChangeAction::deserialize(step).ok()).collect();
     let describe = |action: &ChangeAction| match action {
         ChangeAction::AwaitHealthy(AwaitHealthy { who: who @ MemberSelector::At { name, peer_urls } }) => {

@@ -158,7 +158,9 @@ impl RecoveryRun {
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
         let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
-        let request = RecoveryRequest { pinned, left_out, lone, ..request };
+        // `change resume` knows them also after another change, such as the removal of the new member.
+        let joining = ctx.resume_state().or(outer.resume_state()).map(interrupted::list_joining).unwrap_or_default();
+        let request = RecoveryRequest { pinned, left_out, lone, joining, ..request };
         let refusal = endpoints::refuse_other_servers(ctx, &gathered, &request).await;
         let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
@@ -228,7 +230,10 @@ impl RecoveryRun {
             }
             Ok(report) => {
                 self.advice.extend(new.iter().flat_map(|new| describe_new_cluster(pinned, new, &recovery)));
-                let learners = view.join_names(|it| it.member.is_learner && new.is_some());
+                let is_left_out = |it: &MemberView| {
+                    new.as_ref().is_some_and(|new| new.peer_urls().all(|url| !it.member.peer_urls.contains(url)))
+                };
+                let learners = view.join_names(|it| it.member.is_learner && is_left_out(it));
                 self.advice.extend(
                     (!learners.is_empty())
                         .then(|| format!("the new cluster lacks the learners {learners}; see `member add`")),
@@ -390,7 +395,6 @@ impl RecoveryRun {
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,
-            joining: interrupted.map(interrupted::list_joining).unwrap_or_default(),
             successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),
             ..RecoveryRequest::default()
         })

@@ -121,7 +121,11 @@ impl RecoveryRun {
         let others = warn_of_other_clusters(diagnosis, request);
         let learners = diagnosis.members.iter().filter(|it| it.is_serving && !it.is_voter() && problems.is_empty());
         let learners = learners.filter(|_| recovery.steps.is_empty()).map(|it| {
-            format!("{} is a learner; if it should vote, run `member promote {}`", it.name, quote_argument(&it.name))
+            let (name, argument) = (&it.name, quote_argument(&it.name));
+            format!(
+                "{name} is a learner, whose data were not compared. If it should vote, run `member promote {argument}`, and at once \
+                 `cluster recover`, which compares them"
+            )
         });
         let lines =
             [vec![first], states, others, learners.collect(), problems, std::mem::take(&mut self.advice)].concat();

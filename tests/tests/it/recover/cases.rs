@@ -885,6 +885,19 @@ fn learner_of_an_interrupted_recovery_is_promoted_after_a_run_that_left_it_alone
 }
 
 #[test]
+fn resumed_recovery_adds_a_member_again_that_was_removed_meanwhile() {
+    let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
+    let cluster = &broken.cluster;
+    let outcome = cluster.run_until_crash("sandbox", &["outcome start_member"], Some(1), "cluster recover", &json!({}));
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+    cluster.kill(&["infra3"]);
+    cluster.call("member remove", json!({ "member": "infra3" })).unwrap();
+    cluster.call("change resume", json!({ "id": id })).unwrap();
+    broken.check_recovered();
+}
+
+#[test]
 fn timeout_before_a_replacement_does_not_advise_to_remove_the_old_member() {
     let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
     set_flags(&broken.cluster, 0, &["--peer-cert-allowed-cn=nobody"]);
