@@ -380,7 +380,7 @@ pub(super) fn refuse_blocked(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let reasons: Vec<_> = blocked.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
-    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(member)).collect();
+    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(diagnosis, member)).collect();
     let remedy = format!(
         "{}. To go on without these members and their data, run {}",
         repairs.join("; "),
@@ -390,6 +390,7 @@ pub(super) fn refuse_blocked(
 }
 
 pub(super) fn refuse_without_best(
+    diagnosis: &ClusterDiagnosis<'_>,
     best: &DiagnosedMember<'_>,
     next: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
@@ -400,8 +401,11 @@ pub(super) fn refuse_without_best(
         best.reason,
         describe_holdings([best, next].into_iter())
     );
-    let remedy =
-        format!("{}. To go on without those writes, run {}", suggest_repair(best), format_source(request, next));
+    let remedy = format!(
+        "{}. To go on without those writes, run {}",
+        suggest_repair(diagnosis, best),
+        format_source(request, next)
+    );
     refusal(RefusalCode::WritesMissing, message, remedy)
 }
 
@@ -474,21 +478,32 @@ pub(crate) fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: 
 }
 
 /// Suggests the repair of a member that cannot start.
-pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
+pub(super) fn suggest_repair(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> String {
     let (name, argument) = (&member.name, quote_argument(&member.name));
+    let correct = format!("correct the settings of {name}, or install the etcd version that it ran before");
+    let start = |member: &DiagnosedMember<'_>| format!("`rolling-restart --members {}`", quote_argument(&member.name));
     match member.state {
         MemberState::DiskFull => format!(
             "free at least {} MB on the disk of {name}, and run `cluster recover` again",
             START_SPACE / 1_000_000
         ),
-        _ if member.copy.is_none() => format!(
-            "correct the settings of {name}, or install the etcd version that it ran before, and replace its data with \
-             `member replace {argument}`"
-        ),
-        _ => format!(
-            "correct the settings of {name}, or install the etcd version that it ran before, and start it with \
-             `rolling-restart --members {argument}`"
-        ),
+        _ if member.copy.is_none() => format!("{correct}, and replace its data with `member replace {argument}`"),
+        _ => match diagnosis.find_stopped_ahead(member) {
+            None => format!("{correct}, and start it with {}", start(member)),
+            Some(ahead) if !ahead.state.needs_new_data() => format!(
+                "{correct}, but start it only when {0} is running, because a quorum without {0} would discard newer writes: first {1}, \
+                 then {2}",
+                ahead.name,
+                start(ahead),
+                start(member)
+            ),
+            Some(ahead) => format!(
+                "{correct}. A quorum would discard the newer writes of {}, so stop etcd on all other members before you start it with {}, \
+                 and then run `cluster recover`",
+                ahead.name,
+                start(member)
+            ),
+        },
     }
 }
 
@@ -518,7 +533,7 @@ pub(crate) fn advise_on_member(
             "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
             quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })
         ),
-        MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
+        MemberState::DiskFull | MemberState::CannotStart => suggest_repair(diagnosis, member),
         MemberState::Waiting if !closed.is_empty() => format!(
             "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
              --listen-peer-urls, the firewall and the peer certificates. For hosts with new addresses, see \"Addresses have changed\" \

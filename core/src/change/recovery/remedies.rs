@@ -47,7 +47,7 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
         None => None,
     };
     let advise = |member: &DiagnosedMember<'_>| match &whole {
-        _ if member.state.is_blocked() => suggest_repair(member),
+        _ if member.state.is_blocked() => suggest_repair(&diagnosis, member),
         Some(_) if member.state == MemberState::Waiting => {
             "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
         }

@@ -897,6 +897,24 @@ fn resumed_recovery_adds_a_member_again_that_was_removed_meanwhile() {
     broken.check_recovered();
 }
 
+/// Only infra3 has the last writes. Without it, infra2 would form a quorum with infra1.
+#[test]
+fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
+    let broken = BrokenCluster::start("3.6", 2, &[Stale, Stale, Killed].map(Into::into)).unwrap();
+    let (cluster, restart) = (&broken.cluster, |member: &str| json!({ "member": member, "how": "restarted" }));
+    cluster.call("sandbox break", restart("infra1")).unwrap();
+    for (at, member) in [(1, "infra2"), (2, "infra3")] {
+        set_flags(cluster, at, &["--no-such-flag"]);
+        drop(cluster.call("sandbox break", restart(member)));
+        set_flags(cluster, at, &[]);
+    }
+    let report = broken.recover(json!({})).unwrap();
+    let advised: Vec<_> = read_summary(&report).split("--members ").skip(1).map(|rest| &rest[..6]).take(2).collect();
+    assert_eq!(advised, ["infra3", "infra2"], "{report:#}");
+    advised.iter().for_each(|member| drop(cluster.call("rolling-restart", json!({ "members": [member] })).unwrap()));
+    broken.check_recovered();
+}
+
 #[test]
 fn timeout_before_a_replacement_does_not_advise_to_remove_the_old_member() {
     let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
