@@ -438,6 +438,22 @@ pub(crate) fn warn_of_given_up(diagnosis: &ClusterDiagnosis<'_>, request: &Recov
     Some(format!("this recovery gives up the writes that {source} lacks: {held}"))
 }
 
+/// Warns if a quorum is started without the last writes of a WAL. They look like those of a leader that has lost its quorum.
+pub(crate) fn warn_of_dropped_tail(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan) -> Option<String> {
+    let is_started = plan.new_cluster.is_none() && !plan.steps.is_empty() && !diagnosis.evidence.view.has_quorum();
+    let log = diagnosis.choose_log().filter(|it| is_started && it.state.needs_new_data())?;
+    let mut kept = diagnosis.members.iter().filter(|it| it.is_voter() && it.state.can_run());
+    let is_kept = kept.any(|it| it.copy.zip(log.copy).is_some_and(|(own, tail)| own.covers_tail(tail)));
+    (!is_kept).then(|| {
+        format!(
+            "this recovery gives up the last writes in the WAL of {}, which no other disk has; `wal list` shows them, also in its archive. \
+             They were acknowledged only if another member has gone back to an older disk. To keep them, stop that member and move its \
+             data directory aside before the recovery",
+            log.name
+        )
+    })
+}
+
 /// Says which cluster has replaced the diagnosed one in a rebuild or a restore.
 pub(super) fn describe_successor(request: &RecoveryRequest) -> Option<String> {
     let (new, _) = request.successor.as_ref().filter(|(it, has_run)| *has_run && !it.is_unfinished_return)?;
@@ -491,15 +507,16 @@ pub(super) fn suggest_repair(diagnosis: &ClusterDiagnosis<'_>, member: &Diagnose
         _ => match diagnosis.find_stopped_ahead(member) {
             None => format!("{correct}, and start it with {}", start(member)),
             Some(ahead) if !ahead.state.needs_new_data() => format!(
-                "{correct}, but start it only when {0} is running, because a quorum without {0} would discard newer writes: first {1}, \
-                 then {2}",
+                "{correct}, but start it only when {0} is running, because a quorum without {0} would discard newer writes: first {1}{2}, \
+                 then {3}",
                 ahead.name,
+                if ahead.state == MemberState::Frozen { "kill its frozen process and run " } else { "" },
                 start(ahead),
                 start(member)
             ),
             Some(ahead) => format!(
                 "{correct}. A quorum would discard the newer writes of {}, so stop etcd on all other members before you start it with {}, \
-                 and then run `cluster recover`",
+                 and then run `cluster recover --dry-run`",
                 ahead.name,
                 start(member)
             ),

@@ -18,7 +18,9 @@ use crate::change::hosts::check_hosts_ready;
 use crate::change::recovery::by_hand::suggest_for_stopped_source;
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::{suggest_for_unread_disk, warn_of_former_members, warn_of_given_up, warn_of_return};
+use crate::change::recovery::{
+    suggest_for_unread_disk, warn_of_dropped_tail, warn_of_former_members, warn_of_given_up, warn_of_return,
+};
 use crate::change::refusals::add_refusals;
 use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
 use crate::codes;
@@ -187,7 +189,10 @@ impl RecoveryRun {
             };
         }
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
-        for line in former.into_iter().chain(warn_of_given_up(&diagnosis, &request)) {
+        for line in [former, warn_of_given_up(&diagnosis, &request), warn_of_dropped_tail(&diagnosis, &recovery)]
+            .into_iter()
+            .flatten()
+        {
             self.advice.extend((!self.advice.contains(&line)).then_some(line));
         }
         if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {

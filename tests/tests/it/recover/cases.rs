@@ -915,6 +915,33 @@ fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
     broken.check_recovered();
 }
 
+/// The last write is on infra2 and in the WAL of infra3, until infra2 goes back to an older disk.
+#[test]
+fn last_write_that_only_a_wal_beside_a_corrupt_database_has_is_named() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let (data, old) = (|name: &str| cluster.member(name).data_dir().join("member"), cluster.home().join("old"));
+    cluster.wait_for_storage_version();
+    cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/first", "v"]);
+    for name in ["infra1", "infra2"] {
+        cluster.run_etcdctl_on(name, &["get", "/first"]);
+    }
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    etcdsh_tests::run_command(std::process::Command::new("cp").arg("-a").args([&data("infra2"), &old]), "").unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/last", "v"]);
+    cluster.kill(&["infra3", "infra2"]);
+    std::fs::remove_dir_all(data("infra2")).unwrap();
+    std::fs::rename(&old, data("infra2")).unwrap();
+    damage_disk(&cluster, (2, "infra3"), CorruptDatabase);
+    let dry = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    // If the WAL shows that the write was committed, the cluster is rebuilt with it.
+    let is_named = read_summary(&dry).contains("gives up the last writes in the WAL of infra3");
+    assert_ne!(is_named, list_steps(&dry).contains(&"choose_source"), "{dry:#}");
+    std::fs::rename(data("infra2"), old).unwrap();
+    cluster.call("cluster recover", json!({})).unwrap();
+    assert!(cluster.run_etcdctl_on("infra1", &["get", "/last"]).contains("/last"));
+}
+
 #[test]
 fn timeout_before_a_replacement_does_not_advise_to_remove_the_old_member() {
     let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
