@@ -389,9 +389,8 @@ impl ModelCluster {
 
 /// Adds the first override that a remedy names. Returns false if it names none.
 fn add_override(request: &mut RecoveryRequest, remedy: &str) -> bool {
-    let Some(options) = remedy.split('`').find_map(|part| part.strip_prefix("cluster recover --")) else {
-        return false;
-    };
+    let mut commands = remedy.split('`').filter_map(|part| part.strip_prefix("cluster recover --"));
+    let Some(options) = commands.find(|options| *options != "dry-run") else { return false };
     for option in options.split(" --") {
         match option.split_once(' ').unwrap() {
             ("source", name) => request.source = Some(name.to_owned()),
