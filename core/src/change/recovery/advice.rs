@@ -446,9 +446,9 @@ pub(crate) fn warn_of_dropped_tail(diagnosis: &ClusterDiagnosis<'_>, plan: &Reco
     let is_kept = kept.any(|it| it.copy.zip(log.copy).is_some_and(|(own, tail)| own.covers_tail(tail)));
     (!is_kept).then(|| {
         format!(
-            "this recovery gives up the last writes in the WAL of {}, which no other disk has; `wal list` shows them, also in its archive. \
-             They were acknowledged only if another member has gone back to an older disk. To keep them, stop that member and move its \
-             data directory aside before the recovery",
+            "this recovery gives up the last writes in the WAL of {}, which no member with usable data has. They were acknowledged only if \
+             one of those has gone back to an older disk. Until a member is started, you can keep them: stop that one, and move its data \
+             directory aside, so that the cluster is rebuilt",
             log.name
         )
     })

@@ -189,10 +189,8 @@ impl RecoveryRun {
             };
         }
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
-        for line in [former, warn_of_given_up(&diagnosis, &request), warn_of_dropped_tail(&diagnosis, &recovery)]
-            .into_iter()
-            .flatten()
-        {
+        let losses = [warn_of_given_up(&diagnosis, &request), warn_of_dropped_tail(&diagnosis, &recovery)];
+        for line in former.into_iter().chain(losses.iter().flatten().cloned()) {
             self.advice.extend((!self.advice.contains(&line)).then_some(line));
         }
         if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {
@@ -229,6 +227,7 @@ impl RecoveryRun {
         if (new.is_some() || unfinished.is_some() && self.plans.is_empty()) && !self.options.dry_run {
             warn_of_lost(&request.left_out).into_iter().for_each(|line| ctx.warn(line));
         }
+        losses.into_iter().flatten().filter(|_| !self.options.dry_run).for_each(|line| ctx.warn(line));
         match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
             Ok(report) if self.options.dry_run => {
                 return self.finish(ctx, report, (&diagnosis, &recovery, &request)).await.map(Some);
