@@ -2,6 +2,7 @@
 
 mod by_hand;
 mod cases;
+mod failed_starts;
 mod faults;
 mod lost_members;
 mod matrix;

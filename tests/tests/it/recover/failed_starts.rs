@@ -1,0 +1,134 @@
+//! Members that do not start or do not join, and the recoveries that they leave unfinished.
+
+use etcdsh_tests::{CrashOutcome, TestCluster};
+use serde_json::{Value as Json, json};
+
+use super::cases::{break_cluster, list_steps, read_summary};
+use super::faults::Fault::*;
+use super::faults::{BrokenCluster, damage_disk};
+use crate::diagnosis::doctor::replace_certificate;
+
+/// With this flag, etcd exits for a reason that the diagnosis does not know.
+const MISSING_KEYS: &str = "--auth-token=jwt,pub-key=/none,priv-key=/none,sign-method=RS256";
+
+fn set_flags(cluster: &TestCluster, at: usize, flags: &[&str]) {
+    let path = cluster.sandbox.directory().join("state.json");
+    let mut state: Json = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    state["members"][at]["flags"] = json!(flags);
+    std::fs::write(path, state.to_string()).unwrap();
+}
+
+#[test]
+fn member_that_misses_the_first_election_of_a_rebuild_keeps_its_data() {
+    let broken = break_cluster("3.5", &[Killed, Wiped, Wiped]);
+    set_flags(&broken.cluster, 2, &[MISSING_KEYS]);
+    broken.recover(json!({})).unwrap_err();
+    set_flags(&broken.cluster, 2, &[]);
+    broken.cluster.run_etcdctl_on("infra1", &["put", "/key/new", "v"]);
+    let report = broken.recover(json!({})).unwrap();
+    assert_eq!(list_steps(&report), ["start_with_data"], "{report:#}");
+    broken.check_recovered();
+}
+
+#[test]
+fn learner_of_an_interrupted_recovery_is_promoted_after_a_run_that_left_it_alone() {
+    let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
+    let (cluster, args) = (&broken.cluster, json!({}));
+    let outcome = cluster.run_until_crash("sandbox", &["outcome start_member"], Some(1), "cluster recover", &args);
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    replace_certificate(cluster.sandbox.directory(), "infra3", -1, "127.0.0.1");
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == false && list_steps(&report).is_empty(), "{report:#}");
+    replace_certificate(cluster.sandbox.directory(), "infra3", 30, "127.0.0.1");
+    cluster.call("cluster recover", args).unwrap();
+    broken.check_recovered();
+}
+
+#[test]
+fn resumed_recovery_adds_a_member_again_that_was_removed_meanwhile() {
+    let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
+    let cluster = &broken.cluster;
+    let outcome = cluster.run_until_crash("sandbox", &["outcome start_member"], Some(1), "cluster recover", &json!({}));
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+    cluster.kill(&["infra3"]);
+    cluster.call("member remove", json!({ "member": "infra3" })).unwrap();
+    cluster.call("change resume", json!({ "id": id })).unwrap();
+    broken.check_recovered();
+}
+
+/// Only infra3 has the last writes. Without it, infra2 would form a quorum with infra1.
+#[test]
+fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
+    let broken = BrokenCluster::start("3.6", 2, &[Stale, Stale, Killed].map(Into::into)).unwrap();
+    let (cluster, restart) = (&broken.cluster, |member: &str| json!({ "member": member, "how": "restarted" }));
+    cluster.call("sandbox break", restart("infra1")).unwrap();
+    for (at, member) in [(1, "infra2"), (2, "infra3")] {
+        set_flags(cluster, at, &["--no-such-flag"]);
+        drop(cluster.call("sandbox break", restart(member)));
+        set_flags(cluster, at, &[]);
+    }
+    let report = broken.recover(json!({})).unwrap();
+    let advised: Vec<_> = read_summary(&report).split("--members ").skip(1).map(|rest| &rest[..6]).take(2).collect();
+    assert_eq!(advised, ["infra3", "infra2"], "{report:#}");
+    advised.iter().for_each(|member| drop(cluster.call("rolling-restart", json!({ "members": [member] })).unwrap()));
+    broken.check_recovered();
+}
+
+/// The last write is on infra2 and in the WAL of infra3, until infra2 goes back to an older disk.
+#[test]
+fn last_write_that_only_a_wal_beside_a_corrupt_database_has_is_named() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let (data, old) = (|name: &str| cluster.member(name).data_dir().join("member"), cluster.home().join("old"));
+    cluster.wait_for_storage_version();
+    cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/first", "v"]);
+    for name in ["infra1", "infra2"] {
+        cluster.run_etcdctl_on(name, &["get", "/first"]);
+    }
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    etcdsh_tests::run_command(std::process::Command::new("cp").arg("-a").args([&data("infra2"), &old]), "").unwrap();
+    cluster.run_etcdctl_on("infra3", &["put", "/last", "v"]);
+    cluster.kill(&["infra3", "infra2"]);
+    std::fs::remove_dir_all(data("infra2")).unwrap();
+    std::fs::rename(&old, data("infra2")).unwrap();
+    damage_disk(&cluster, (2, "infra3"), CorruptDatabase);
+    let dry = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    // If the WAL shows that the write was committed, the cluster is rebuilt with it.
+    let is_named = read_summary(&dry).contains("gives up the last writes in the WAL of infra3");
+    assert_ne!(is_named, list_steps(&dry).contains(&"choose_source"), "{dry:#}");
+    std::fs::rename(data("infra2"), old).unwrap();
+    cluster.call("cluster recover", json!({})).unwrap();
+    assert!(cluster.run_etcdctl_on("infra1", &["get", "/last"]).contains("/last"));
+}
+
+#[test]
+fn timeout_before_a_replacement_does_not_advise_to_remove_the_old_member() {
+    let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
+    set_flags(&broken.cluster, 0, &["--peer-cert-allowed-cn=nobody"]);
+    let error = broken.recover(json!({ "wait": "3s" })).unwrap_err();
+    let help = error.help().unwrap();
+    assert!(help.contains("peer certificates") && !help.contains("member remove"), "{error:?}");
+}
+
+#[test]
+fn members_that_do_not_reach_each_other_are_not_told_to_repair_each_other() {
+    let broken = break_cluster("3.6", &[Killed, Killed, Wiped]);
+    set_flags(&broken.cluster, 0, &["--peer-cert-allowed-cn=nobody"]);
+    for member in ["infra1", "infra2"] {
+        broken.cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+    }
+    let report = broken.recover(json!({})).unwrap();
+    let summary = read_summary(&report);
+    assert!(summary.contains("peer certificates") && !summary.contains("repair infra"), "{report:#}");
+}
+
+/// Each round would archive a data directory, and save a snapshot.
+#[test]
+fn member_that_exits_after_each_replacement_ends_the_recovery() {
+    let broken = break_cluster("3.5", &[Nothing, Nothing, Wiped]);
+    set_flags(&broken.cluster, 2, &[MISSING_KEYS]);
+    let error = broken.recover(json!({})).unwrap_err();
+    assert!(format!("{error:?}").contains("invalid auth options"), "{error:#?}");
+    assert!(broken.cluster.call("change list", json!({})).unwrap().as_array().unwrap().len() <= 3);
+}
