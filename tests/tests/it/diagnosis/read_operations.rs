@@ -50,6 +50,17 @@ fn format_hex(number: &Json) -> String {
     format!("{:x}", number.as_u64().unwrap())
 }
 
+/// Returns our status and that of etcdctl, from a time in which no database has grown. etcd commits its first entries after it serves.
+fn read_both_statuses(cluster: &TestCluster) -> (Json, Json) {
+    let read = || serde_json::from_str::<Json>(&cluster.run_etcdctl(&["endpoint", "status", "-w", "json"])).unwrap();
+    let list_sizes =
+        |status: &Json| get_column(status, "Status").iter().map(|it| it["dbSize"].clone()).collect::<Json>();
+    wait_until("the databases keep their sizes", || {
+        let (theirs, ours, later) = (read(), call_operation(cluster, "status"), read());
+        if list_sizes(&theirs) == list_sizes(&later) { Ok((ours, theirs)) } else { Err(format!("{theirs}, {later}")) }
+    })
+}
+
 #[rstest]
 fn healthy_cluster_matches_etcdctl(
     #[values("3.4", "3.5", "3.6", "3.7")] version: &str,
@@ -61,7 +72,6 @@ fn healthy_cluster_matches_etcdctl(
     cluster.wait_for_storage_version();
     let leader = cluster.wait_for_leader();
     let theirs: Json = serde_json::from_str(&cluster.run_etcdctl(&["member", "list", "-w", "json"])).unwrap();
-    let status: Json = serde_json::from_str(&cluster.run_etcdctl(&["endpoint", "status", "-w", "json"])).unwrap();
 
     let members = call_operation(&cluster, "member list");
     assert_eq!(list_names(&members), ["infra1", "infra2", "infra3"]);
@@ -77,7 +87,7 @@ fn healthy_cluster_matches_etcdctl(
         assert_eq!(*ours, expected);
     }
 
-    let rows = call_operation(&cluster, "status");
+    let (rows, status) = read_both_statuses(&cluster);
     assert_eq!(list_names(&rows), ["infra1", "infra2", "infra3"]);
     for their in status.as_array().unwrap() {
         let ours = rows.as_array().unwrap().iter().find(|row| row["endpoint"] == their["Endpoint"]).unwrap();
