@@ -11,6 +11,7 @@ use crate::change::actions::{
     SaveSnapshot, StartMember,
 };
 use crate::change::{ChangeAction, PlanStep};
+use crate::host::DataOwner;
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::observe::refusal::StepRefusal;
 use crate::observe::state::data_copy::DataCopy;
@@ -432,7 +433,7 @@ impl<'d> Planner<'d> {
         if can_form {
             let replaced = self.select(|member| self.is_replaced(member));
             let is_harmful = |it: &&DiagnosedMember<'_>| {
-                it.may_run() && it.state.needs_new_data() || it.state == MemberState::Frozen
+                it.may_run() && (it.state.needs_new_data() || self.has_bad_files(it)) || it.state == MemberState::Frozen
             };
             let others = if has_quorum { Vec::new() } else { self.list_running_others() };
             let is_given_up =
@@ -478,6 +479,15 @@ impl<'d> Planner<'d> {
             |member: &&DiagnosedMember<'_>| member.copy.zip(best.copy).is_some_and(|(own, best)| own.covers_tail(best));
         let next = others.iter().max_by_key(|member| member.copy.map(DataCopy::position))?;
         (!has_all(next)).then(|| advice::refuse_without_best(self.diagnosis, best, next, self.request))
+    }
+
+    /// Returns true if a member has files with which it cannot join.
+    fn has_bad_files(&self, member: &DiagnosedMember<'_>) -> bool {
+        match member.disk {
+            // An unused database is no copy, but etcd would start with its member list and its applied index.
+            Ok(None) => self.diagnosis.evidence.view.host_data(&member.name).is_some_and(|it| *it != DataOwner::None),
+            _ => member.state.needs_new_data(),
+        }
     }
 
     /// Returns true if a member gets an empty data directory, or has one and still has to join.
@@ -597,7 +607,7 @@ impl<'d> Planner<'d> {
         let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
         let (name, peer_urls) = (member.name.clone(), joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone());
         let who = MemberSelector::At { name: name.clone(), peer_urls: peer_urls.clone() };
-        if member.state.needs_new_data() && !matches!(member.disk, Ok(None)) {
+        if self.has_bad_files(member) {
             let (id, cluster) =
                 (member.owner.map(|it| it.member), member.find_other_cluster(self.diagnosis.evidence.view.cluster_id));
             let archive = ArchiveData { name: name.clone(), id, other_cluster: cluster };

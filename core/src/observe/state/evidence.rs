@@ -40,7 +40,7 @@ pub(crate) struct MemberEvidence {
     pub(crate) has_own_quorum: bool,
     /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
     pub(crate) may_have_wal_elsewhere: bool,
-    /// None for an empty data directory. The error is the reason why it is unknown.
+    /// None if it has no WAL, and at most an unused database. The error is the reason why it is unknown.
     pub(crate) disk: Result<Option<DataCopy>, String>,
     /// Why its last process has exited, with the words of its log.
     pub(crate) exit: Option<(ExitCause, String)>,

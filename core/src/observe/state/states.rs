@@ -168,7 +168,7 @@ fn judge_data(all: &ClusterEvidence, member: &MemberEvidence) -> Option<(MemberS
     let found = match &member.disk {
         Err(_) => return None,
         Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),
-        Ok(None) => (MemberState::NoData, "its data directory is empty".to_owned()),
+        Ok(None) => (MemberState::NoData, "its data directory has no data".to_owned()),
         Ok(Some(copy)) => judge_copy(all, member, copy)?,
     };
     Some(match found {

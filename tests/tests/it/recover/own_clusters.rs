@@ -6,6 +6,8 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_tests::{CrashOutcome, TestCluster, get_column, json_to_record};
 use serde_json::json;
 
+use super::cases::list_steps;
+
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
     cluster.run_etcdctl(&["put", "/key", "v"]);
@@ -26,6 +28,18 @@ fn write_between_the_diagnosis_and_the_stop_is_not_archived() {
     assert_eq!(error.unwrap_err().code(), "histories_differ");
     cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/late"]), "/late\nv\n");
+}
+
+#[test]
+fn unused_database_without_a_wal_is_archived() {
+    let cluster = start_with_own_cluster();
+    let member = cluster.member("infra3");
+    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
+    std::fs::remove_dir_all(member.data_dir().join("member/wal")).unwrap();
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(list_steps(&report).contains(&"set_data_aside"), "{report:#}");
+    assert_eq!(cluster.call("quorum", json!({})).unwrap()["healthy_voters"], 3);
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/key"]), "/key\nv\n");
 }
 
 #[test]
