@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use super::data_dirs::throttle;
 use super::inspect::list_numbered_files;
-use super::machine::io_error;
 use super::{HostError, MemberDriver};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::event::OperationEvent;
+use crate::file::FileWriteError;
 use crate::file_source::PROGRESS_INTERVAL;
 use crate::units::ByteSize;
 
@@ -65,7 +65,9 @@ impl MemberDriver {
             database: database.map(|_| into.join("db")),
             wal: (!segments.is_empty()).then(|| local_wal.clone()),
         };
-        let Some((first, _)) = files.first() else { return Ok(copy) };
+        if files.is_empty() {
+            return Ok(copy);
+        }
         let mut stat = vec!["stat", "-L", "-c", "%s %i %y", "--"];
         stat.extend(files.iter().map(|(from, _)| from.as_str()));
         let before = machine.read_output(ctx, &stat).await?;
@@ -74,13 +76,13 @@ impl MemberDriver {
         if matches!(part, CopiedPart::All(limit) if size > limit) {
             return Err(HostError::TooLargeToCheck { path, place, size: ByteSize::new(size) }.into());
         }
-        std::fs::create_dir_all(&local_wal).map_err(io_error(&["mkdir", first]))?;
+        std::fs::create_dir_all(&local_wal).map_err(|source| FileWriteError::from_io("create", &local_wal, source))?;
         let what = format!("reading the disk of {}", self.member_name());
         let moved = throttle(PROGRESS_INTERVAL, |bytes| {
             ctx.send_event(&OperationEvent::Progress { what: what.clone(), done: ByteSize::new(bytes), total: None });
         });
         for (from, to) in &files {
-            ctx.run_cancellable(async { Ok(machine.download(from, to, &moved).await?) }).await?;
+            ctx.run_cancellable(machine.download(from, to, &moved)).await?;
             // A copy of a database that was written meanwhile looks corrupt. A WAL only grows, and takes much longer to read.
             if copy.database.as_ref() == Some(to)
                 && machine.read_output(ctx, &stat).await?.lines().next() != before.lines().next()

@@ -21,7 +21,7 @@ use super::settings::{CONFIG_FILE, EtcdSettings};
 use crate::caller_dirs::CallerDirs;
 use crate::context::CallContext;
 use crate::error::Result;
-use crate::file::SparseFile;
+use crate::file::{FileWriteError, SparseFile};
 use crate::wait::sleep;
 
 /// The time limit of a command.
@@ -198,13 +198,14 @@ impl HostMachine {
     }
 
     /// Copies a file to this host, and reports the number of bytes. Runs of zeros take no space. There is no time limit while data moves.
-    pub(super) async fn download(&self, path: &str, to: &Path, moved: &dyn Fn(u64)) -> Result<(), HostError> {
+    pub(super) async fn download(&self, path: &str, to: &Path, moved: &dyn Fn(u64)) -> Result<()> {
+        let local_error = |source| FileWriteError::from_io("write to", to, source);
         let words = ["cat", "--", path];
         let mut child = self.build_command(&words)?.spawn().map_err(io_error(&words))?;
         drop(child.stdin.take());
         let (begin, end) = (format!("{}<\n", self.mark), format!("{}>", self.mark));
         let find = |bytes: &[u8], mark: &str| bytes.windows(mark.len()).position(|part| part == mark.as_bytes());
-        let mut file = SparseFile::create(to).map_err(io_error(&["write"]))?;
+        let mut file = SparseFile::create(to).map_err(local_error)?;
         // `head` ends with the first mark, and `held` may have the second one.
         let (mut head, mut held, mut part) = (Vec::new(), Vec::new(), vec![0; 256 * 1024]);
         let mut stdout = child.stdout.take();
@@ -220,7 +221,7 @@ impl HostMachine {
             }
             if self.is_direct() || !head.is_empty() {
                 let ready = held.len().saturating_sub(HELD_BYTES);
-                file.append(held.get(..ready).unwrap_or_default()).map_err(io_error(&["write"]))?;
+                file.append(held.get(..ready).unwrap_or_default()).map_err(local_error)?;
                 held.drain(..ready);
                 moved(file.length());
             }
@@ -233,7 +234,7 @@ impl HostMachine {
         let done = ended.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
         let done = CommandOutput { stdout: [head, held].concat(), ..CommandOutput::from_process(done) };
         let rest = self.require_success(&words, self.extract_output(&words, done)?)?.stdout;
-        file.append(&rest).and_then(|()| file.finish()).map_err(io_error(&["write"]))
+        file.append(&rest).and_then(|()| file.finish()).map_err(|source| local_error(source).into())
     }
 
     /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they allow everything.

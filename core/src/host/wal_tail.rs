@@ -109,7 +109,7 @@ impl EtcdProgram {
                 error => error,
             })?;
             let database = format!("{scratch}/data/member/snap/db");
-            ctx.run_cancellable(async { Ok(machine.download(&database, to, &|_| {}).await?) }).await
+            ctx.run_cancellable(machine.download(&database, to, &|_| {})).await
         };
         machine.run_in_scratch(ctx, &self.directory, apply).await
     }

@@ -21,6 +21,7 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
     let named = request.backup.as_ref().filter(|backup| backup.is_named && more.starts_with("--lost"));
     words.extend(named.map(|backup| format!("--backup {}", quote_argument(&backup.file.to_string_lossy()))));
     words.extend((!more.is_empty()).then(|| more.to_owned()));
+    words.extend(format_identity(request));
     let given = [
         (RefusalCode::ClusterServes, request.allows_serving),
         (RefusalCode::WritesMissing, request.allows_dropped_log),
@@ -29,6 +30,20 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
         given.iter().filter(|(_, is_given)| *is_given).map(|(code, _)| code.word()).chain(needed).collect();
     words.extend((!codes.is_empty()).then(|| format!("--allow {}", codes.join(","))));
     format!("`{}`", words.join(" "))
+}
+
+fn format_identity(request: &RecoveryRequest) -> Option<String> {
+    Some(format!("--identity {}", quote_argument(&request.identity.as_ref()?.to_string_lossy())))
+}
+
+/// Returns the sentence that keeps the later writes of a WAL, if only the encryption of the backup is in the way.
+fn suggest_decrypting(request: &RecoveryRequest) -> Option<String> {
+    let file = quote_argument(&request.backup.as_ref()?.encrypted_base.as_ref()?.to_string_lossy());
+    let identity = format_identity(request).map(|option| format!(" {option}")).unwrap_or_default();
+    Some(format!(
+        "to keep them, write a decrypted copy with `backup extract {file} decrypted.db{identity}`, run {}, and delete the copy. ",
+        format_command(request, "--backup decrypted.db")
+    ))
 }
 
 fn format_source(request: &RecoveryRequest, member: &DiagnosedMember<'_>) -> String {
@@ -276,11 +291,9 @@ pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> O
         "the WAL of {member} may have writes that {file} (revision {revision}) lacks, and they cannot be applied: {obstacle}"
     );
     let command = format_command(request, &format!("--backup {file} --allow writes_missing"));
-    Some(refusal(
-        RefusalCode::WritesMissing,
-        message,
-        format!("`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}"),
-    ))
+    let keep = suggest_decrypting(request).unwrap_or_default();
+    let remedy = format!("{keep}`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}");
+    Some(refusal(RefusalCode::WritesMissing, message, remedy))
 }
 
 pub(super) fn refuse_doubtful_backup(
@@ -317,10 +330,11 @@ pub(super) fn refuse_orphaned_log(
         let file = quote_argument(&backup.file.to_string_lossy());
         format!("{file} (revision {}) is not shown to have or to get them either; ", backup.revision)
     });
+    let keep = suggest_decrypting(request).unwrap_or_else(|| {
+        tried.unwrap_or_default() + "pass a recent backup with `cluster recover --backup LOCATION`. "
+    });
     let remedy = format!(
-        "{}pass a recent backup with `cluster recover --backup LOCATION`. `wal list DATA_DIR` shows the writes in a WAL. To go on \
-         without those writes, run {}",
-        tried.unwrap_or_default(),
+        "{keep}`wal list DATA_DIR` shows the writes in a WAL. To go on without those writes, run {}",
         format_source(request, best)
     );
     refusal(RefusalCode::WritesMissing, message, remedy)

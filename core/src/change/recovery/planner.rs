@@ -49,6 +49,9 @@ pub struct RecoveryRequest {
     pub(crate) pinned: Option<ClusterId>,
     #[serde(skip)]
     pub(crate) lone: Option<LoneMember>,
+    /// The file of `--identity`, which the advised commands need too.
+    #[serde(skip)]
+    pub(crate) identity: Option<PathBuf>,
 }
 
 impl RecoveryRequest {
@@ -97,6 +100,9 @@ pub(crate) struct BackupCopy {
     /// Such a member whose writes the backup cannot get, and the reason.
     #[serde(default)]
     pub(crate) dropped_log: Option<(String, String)>,
+    /// The snapshot that could get such writes if it were not encrypted.
+    #[serde(skip)]
+    pub(crate) encrypted_base: Option<PathBuf>,
 }
 
 /// The data that a new cluster takes the place of.
@@ -128,7 +134,7 @@ pub(crate) enum NewData {
         database: usize,
         log: usize,
     },
-    Backup(BackupCopy),
+    Backup(Box<BackupCopy>),
 }
 
 #[derive(Debug, Clone, Default)]
@@ -184,7 +190,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     {
         let later = planner.select(|member| replaced.may_have_later_write(member));
         if later.is_empty() {
-            return planner.plan_new_cluster(NewData::Backup(backup.clone()));
+            return planner.plan_new_cluster(NewData::Backup(Box::new(backup.clone())));
         }
         if request.source.is_none() {
             return RecoveryPlan::refused(advice::refuse_later_writes(&later, backup, request));
@@ -214,7 +220,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     if let Some(backup) =
         request.backup.as_ref().filter(|backup| backup.installed_over.is_none() && planner.is_better(backup))
     {
-        return planner.plan_new_cluster(NewData::Backup(backup.clone()));
+        return planner.plan_new_cluster(NewData::Backup(Box::new(backup.clone())));
     }
     if let Some(best) = diagnosis.get(diagnosis.best) {
         let ahead =

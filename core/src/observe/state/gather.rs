@@ -50,6 +50,9 @@ const QUICK_SIZE: u64 = 256 << 20;
 const QUICK_TIME: Duration = Duration::from_secs(5);
 const QUICK_READ_TIME: Duration = Duration::from_secs(15);
 
+const COPIES_NEED_SPACE: &str = "the state directory of this host needs space for the database and the WAL of each member that does not \
+                                 serve, because they are copied there for the checks";
+
 /// How much is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EvidenceDepth {
@@ -244,13 +247,12 @@ pub(super) async fn read_evidence(
     join_all(hosts.iter_mut().map(|host| add_peer_urls(ctx, &view, host))).await;
     let read = hosts.iter().enumerate().map(async |(at, host)| {
         let member = find_member(&view.members, host);
-        let limit = if depth == EvidenceDepth::Quick { QUICK_SIZE } else { u64::MAX };
         match member.filter(|member| is_in_quorum(&view, member)) {
-            Some(member) => (describe_serving(host, member), DiskCopy::default()),
-            None => read_host(ctx, host, member, (limit, &directory(at))).await,
+            Some(member) => Ok((describe_serving(host, member), DiskCopy::default())),
+            None => read_host(ctx, host, member, (depth, &directory(at))).await,
         }
     });
-    let (mut members, mut files): (Vec<_>, Vec<_>) = join_all(read).await.into_iter().unzip();
+    let (mut members, mut files): (Vec<_>, Vec<_>) = join_all(read).await.into_iter().collect::<Result<_>>()?;
     infer_other_owners(&mut members, &view);
     if !view.confirmed {
         view = list_stored_members(ctx, view, (&members, &hosts), source)?;
@@ -397,12 +399,16 @@ async fn add_serving_log(ctx: &CallContext<'_>, member: &mut MemberEvidence, dir
 }
 
 /// Reads the process, the log and the disk of a host whose member does not serve.
+///
+/// # Errors
+/// This host cannot store the copy of the disk, which says nothing about the member. A quick look goes on without it.
 async fn read_host(
     ctx: &CallContext<'_>,
     host: &HostObservation,
     member: Option<&MemberView>,
-    (limit, directory): (u64, &Path),
-) -> (MemberEvidence, DiskCopy) {
+    (depth, directory): (EvidenceDepth, &Path),
+) -> Result<(MemberEvidence, DiskCopy)> {
+    let limit = if depth == EvidenceDepth::Quick { QUICK_SIZE } else { u64::MAX };
     let mut known =
         MemberEvidence { has_host: true, owner: find_owner(host), ..describe_member(host.view.name.clone(), member) };
     known.peer_urls = member.map(|it| it.member.peer_urls.clone()).or(host.peer_urls.clone()).unwrap_or_default();
@@ -411,7 +417,7 @@ async fn read_host(
     let Some(driver) = driver else {
         let why =
             if let DataOwner::Unknown(why) = &host.view.data { why.as_str() } else { "its process state is unknown" };
-        return (MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default());
+        return Ok((MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default()));
     };
     let (process, disk) =
         join(read_process(ctx, &driver, host, &known.peer_urls), read_disk(ctx, &driver, limit, directory)).await;
@@ -431,8 +437,13 @@ async fn read_host(
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
     match disk {
-        Ok((copy, files)) => (MemberEvidence { disk: Ok(copy), ..known }, files),
-        Err(error) => (MemberEvidence { disk: Err(error.to_single_line()), ..known }, DiskCopy::default()),
+        Ok((copy, files)) => Ok((MemberEvidence { disk: Ok(copy), ..known }, files)),
+        Err(error)
+            if depth == EvidenceDepth::Full && [codes::DISK_FULL, codes::FILE_FAILED].contains(&error.code()) =>
+        {
+            Err(error.with_help(COPIES_NEED_SPACE))
+        }
+        Err(error) => Ok((MemberEvidence { disk: Err(error.to_single_line()), ..known }, DiskCopy::default())),
     }
 }
 

@@ -6,6 +6,7 @@ use crate::backup::hints::warn_of_losses;
 use crate::backup::point_in_time::open_newest;
 use crate::backup::{BackupLocation, BackupRepository};
 use crate::change::recovery::planner::{BackupCopy, NewData, RecoveryPlan, ReplacedData};
+use crate::codes;
 use crate::data_source::split_point_in_time;
 use crate::observe::state::data_copy::DatabaseFacts;
 use crate::observe::state::gather::GatheredEvidence;
@@ -37,6 +38,7 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
         installed_over: Some(replaced),
         later_log: None,
         dropped_log: None,
+        encrypted_base: None,
     })
 }
 
@@ -94,6 +96,7 @@ pub(super) async fn find_backup(
             installed_over: None,
             later_log: None,
             dropped_log: None,
+            encrypted_base: None,
         };
         if own.is_none() || needs_log && continues_best {
             add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))
@@ -105,9 +108,14 @@ pub(super) async fn find_backup(
         // A storage service that is down too must not keep the members from starting.
         Err(error) if named.is_none() && diagnosis.best.is_some() && ctx.check_cancelled().is_ok() => {
             ctx.warn(format!(
-                "the backups in {} are not compared with the disks: {}; `backup list` shows whether one is newer",
+                "the backups in {} are not compared with the disks: {}; {}`backup list` shows whether one is newer",
                 path.display(),
-                error.to_single_line()
+                error.to_single_line(),
+                if [codes::IDENTITY_MISSING, codes::IDENTITY_WRONG].contains(&error.code()) {
+                    error.help_before("; ")
+                } else {
+                    String::new()
+                }
             ));
             Ok(None)
         }

@@ -14,6 +14,8 @@ use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::ops::prelude::*;
 
+const ENCRYPTED: &str = "the backup is encrypted";
+
 /// Names the member whose WAL is applied to a backup, or else one whose writes would be lost. A state from a change log has the Raft
 /// index of its base snapshot, so the newest state is replaced by that snapshot and the WAL.
 ///
@@ -63,7 +65,7 @@ pub(super) async fn add_later_writes(
             }
             () if !copy.continues(&base) => Some("that WAL does not reach back to the backup"),
             // The copy that the WAL is applied to would be the decrypted backup on a disk.
-            () => signs.is_encrypted.then_some("the backup is encrypted"),
+            () => signs.is_encrypted.then_some(ENCRYPTED),
         };
         let is_foreign = has_other_start || member.owner.is_none_or(|owner| !ids.contains(&owner.member));
         // Each revision in the change log has taken one write.
@@ -76,6 +78,7 @@ pub(super) async fn add_later_writes(
     let dropped =
         dropped.filter_map(|(obstacle, copy, name)| Some((copy.position(), (*name).clone(), (*obstacle)?))).max();
     backup.dropped_log = dropped.map(|(_, name, obstacle)| (name, obstacle.to_owned()));
+    backup.encrypted_base = file.clone().filter(|_| later.iter().any(|(obstacle, ..)| *obstacle == Some(ENCRYPTED)));
     if let Some(((.., name), file)) = applied.zip(file) {
         (backup.file, backup.later_log) = (file, Some((*name).clone()));
     }

@@ -399,6 +399,8 @@ impl RecoveryRun {
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             backup,
+            // It is not printed if it is the key itself.
+            identity: ctx.identity.get().filter(|path| path.is_file()).cloned(),
             successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),
             ..RecoveryRequest::default()
         })
