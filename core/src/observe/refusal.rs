@@ -130,6 +130,8 @@ crate::choice! {
         MemberUnknown = "member_unknown",
         /// No disk has a valid database, and no backup is known.
         NoCopy = "no_copy",
+        /// An encrypted backup can get the later writes of a WAL only as a decrypted copy on a disk.
+        BackupEncrypted = "backup_encrypted",
         /// A check of `cluster upgrade-check` fails for the expected version.
         UpgradeBlocked = "upgrade_blocked",
         /// The voters that remain are not connected to each other.
@@ -140,8 +142,20 @@ crate::choice! {
 impl RefusalCode {
     /// Returns whether the remedy of such a refusal names its override, if it has one.
     pub(crate) fn is_of_recovery(self) -> bool {
-        use RefusalCode::{ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown, NoCopy, NoHost, WritesMissing};
-        matches!(self, DataDiffers | HistoriesDiffer | WritesMissing | MemberUnknown | NoCopy | NoHost | ClusterServes)
+        use RefusalCode::{
+            BackupEncrypted, ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown, NoCopy, NoHost, WritesMissing,
+        };
+        matches!(
+            self,
+            DataDiffers
+                | HistoriesDiffer
+                | WritesMissing
+                | MemberUnknown
+                | NoCopy
+                | NoHost
+                | ClusterServes
+                | BackupEncrypted
+        )
     }
 
     /// Returns whether too few voters respond, so that other refusals would only follow from this one.

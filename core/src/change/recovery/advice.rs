@@ -18,32 +18,21 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
     let has_lost = !request.lost.is_empty() && !more.starts_with("--lost");
     words.extend(has_lost.then(|| format!("--lost {}", quote_argument(&request.lost.join(",")))));
     let (more, needed) = more.split_once("--allow ").map_or((more, None), |(more, code)| (more.trim_end(), Some(code)));
-    let named = request.backup.as_ref().filter(|backup| backup.is_named && more.starts_with("--lost"));
-    words.extend(named.map(|backup| format!("--backup {}", quote_argument(&backup.file.to_string_lossy()))));
+    let named = request.named_backup.as_ref().filter(|_| more.is_empty() || more.starts_with("--lost"));
+    words.extend(named.map(|path| format!("--backup {}", quote_argument(&path.to_string_lossy()))));
     words.extend((!more.is_empty()).then(|| more.to_owned()));
-    words.extend(format_identity(request));
+    words.extend(
+        request.identity.as_ref().map(|path| format!("--identity {}", quote_argument(&path.to_string_lossy()))),
+    );
     let given = [
         (RefusalCode::ClusterServes, request.allows_serving),
         (RefusalCode::WritesMissing, request.allows_dropped_log),
+        (RefusalCode::BackupEncrypted, request.allows_decrypting),
     ];
     let codes: Vec<_> =
         given.iter().filter(|(_, is_given)| *is_given).map(|(code, _)| code.word()).chain(needed).collect();
     words.extend((!codes.is_empty()).then(|| format!("--allow {}", codes.join(","))));
     format!("`{}`", words.join(" "))
-}
-
-fn format_identity(request: &RecoveryRequest) -> Option<String> {
-    Some(format!("--identity {}", quote_argument(&request.identity.as_ref()?.to_string_lossy())))
-}
-
-/// Returns the sentence that keeps the later writes of a WAL, if only the encryption of the backup is in the way.
-fn suggest_decrypting(request: &RecoveryRequest) -> Option<String> {
-    let file = quote_argument(&request.backup.as_ref()?.encrypted_base.as_ref()?.to_string_lossy());
-    let identity = format_identity(request).map(|option| format!(" {option}")).unwrap_or_default();
-    Some(format!(
-        "to keep them, write a decrypted copy with `backup extract {file} decrypted.db{identity}`, run {}, and delete the copy. ",
-        format_command(request, "--backup decrypted.db")
-    ))
 }
 
 fn format_source(request: &RecoveryRequest, member: &DiagnosedMember<'_>) -> String {
@@ -291,9 +280,25 @@ pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> O
         "the WAL of {member} may have writes that {file} (revision {revision}) lacks, and they cannot be applied: {obstacle}"
     );
     let command = format_command(request, &format!("--backup {file} --allow writes_missing"));
-    let keep = suggest_decrypting(request).unwrap_or_default();
-    let remedy = format!("{keep}`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}");
-    Some(refusal(RefusalCode::WritesMissing, message, remedy))
+    Some(refusal(
+        RefusalCode::WritesMissing,
+        message,
+        format!("`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}"),
+    ))
+}
+
+pub(super) fn refuse_decrypting(data: &NewData, request: &RecoveryRequest) -> Option<StepRefusal> {
+    let NewData::Backup(backup) = data else { return None };
+    let member = backup.later_log.as_ref().filter(|_| backup.needs_decrypting && !request.allows_decrypting)?;
+    let message = format!(
+        "the WAL of {member} has later writes for {}, which is encrypted, and they can be applied only to a decrypted copy",
+        quote_argument(&backup.file.to_string_lossy())
+    );
+    let remedy = format!(
+        "run {}. An unencrypted snapshot with those writes then stays in the state directory, until you delete it",
+        format_command(request, "--allow backup_encrypted")
+    );
+    Some(refusal(RefusalCode::BackupEncrypted, message, remedy))
 }
 
 pub(super) fn refuse_doubtful_backup(
@@ -330,11 +335,10 @@ pub(super) fn refuse_orphaned_log(
         let file = quote_argument(&backup.file.to_string_lossy());
         format!("{file} (revision {}) is not shown to have or to get them either; ", backup.revision)
     });
-    let keep = suggest_decrypting(request).unwrap_or_else(|| {
-        tried.unwrap_or_default() + "pass a recent backup with `cluster recover --backup LOCATION`. "
-    });
     let remedy = format!(
-        "{keep}`wal list DATA_DIR` shows the writes in a WAL. To go on without those writes, run {}",
+        "{}pass a recent backup with `cluster recover --backup LOCATION`. `wal list DATA_DIR` shows the writes in a WAL. To go on \
+         without those writes, run {}",
+        tried.unwrap_or_default(),
         format_source(request, best)
     );
     refusal(RefusalCode::WritesMissing, message, remedy)

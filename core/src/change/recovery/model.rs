@@ -415,7 +415,7 @@ fn check_recovery(faults: &[Fault], leader: usize) {
         installed_over: None,
         later_log: None,
         dropped_log: None,
-        encrypted_base: None,
+        needs_decrypting: false,
     };
     let mut request = RecoveryRequest { backup: Some(backup), ..RecoveryRequest::default() };
     let mut plan = cluster.recover(&request);

@@ -41,6 +41,9 @@ pub struct RecoveryRequest {
     /// True if a backup may be restored without the later writes in a WAL.
     #[serde(default)]
     pub(crate) allows_dropped_log: bool,
+    /// True if an encrypted backup may be written to a disk in plain text.
+    #[serde(default)]
+    pub(crate) allows_decrypting: bool,
     pub(crate) backup: Option<BackupCopy>,
     /// The members that an interrupted run has begun to replace.
     pub(crate) joining: Vec<JoiningMember>,
@@ -49,7 +52,9 @@ pub struct RecoveryRequest {
     pub(crate) pinned: Option<ClusterId>,
     #[serde(skip)]
     pub(crate) lone: Option<LoneMember>,
-    /// The file of `--identity`, which the advised commands need too.
+    /// The paths of `--backup` and `--identity`, which the advised commands repeat.
+    #[serde(skip)]
+    pub(crate) named_backup: Option<PathBuf>,
     #[serde(skip)]
     pub(crate) identity: Option<PathBuf>,
 }
@@ -100,9 +105,9 @@ pub(crate) struct BackupCopy {
     /// Such a member whose writes the backup cannot get, and the reason.
     #[serde(default)]
     pub(crate) dropped_log: Option<(String, String)>,
-    /// The snapshot that could get such writes if it were not encrypted.
-    #[serde(skip)]
-    pub(crate) encrypted_base: Option<PathBuf>,
+    /// True if it has to be decrypted on a disk to get the writes of `later_log`.
+    #[serde(default)]
+    pub(crate) needs_decrypting: bool,
 }
 
 /// The data that a new cluster takes the place of.
@@ -364,7 +369,10 @@ impl<'d> Planner<'d> {
                 Some(advice::refuse_serving(&data, self.diagnosis.get(self.diagnosis.best), self.request))
             }
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
-            () => self.refuse_unknown().or_else(|| advice::refuse_dropped_log(&data, self.request)),
+            () => self
+                .refuse_unknown()
+                .or_else(|| advice::refuse_dropped_log(&data, self.request))
+                .or_else(|| advice::refuse_decrypting(&data, self.request)),
         };
         if let Some(refusal) = refusal {
             return RecoveryPlan::refused(refusal);

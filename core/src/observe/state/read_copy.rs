@@ -9,6 +9,7 @@ use crate::codes;
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Error, Result};
 use crate::file_source::read_file;
+use crate::format::archive::DatabaseFile;
 use crate::format::bolt::BoltFile;
 use crate::format::check::{CorruptionSeverity, check_file};
 use crate::format::mvcc::for_each_row;
@@ -64,6 +65,9 @@ pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<
 pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
     let log = read_log(files.wal.clone()).await?;
     let mut database = match &files.database {
+        Some(path) if DatabaseFile::from(path).is_wrapped() => {
+            Err("it is compressed or encrypted, so etcd cannot open it".to_owned())
+        }
         Some(path) => read_database(ctx, path).await?,
         None if files.wal.is_none() => return Ok(None),
         None => Err("the file is missing".to_owned()),

@@ -38,7 +38,7 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
         installed_over: Some(replaced),
         later_log: None,
         dropped_log: None,
-        encrypted_base: None,
+        needs_decrypting: false,
     })
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn find_backup(
             installed_over: None,
             later_log: None,
             dropped_log: None,
-            encrypted_base: None,
+            needs_decrypting: false,
         };
         if own.is_none() || needs_log && continues_best {
             add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))

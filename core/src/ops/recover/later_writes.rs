@@ -14,8 +14,6 @@ use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::ops::prelude::*;
 
-const ENCRYPTED: &str = "the backup is encrypted";
-
 /// Names the member whose WAL is applied to a backup, or else one whose writes would be lost. A state from a change log has the Raft
 /// index of its base snapshot, so the newest state is replaced by that snapshot and the WAL.
 ///
@@ -63,9 +61,7 @@ pub(super) async fn add_later_writes(
             () if has_other_start && signs.last_put.is_some() => {
                 Some("that WAL lacks the last write of the backup, so the cluster may have been restored since")
             }
-            () if !copy.continues(&base) => Some("that WAL does not reach back to the backup"),
-            // The copy that the WAL is applied to would be the decrypted backup on a disk.
-            () => signs.is_encrypted.then_some(ENCRYPTED),
+            () => (!copy.continues(&base)).then_some("that WAL does not reach back to the backup"),
         };
         let is_foreign = has_other_start || member.owner.is_none_or(|owner| !ids.contains(&owner.member));
         // Each revision in the change log has taken one write.
@@ -78,9 +74,8 @@ pub(super) async fn add_later_writes(
     let dropped =
         dropped.filter_map(|(obstacle, copy, name)| Some((copy.position(), (*name).clone(), (*obstacle)?))).max();
     backup.dropped_log = dropped.map(|(_, name, obstacle)| (name, obstacle.to_owned()));
-    backup.encrypted_base = file.clone().filter(|_| later.iter().any(|(obstacle, ..)| *obstacle == Some(ENCRYPTED)));
     if let Some(((.., name), file)) = applied.zip(file) {
-        (backup.file, backup.later_log) = (file, Some((*name).clone()));
+        (backup.file, backup.later_log, backup.needs_decrypting) = (file, Some((*name).clone()), signs.is_encrypted);
     }
     Ok(())
 }

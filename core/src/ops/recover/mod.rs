@@ -398,7 +398,9 @@ impl RecoveryRun {
             served_as: diagnosis.served_as,
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
+            allows_decrypting: self.options.allow.contains(&RefusalCode::BackupEncrypted),
             backup,
+            named_backup: self.args.backup.clone(),
             // It is not printed if it is the key itself.
             identity: ctx.identity.get().filter(|path| path.is_file()).cloned(),
             successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),

@@ -31,6 +31,17 @@ fn member_that_misses_the_first_election_of_a_rebuild_keeps_its_data() {
 }
 
 #[test]
+fn member_with_a_compressed_database_is_replaced() {
+    let broken = break_cluster("3.5", &[Nothing, Nothing, Killed]);
+    let mut compress = std::process::Command::new("sh");
+    compress.args(["-c", "gzip db && mv db.gz db"]);
+    let directory = broken.cluster.member("infra3").data_dir().join("member/snap");
+    etcdsh_tests::run_command(compress.current_dir(directory), "").unwrap();
+    broken.recover(json!({})).unwrap();
+    broken.check_recovered();
+}
+
+#[test]
 fn learner_of_an_interrupted_recovery_is_promoted_after_a_run_that_left_it_alone() {
     let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
     let (cluster, args) = (&broken.cluster, json!({}));

@@ -36,9 +36,9 @@ fn advice_for_an_encrypted_backup_keeps_the_writes_of_a_wal() {
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "bad-disk", "leave_stopped": true })).unwrap();
 
     let refused = run_line(&cluster, "etcdsh cluster recover --backup backups --identity 'my key'");
-    let advised: Vec<_> = refused.stderr.split('`').filter(|part| part.starts_with("etcdsh ")).collect();
-    assert!(advised.last().is_some_and(|line| line.contains("--identity") && line.contains("--allow")), "{refused:?}");
-    let recovered = run_line(&cluster, &advised[..2].join(" && "));
-    assert!(recovered.status.success(), "{advised:?}: {recovered:?}");
+    assert!(refused.stderr.contains("code: backup_encrypted"), "{refused:?}");
+    let advised = refused.stderr.split('`').find(|part| part.starts_with("etcdsh ")).unwrap();
+    let recovered = run_line(&cluster, advised);
+    assert!(recovered.status.success(), "{advised}: {recovered:?}");
     assert_eq!(cluster.run_etcdctl(&["get", "/late"]), "/late\nv\n");
 }
