@@ -295,7 +295,8 @@ async fn save_best_copy(
         }
     };
     let (count, start) = (log.log_copy().ok_or(DisksChanged)?.count_writes_after(&own), own.find_replay_start());
-    let staging = StagingDir::create_beside(file)?;
+    // With the same name in each run, the next one removes what a killed one has left.
+    let staging = StagingDir::create_beside(&file.with_file_name("rebuilt"))?;
     if count > 0 {
         let wal = files(log)?.wal.clone().ok_or(DisksChanged)?;
         let spec = build_lone_member(&staging.path().join("data"));

@@ -18,15 +18,13 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
     let has_lost = !request.lost.is_empty() && !more.starts_with("--lost");
     words.extend(has_lost.then(|| format!("--lost {}", quote_argument(&request.lost.join(",")))));
     let (more, needed) = more.split_once("--allow ").map_or((more, None), |(more, code)| (more.trim_end(), Some(code)));
-    let named = request.named_backup.as_ref().filter(|_| more.is_empty() || more.starts_with("--lost"));
-    words.extend(named.map(|path| format!("--backup {}", quote_argument(&path.to_string_lossy()))));
     words.extend((!more.is_empty()).then(|| more.to_owned()));
-    words.extend(
-        request.identity.as_ref().map(|path| format!("--identity {}", quote_argument(&path.to_string_lossy()))),
-    );
+    let paths = request.paths.iter().filter(|(option, _)| !more.starts_with(option));
+    words.extend(paths.map(|(option, path)| format!("{option} {}", quote_argument(&path.to_string_lossy()))));
     let given = [
         (RefusalCode::ClusterServes, request.allows_serving),
-        (RefusalCode::WritesMissing, request.allows_dropped_log),
+        // It would choose the backup over the source.
+        (RefusalCode::WritesMissing, request.allows_dropped_log && !more.starts_with("--source")),
         (RefusalCode::BackupEncrypted, request.allows_decrypting),
     ];
     let codes: Vec<_> =
@@ -72,9 +70,7 @@ pub(super) fn refuse_conflict(
 ) -> StepRefusal {
     let at_stake = diagnosis.list_at_stake(conflict);
     let members = || at_stake.iter().copied();
-    let has_database =
-        |member: &&DiagnosedMember<'_>| member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok());
-    let choices: Vec<_> = members().filter(has_database).map(|it| format_source(request, it)).collect();
+    let choices: Vec<_> = members().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
     let message = format!("{}: {}", conflict.problem, describe_holdings(members()));
     // Any choice would give up data that may be the right ones.
     if let Some(unread) = members().find(|it| it.has_host && it.disk.is_err()) {
@@ -103,12 +99,19 @@ pub(super) fn refuse_conflict(
         );
         return refusal(conflict.code, message, remedy);
     }
+    if diagnosis.best.is_none() && members().all(|member| member.state == MemberState::OtherCluster) {
+        return refuse_only_other_cluster(diagnosis, &at_stake, message, request);
+    }
     let only_log =
         members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
     let best = diagnosis.get(diagnosis.best).and_then(|best| best.copy);
     let is_continued = |it: &&DiagnosedMember<'_>| it.copy.zip(best).is_some_and(|(log, best)| log.continues(best));
     let by_log = only_log.filter(is_continued).map(|it| {
-        format!("to apply the WAL of {} to another database, stop etcd on all members, and run `cluster recover`. Otherwise ", it.name)
+        let command = format_command(request, "");
+        format!(
+            "to apply the WAL of {} to another database, stop etcd on all members, and run {command}. Otherwise ",
+            it.name
+        )
     });
     let is_serving = members().filter(|member| member.is_serving).count() > 1;
     let keys = if only_log.is_some() {
@@ -125,6 +128,41 @@ pub(super) fn refuse_conflict(
         choices.join(" or ")
     );
     refusal(conflict.code, message, remedy)
+}
+
+/// Refuses to choose another cluster only because no member has a valid database of this one.
+fn refuse_only_other_cluster(
+    diagnosis: &ClusterDiagnosis<'_>,
+    others: &[&DiagnosedMember<'_>],
+    message: String,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let logs =
+        diagnosis.members.iter().filter(|it| it.log_copy().is_some_and(|log| log.log.list_writes().next().is_some()));
+    let backup = request
+        .backup
+        .iter()
+        .map(|it| format!("{} (revision {})", quote_argument(&it.file.to_string_lossy()), it.revision));
+    let left: Vec<_> = backup.chain(logs.map(|it| format!("the WAL of {}", it.name))).collect();
+    let left = if left.is_empty() { String::new() } else { format!(", but there is {}", left.join(", and ")) };
+    let names: Vec<_> = others.iter().map(|member| member.name.as_str()).collect();
+    let sources: Vec<_> = others.iter().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
+    let remedy = format!(
+        "to keep the data of this cluster, stop etcd on {}, move the contents of the data directory aside there, and repeat the \
+         command{}. To give those data up for the other cluster, run {}",
+        names.join(" and "),
+        if request.backup.is_some() { "" } else { " with a backup as `--backup`" },
+        sources.join(" or ")
+    );
+    refusal(
+        RefusalCode::HistoriesDiffer,
+        format!("{message}. No member has a valid database of this cluster{left}"),
+        remedy,
+    )
+}
+
+fn has_database(member: &DiagnosedMember<'_>) -> bool {
+    member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok())
 }
 
 pub(super) fn refuse_later_writes(
@@ -261,7 +299,7 @@ pub(super) fn refuse_serving(
     if let Some(empty) = best.filter(|best| best.copy.is_some_and(|copy| copy.holds_nothing())) {
         let remedy = format!(
             "if they have lost their data, run {command}. To keep the cluster empty, run {}",
-            format_source(request, empty)
+            format_source(&RecoveryRequest { paths: Vec::new(), ..request.clone() }, empty)
         );
         return refusal(RefusalCode::ClusterServes, format!("{message}, which is no data at all"), remedy);
     }

@@ -52,11 +52,9 @@ pub struct RecoveryRequest {
     pub(crate) pinned: Option<ClusterId>,
     #[serde(skip)]
     pub(crate) lone: Option<LoneMember>,
-    /// The paths of `--backup` and `--identity`, which the advised commands repeat.
+    /// The options that name files, with their values. Advised commands repeat them.
     #[serde(skip)]
-    pub(crate) named_backup: Option<PathBuf>,
-    #[serde(skip)]
-    pub(crate) identity: Option<PathBuf>,
+    pub(crate) paths: Vec<(&'static str, PathBuf)>,
 }
 
 impl RecoveryRequest {

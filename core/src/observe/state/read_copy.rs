@@ -66,7 +66,7 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     let log = read_log(files.wal.clone()).await?;
     let mut database = match &files.database {
         Some(path) if DatabaseFile::from(path).is_wrapped() => {
-            Err("it is compressed or encrypted, so etcd cannot open it".to_owned())
+            Err("it is compressed or encrypted, so etcd cannot open it until it is unpacked".to_owned())
         }
         Some(path) => read_database(ctx, path).await?,
         None if files.wal.is_none() => return Ok(None),

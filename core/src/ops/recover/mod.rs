@@ -392,6 +392,12 @@ impl RecoveryRun {
                 .await?
             }
         };
+        let paths = [
+            ("--backup", self.args.backup.clone()),
+            ("--etcd", self.args.etcd.clone().map(PathBuf::from)),
+            // It is not printed if it is the key itself.
+            ("--identity", ctx.identity.get().filter(|path| path.is_file()).cloned()),
+        ];
         Ok(RecoveryRequest {
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
@@ -400,9 +406,7 @@ impl RecoveryRun {
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             allows_decrypting: self.options.allow.contains(&RefusalCode::BackupEncrypted),
             backup,
-            named_backup: self.args.backup.clone(),
-            // It is not printed if it is the key itself.
-            identity: ctx.identity.get().filter(|path| path.is_file()).cloned(),
+            paths: paths.into_iter().filter_map(|(option, path)| Some((option, path?))).collect(),
             successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),
             ..RecoveryRequest::default()
         })

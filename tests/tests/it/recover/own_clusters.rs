@@ -6,7 +6,8 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_tests::{CrashOutcome, TestCluster, get_column, json_to_record};
 use serde_json::json;
 
-use super::cases::list_steps;
+use super::cases::{break_cluster, list_steps};
+use super::faults::Fault::{CorruptDatabase, OwnCluster};
 
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
@@ -123,4 +124,18 @@ fn other_cluster_on_a_former_host_is_offered_as_the_source() {
     }
     cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/own"]), "/own\nv\n");
+}
+
+#[test]
+fn advice_keeps_the_backup_if_only_another_cluster_has_a_database() {
+    let broken = break_cluster("3.6", &[OwnCluster, CorruptDatabase, CorruptDatabase]);
+    broken.cluster.run_etcdctl_on("infra1", &["put", "/own", "v"]);
+    let refusal = broken.recover(json!({})).unwrap_err();
+    let (message, help) = (refusal.to_single_line(), refusal.help().unwrap());
+    assert!(message.contains("backups/") && message.contains("the WAL of infra2"), "{message}");
+    assert!(help.contains("stop etcd on infra1, move") && help.contains("--source infra1 --backup"), "{help}");
+    broken.cluster.kill(&["infra1"]);
+    std::fs::remove_dir_all(broken.cluster.member("infra1").data_dir().join("member")).unwrap();
+    broken.recover(json!({})).unwrap();
+    broken.check_recovered();
 }
