@@ -278,7 +278,8 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
     let message = format!("no disk has a valid database, and no backup is known ({})", reasons.join("; "));
     let remedy = "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, \
                   `snapshot verify DATA_DIR` shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 \
-                  and shows no snapshot above index 0, etcd recreates the database from the WAL once `member/snap/db` is moved away";
+                  and shows no snapshot above index 0, etcd can recreate the database from the WAL: move `member/snap/db` away, start \
+                  that member by hand, and repeat the command";
     refusal(RefusalCode::NoCopy, message, remedy)
 }
 

@@ -215,9 +215,11 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
     };
     let of_joining = diagnosis.find_other_cluster(joins).filter(|_| request.source.is_none());
     if let Some(conflict) = diagnosis.conflict.as_ref().or(of_joining.as_ref()) {
-        // Data from before a rebuild are no choice while a current disk may still be valid.
-        let is_old = |at: &usize| diagnosis.get(Some(*at)).is_some_and(|it| it.is_superseded);
-        let unknown = planner.refuse_unknown().filter(|_| conflict.members.iter().all(is_old));
+        // Data of another cluster, or from before a rebuild, are no choice while a disk of this one may still be valid.
+        let is_foreign = |at: &usize| {
+            diagnosis.get(Some(*at)).is_some_and(|it| it.is_superseded || it.state == MemberState::OtherCluster)
+        };
+        let unknown = planner.refuse_unknown().filter(|_| conflict.members.iter().all(is_foreign));
         return RecoveryPlan::refused(unknown.unwrap_or_else(|| advice::refuse_conflict(diagnosis, conflict, request)));
     }
     if let Some(backup) =

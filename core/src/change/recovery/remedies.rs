@@ -16,6 +16,7 @@ use crate::host::DataOwner;
 use crate::id::ClusterId;
 use crate::observe::refusal::{RefusalCode, StepRefusal};
 use crate::observe::revision_samples::descends_from;
+use crate::observe::state::cluster_choice::is_bootstrapped_alone;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::{RAISED_REVISION, gather_about, gather_quickly, has_same_faults, observe_briefly};
 use crate::observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
@@ -34,7 +35,11 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
     let is_unread = |member: &DiagnosedMember<'_>| {
         member.has_host && member.state == MemberState::Unknown && member.find_tls_failure().is_none()
     };
+    let pinned = ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id);
+    let is_read = evidence.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
+    let is_stray = is_read && !evidence.view.has_quorum() && is_bootstrapped_alone(ctx, evidence, pinned);
     let whole = match plan.refusals.first() {
+        _ if is_stray => Some(RECOVER_ADVICE.to_owned()),
         // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
         Some(_) if let Some(reason) = describe_successor(&request) => {
             Some(format!("start no member on the data of this cluster, because {reason}; {RECOVER_ADVICE}"))
@@ -82,10 +87,15 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
                 MemberState::OtherCluster,
                 format!("it serves a cluster of its own: other hosts of the profile have data of cluster {other}"),
             ),
+            _ if is_stray => (
+                MemberState::OtherCluster,
+                "it has the data of a cluster of its own, without most hosts of the profile".to_owned(),
+            ),
             _ => (member.state, member.reason.clone()),
         };
-        if member.is_serving && state != member.state {
-            ctx.warn(format!("{} responds, but {reason}; run `cluster recover --dry-run`", member.name));
+        if is_stray || member.is_serving && state != member.state {
+            let finding = if member.is_serving { "responds, but" } else { "does not serve, and" };
+            ctx.warn(format!("{} {finding} {reason}; run `cluster recover --dry-run`", member.name));
         }
         let was_serving = member.view.as_ref()?.is_serving();
         Some(MemberAdvice { id, was_serving, state, reason, remedy: advise(member) })

@@ -14,7 +14,6 @@ use crate::observe::hosts::find_driver;
 use crate::observe::revision_samples::{descends_from, has_run};
 use crate::observe::unreachable_cluster::build_member_view;
 use crate::observe::view::{ClusterView, HostObservation, MemberView};
-use crate::profile::Profile;
 
 /// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
 /// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost.
@@ -53,10 +52,7 @@ pub(crate) async fn gather_evidence(
         gathered = gather_for(ctx, chosen, &hosts, source).await?;
     }
     let found = gathered.evidence.view.cluster_id;
-    if !is_bootstrapped_alone(&gathered.evidence, profile)
-        || pinned == Some(found)
-        || is_rebuilt(ctx.caller_dirs(), found)
-    {
+    if !is_bootstrapped_alone(ctx, &gathered.evidence, pinned) {
         return Ok(gathered);
     }
     // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
@@ -78,19 +74,26 @@ pub(crate) async fn gather_evidence(
 }
 
 /// Returns true if the cluster has only a few of the hosts and endpoints of the profile, and no other host was ever a part of it.
-fn is_bootstrapped_alone(evidence: &ClusterEvidence, profile: &Profile) -> bool {
+pub(crate) fn is_bootstrapped_alone(
+    ctx: &CallContext<'_>,
+    evidence: &ClusterEvidence,
+    pinned: Option<ClusterId>,
+) -> bool {
+    let endpoints = ctx.cluster.as_ref().map_or(0, |cluster| cluster.profile().endpoints.len());
     let (view, hosts) = (&evidence.view, evidence.members.iter().filter(|member| member.has_host).count());
     let is_former =
         |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
     // A rebuild without some lost members leaves such a cluster too, and raises its revision.
-    let is_rebuilt = |it: &MemberEvidence| {
+    let is_raised = |it: &MemberEvidence| {
         let copy = it.copy().filter(|_| it.view.is_some());
         copy.is_some_and(|copy| {
             copy.database.as_ref().map_or(copy.log.is_restored, |it| it.revision.0 > RAISED_REVISION)
         })
     };
-    view.members.len() * 2 < hosts.min(profile.endpoints.len())
-        && !evidence.members.iter().any(|member| is_former(member) || is_rebuilt(member))
+    view.members.len() * 2 < hosts.min(endpoints)
+        && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
+        && pinned != Some(view.cluster_id)
+        && !is_rebuilt(ctx.caller_dirs(), view.cluster_id)
 }
 
 /// Returns a cluster that has all hosts as its members. Of several hosts with one ID, the source keeps it.

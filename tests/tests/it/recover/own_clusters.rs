@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, json_to_record};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record};
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
@@ -138,4 +138,19 @@ fn advice_keeps_the_backup_if_only_another_cluster_has_a_database() {
     std::fs::remove_dir_all(broken.cluster.member("infra1").data_dir().join("member")).unwrap();
     broken.recover(json!({})).unwrap();
     broken.check_recovered();
+}
+
+#[test]
+fn own_cluster_is_no_choice_while_the_other_disks_cannot_be_read() {
+    let cluster = start_with_own_cluster();
+    cluster.run_etcdctl_on("infra3", &["put", "/own", "v"]);
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    for name in ["infra1", "infra2"] {
+        let member = cluster.member(name).data_dir().join("member");
+        std::fs::remove_dir_all(&member).unwrap();
+        std::os::unix::fs::symlink("member", member).unwrap();
+    }
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "member_unknown");
+    let health = cluster.call("health", json!({})).unwrap();
+    assert_eq!(get_row(&health, "infra3")["state"], "other_cluster", "{health:#}");
 }
