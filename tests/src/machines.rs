@@ -174,8 +174,10 @@ impl Drop for RealMachines {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for machine in MACHINES {
-                let log =
-                    self.try_shell(machine, "journalctl -q -o cat -n 12 -u etcd | cut -c-300; ls -A /var/lib/etcd");
+                // A stack trace pushes its cause out of the last lines.
+                let script = "read_log() { journalctl -q -o cat -u etcd \"$@\" | cut -c-500; }; \
+                              read_log | grep -E 'panic|fatal' | head -n 4; read_log -n 12; ls -A /var/lib/etcd";
+                let log = self.try_shell(machine, script);
                 eprintln!("machine {machine}:\n{}", log.stdout);
             }
         }
