@@ -35,6 +35,8 @@ pub(crate) enum ExitCause {
     LostEntries(u64),
     /// Its database is older than its Raft snapshot.
     OldDatabase,
+    /// Its database lacks a member that its WAL has, as after a power failure right after it has joined.
+    LostMember,
     /// Its check at the start found other data than on the other members.
     OtherData,
     DiskFull,
@@ -42,9 +44,10 @@ pub(crate) enum ExitCause {
     Settings,
 }
 
-const EXIT_MESSAGES: [(&str, ExitCause); 17] = [
+const EXIT_MESSAGES: [(&str, ExitCause); 18] = [
     ("failed to find database snapshot file", ExitCause::OldDatabase),
     ("failed to recover v3 backend from snapshot", ExitCause::OldDatabase),
+    ("failed to update; member unknown", ExitCause::LostMember),
     ("found data inconsistency with peers", ExitCause::OtherData),
     ("no space left on device", ExitCause::DiskFull),
     ("flag provided but not defined", ExitCause::Settings),

@@ -228,6 +228,9 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
         (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
             (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
         }
+        (_, _, Some((ExitCause::LostMember, quote))) => {
+            (MemberState::StaleData, format!("its database lacks a member that its WAL has ({quote})"))
+        }
         (_, _, exit) if copy.find_lone_database().is_some() || matches!(exit, Some((ExitCause::OldDatabase, _))) => {
             (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
         }

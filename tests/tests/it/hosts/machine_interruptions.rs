@@ -122,12 +122,28 @@ fn resume_change(machines: &RealMachines) {
     assert!(output.status.success(), "{output:?}");
 }
 
+/// After a power cut right after it has joined, a member of etcd 3.6 may panic at each start. No other failure is repaired here.
+fn recover_lost_member(machines: &RealMachines, machine: usize) {
+    let has_panicked = wait_until("the member serves, or has panicked", || {
+        let read = machines.run_etcdctl(machine, "get key --command-timeout=2s");
+        let search = "journalctl -q -o cat -n 100 -u etcd | grep -q 'failed to update; member unknown'";
+        let has_panicked = !read.status.success() && machines.try_shell(machine, search).status.success();
+        if read.status.success() || has_panicked { Ok(has_panicked) } else { Err(read.stderr) }
+    });
+    if has_panicked {
+        eprintln!("  cluster recover: {}", machines.run_etcdsh("cluster recover").parse_json()["summary"]);
+    }
+}
+
 /// Runs a change with a fault, and resumes it.
 fn interrupt_and_resume(machines: &RealMachines, case: FaultCase<'_>, operation: &str, args: &Json) {
     check_writes_during(machines, &Json::Null, || {
         let seen = run_with_fault(machines, case, operation, args);
         if seen.last().unwrap()["report"].is_null() {
             resume_change(machines);
+        }
+        if matches!(case.0, PowerCut | LongPowerCut) {
+            recover_lost_member(machines, case.1);
         }
         check_nothing_bootstrapped(machines, case.1);
     })

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 
 use super::cases::{break_cluster, list_steps, read_summary};
 use super::faults::Fault::*;
-use super::faults::{BrokenCluster, damage_disk};
+use super::faults::{BrokenCluster, DATABASE, damage_disk, find_bytes, overwrite};
 use crate::diagnosis::doctor::replace_certificate;
 
 /// With this flag, etcd exits for a reason that the diagnosis does not know.
@@ -38,6 +38,20 @@ fn member_with_a_compressed_database_is_replaced() {
     let directory = broken.cluster.member("infra3").data_dir().join("member/snap");
     etcdsh_tests::run_command(compress.current_dir(directory), "").unwrap();
     broken.recover(json!({})).unwrap();
+    broken.check_recovered();
+}
+
+#[test]
+fn member_whose_database_has_lost_a_member_is_replaced() {
+    let broken = break_cluster("3.6", &[Nothing, Nothing, Killed]);
+    let members = broken.cluster.call("member list", json!({})).unwrap();
+    let id = u64::from_str_radix(members[2]["member_id"].as_str().unwrap(), 16).unwrap();
+    let file = broken.cluster.member("infra3").data_dir().join(DATABASE);
+    for at in find_bytes(&file, &id.to_string()) {
+        overwrite(&file, at, (id ^ 1).to_string().as_bytes());
+    }
+    let report = broken.recover(json!({})).unwrap();
+    assert!(list_steps(&report).contains(&"set_data_aside"), "{report:#}");
     broken.check_recovered();
 }
 

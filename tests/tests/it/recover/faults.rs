@@ -58,7 +58,7 @@ pub(super) fn name_member(at: usize) -> String {
     format!("infra{}", at + 1)
 }
 
-fn find_bytes(file: &Path, text: &str) -> Vec<usize> {
+pub(super) fn find_bytes(file: &Path, text: &str) -> Vec<usize> {
     let mut bytes = Vec::new();
     // The rest of a WAL file is preallocated.
     let _ = std::fs::File::open(file)
@@ -66,7 +66,7 @@ fn find_bytes(file: &Path, text: &str) -> Vec<usize> {
     bytes.windows(text.len()).enumerate().filter(|(_, part)| *part == text.as_bytes()).map(|(at, _)| at).collect()
 }
 
-fn overwrite(file: &Path, at: usize, bytes: &[u8]) {
+pub(super) fn overwrite(file: &Path, at: usize, bytes: &[u8]) {
     std::fs::File::options().write(true).open(file).unwrap().write_all_at(bytes, at as u64).unwrap();
 }
 
@@ -76,7 +76,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 pub(super) const WAL: &str = "member/wal/0000000000000000-0000000000000000.wal";
-const DATABASE: &str = "member/snap/db";
+pub(super) const DATABASE: &str = "member/snap/db";
 
 impl BrokenCluster {
     /// Starts a cluster, makes the member at `leader` its leader, and injects the faults.
