@@ -100,7 +100,7 @@ pub(super) fn refuse_conflict(
         return refusal(conflict.code, message, remedy);
     }
     if diagnosis.best.is_none() && members().all(|member| member.state == MemberState::OtherCluster) {
-        return refuse_only_other_cluster(diagnosis, &at_stake, message, request);
+        return refuse_only_other_cluster(diagnosis, &at_stake, request);
     }
     let only_log =
         members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
@@ -130,11 +130,10 @@ pub(super) fn refuse_conflict(
     refusal(conflict.code, message, remedy)
 }
 
-/// Refuses to choose another cluster only because no member has a valid database of this one.
+/// Refuses to choose another cluster only because no other host has a valid database.
 fn refuse_only_other_cluster(
     diagnosis: &ClusterDiagnosis<'_>,
     others: &[&DiagnosedMember<'_>],
-    message: String,
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let logs =
@@ -147,18 +146,18 @@ fn refuse_only_other_cluster(
     let left = if left.is_empty() { String::new() } else { format!(", but there is {}", left.join(", and ")) };
     let names: Vec<_> = others.iter().map(|member| member.name.as_str()).collect();
     let sources: Vec<_> = others.iter().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
+    let message = format!(
+        "{}; the other hosts of the profile do not belong to that cluster, and have no valid database{left}",
+        describe_holdings(others.iter().copied())
+    );
     let remedy = format!(
-        "to keep the data of this cluster, stop etcd on {}, move the contents of the data directory aside there, and repeat the \
-         command{}. To give those data up for the other cluster, run {}",
+        "if it was started by mistake, and its writes can be given up, stop etcd on {}, move the contents of the data directory aside \
+         there, and repeat the command{}. To keep it instead of any other data, run {}",
         names.join(" and "),
         if request.backup.is_some() { "" } else { " with a backup as `--backup`" },
         sources.join(" or ")
     );
-    refusal(
-        RefusalCode::HistoriesDiffer,
-        format!("{message}. No member has a valid database of this cluster{left}"),
-        remedy,
-    )
+    refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
 
 fn has_database(member: &DiagnosedMember<'_>) -> bool {

@@ -107,6 +107,7 @@ fn build_copy(disk: &ModelDisk) -> DataCopy {
         keys: Some(disk.applied),
         is_unused: disk.applied == 0,
         members: Vec::new(),
+        has_removed: false,
         version: None,
     };
     let (last, commit) = if disk.has_wal { (disk.logged + 1, disk.applied + 1) } else { (1, 1) };

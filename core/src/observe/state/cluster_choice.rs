@@ -8,12 +8,14 @@ use super::gather::{
 use super::rebuilds::{find_successor, is_rebuilt};
 use crate::context::CallContext;
 use crate::error::Result;
+use crate::format::wal::ConfChangeKind;
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 use crate::observe::hosts::find_driver;
 use crate::observe::revision_samples::{descends_from, has_run};
 use crate::observe::unreachable_cluster::build_member_view;
 use crate::observe::view::{ClusterView, HostObservation, MemberView};
+use crate::restore::NewCluster;
 
 /// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
 /// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost.
@@ -90,8 +92,17 @@ pub(crate) fn is_bootstrapped_alone(
             copy.database.as_ref().map_or(copy.log.is_restored, |it| it.revision.0 > RAISED_REVISION)
         })
     };
+    let has_shrunk = |it: &MemberEvidence| {
+        it.copy().filter(|_| it.view.is_some()).is_some_and(|copy| {
+            copy.database.as_ref().is_ok_and(|database| database.has_removed)
+                || copy.log.changes.iter().any(|(_, change)| change.kind == ConfChangeKind::Remove)
+        })
+    };
+    let members: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
     view.members.len() * 2 < hosts.min(endpoints)
-        && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
+        // etcd derives the ID of a cluster from its first members.
+        && NewCluster::compute_id(&members) == view.cluster_id
+        && !evidence.members.iter().any(|member| is_former(member) || is_raised(member) || has_shrunk(member))
         && pinned != Some(view.cluster_id)
         && !is_rebuilt(ctx.caller_dirs(), view.cluster_id)
 }

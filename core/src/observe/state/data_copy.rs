@@ -18,6 +18,8 @@ pub(crate) struct DatabaseFacts {
     /// True if no key, user or lease was ever written.
     pub(crate) is_unused: bool,
     pub(crate) members: Vec<Member>,
+    /// True if it is known to list removed members.
+    pub(crate) has_removed: bool,
     /// The cluster version.
     pub(crate) version: Option<Version>,
 }

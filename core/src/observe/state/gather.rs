@@ -323,6 +323,7 @@ fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
         // Only its log can show that it has no users and leases either.
         is_unused: false,
         members: Vec::new(),
+        has_removed: false,
         version: Version::parse(&status.version),
     };
     let log = RaftLog { start: index, last_term: term, commit: index, ..RaftLog::default() };

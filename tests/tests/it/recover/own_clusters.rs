@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, value_to_json};
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
@@ -153,4 +153,22 @@ fn own_cluster_is_no_choice_while_the_other_disks_cannot_be_read() {
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "member_unknown");
     let health = cluster.call("health", json!({})).unwrap();
     assert_eq!(get_row(&health, "infra3")["state"], "other_cluster", "{health:#}");
+}
+
+#[test]
+fn cluster_that_has_shrunk_to_one_member_is_no_cluster_of_its_own() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    let profile = cluster.profile();
+    for name in ["infra3", "infra2"] {
+        cluster.call("member remove", json!({ "member": name, "allow": ["quorum_at_risk"] })).unwrap();
+        cluster.kill(&[name]);
+        std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();
+    }
+    let recover =
+        || value_to_json(&cluster.call_for_value(&profile, "cluster recover", json_to_record(json!({}))).unwrap());
+    assert_eq!(list_steps(&recover()), [""; 0]);
+    cluster.kill(&["infra1"]);
+    assert_eq!(list_steps(&recover()), ["start_with_data"]);
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key"]), "/key\nv\n");
 }
