@@ -1,5 +1,6 @@
 //! Decides which cluster a recovery is about, if the hosts have data of several.
 
+use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::gather::{
     EvidenceDepth, GatheredEvidence, RAISED_REVISION, UNKNOWN_CLUSTER, find_owner, gather_for, inspect_hosts,
@@ -75,7 +76,8 @@ pub(crate) async fn gather_evidence(
     .await
 }
 
-/// Returns true if the cluster has only a few of the hosts and endpoints of the profile, and no other host was ever a part of it.
+/// Returns true if the cluster has only a few of the hosts and endpoints of the profile, and no other host was ever a part of it or
+/// it holds nothing.
 pub(crate) fn is_bootstrapped_alone(
     ctx: &CallContext<'_>,
     evidence: &ClusterEvidence,
@@ -99,10 +101,15 @@ pub(crate) fn is_bootstrapped_alone(
         })
     };
     let members: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
-    view.members.len() * 2 < hosts.min(endpoints)
-        // etcd derives the ID of a cluster from its first members.
-        && NewCluster::compute_id(&members) == view.cluster_id
-        && !evidence.members.iter().any(|member| is_former(member) || is_raised(member) || has_shrunk(member))
+    // etcd derives the ID of a cluster from its first members.
+    let had_others = NewCluster::compute_id(&members) != view.cluster_id || evidence.members.iter().any(has_shrunk);
+    // A join script may have added members to a cluster that nobody has used.
+    let mut own = evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == view.cluster_id));
+    let is_unused = own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
+    let started = if is_unused { members.iter().filter(|it| it.has_started()).count() } else { members.len() };
+    started * 2 < hosts.min(endpoints)
+        && (is_unused || !had_others)
+        && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
         && pinned != Some(view.cluster_id)
         && !is_rebuilt(ctx.caller_dirs(), view.cluster_id)
 }

@@ -47,11 +47,11 @@ fn member_whose_database_has_lost_a_member_is_replaced() {
     let members = broken.cluster.call("member list", json!({})).unwrap();
     let id = u64::from_str_radix(members[2]["member_id"].as_str().unwrap(), 16).unwrap();
     let file = broken.cluster.member("infra3").data_dir().join(DATABASE);
-    for at in find_bytes(&file, &id.to_string()) {
-        overwrite(&file, at, (id ^ 1).to_string().as_bytes());
+    for (old, new) in [(id.to_string(), (id ^ 1).to_string()), (format!("{id:x}"), format!("{:x}", id ^ 1))] {
+        find_bytes(&file, &old).into_iter().for_each(|at| overwrite(&file, at, new.as_bytes()));
     }
     let report = broken.recover(json!({})).unwrap();
-    assert!(list_steps(&report).contains(&"set_data_aside"), "{report:#}");
+    assert!(report.to_string().contains("its database lacks a member"), "{report:#}");
     broken.check_recovered();
 }
 

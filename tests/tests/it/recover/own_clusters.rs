@@ -7,13 +7,21 @@ use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_recor
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
-use super::faults::Fault::{CorruptDatabase, OwnCluster};
+use super::faults::Fault::{CorruptDatabase, Killed, OwnCluster};
 
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "own-cluster" })).unwrap();
     cluster
+}
+
+/// Replaces the data of stopped members by a link to itself, which root cannot read either.
+fn make_unreadable(cluster: &TestCluster, names: &[&str]) {
+    for member in names.iter().map(|name| cluster.member(name).data_dir().join("member")) {
+        std::fs::remove_dir_all(&member).unwrap();
+        std::os::unix::fs::symlink("member", member).unwrap();
+    }
 }
 
 #[test]
@@ -145,11 +153,7 @@ fn own_cluster_is_no_choice_while_the_other_disks_cannot_be_read() {
     let cluster = start_with_own_cluster();
     cluster.run_etcdctl_on("infra3", &["put", "/own", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
-    for name in ["infra1", "infra2"] {
-        let member = cluster.member(name).data_dir().join("member");
-        std::fs::remove_dir_all(&member).unwrap();
-        std::os::unix::fs::symlink("member", member).unwrap();
-    }
+    make_unreadable(&cluster, &["infra1", "infra2"]);
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "member_unknown");
     let health = cluster.call("health", json!({})).unwrap();
     assert_eq!(get_row(&health, "infra3")["state"], "other_cluster", "{health:#}");
@@ -171,4 +175,14 @@ fn cluster_that_has_shrunk_to_one_member_is_no_cluster_of_its_own() {
     cluster.kill(&["infra1"]);
     assert_eq!(list_steps(&recover()), ["start_with_data"]);
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key"]), "/key\nv\n");
+}
+
+#[test]
+fn empty_cluster_with_an_added_member_does_not_hide_unreadable_hosts() {
+    let broken = break_cluster("3.6", &[OwnCluster, Killed, Killed]);
+    let cluster = &broken.cluster;
+    cluster.run_etcdctl_on("infra1", &["member", "add", "new", "--learner", "--peer-urls=https://127.0.0.1:1"]);
+    make_unreadable(cluster, &["infra2", "infra3"]);
+    let refusal = broken.recover(json!({ "allow": ["cluster_serves"] })).unwrap_err();
+    assert!(refusal.help().unwrap().contains("--lost infra2,infra3"), "{refusal:?}");
 }
