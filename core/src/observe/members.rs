@@ -139,7 +139,8 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         let list = cluster.list_members(ReadConsistency::Serializable, deadline);
         let (list, mut answers) = join(list, ask_all(cluster, &remembered, depth, deadline)).await;
         let list = list?;
-        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, deadline).await;
+        // A former member that hangs may have used up the time.
+        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, cluster.call_deadline()).await;
         Ok((list, answers))
     };
     let (quick, confirmed) = join(quick, cluster.list_members(ReadConsistency::Linearizable, deadline)).await;

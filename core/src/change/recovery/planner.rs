@@ -326,6 +326,12 @@ impl<'d> Planner<'d> {
         (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
     }
 
+    /// Refuses while any host cannot be read. If the members have lost their data, their list does not tell which hosts had them.
+    fn refuse_unread_hosts(&self) -> Option<StepRefusal> {
+        let unread = self.select(|it| it.has_host && it.state == MemberState::Unknown && it.disk.is_err());
+        (!unread.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unread, self.request))
+    }
+
     /// Refuses to go back to a cluster that has been replaced, unless the members of the new one have done so.
     fn refuse_replaced_cluster(&self, best: &DiagnosedMember<'_>) -> Option<StepRefusal> {
         let ((successor, has_run), view) = (self.request.successor.as_ref()?, &self.diagnosis.evidence.view);
@@ -371,6 +377,7 @@ impl<'d> Planner<'d> {
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
             () => self
                 .refuse_unknown()
+                .or_else(|| self.refuse_unread_hosts().filter(|_| is_backup && !is_resumed))
                 .or_else(|| advice::refuse_dropped_log(&data, self.request))
                 .or_else(|| advice::refuse_decrypting(&data, self.request)),
         };

@@ -3,11 +3,12 @@
 use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, value_to_json};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, value_to_json, wait_until};
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
-use super::faults::Fault::{CorruptDatabase, Killed, OwnCluster};
+use super::faults::Fault::{CorruptDatabase, Killed, Nothing, OwnCluster};
+use super::faults::damage_disk;
 
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
@@ -185,4 +186,31 @@ fn empty_cluster_with_an_added_member_does_not_hide_unreadable_hosts() {
     make_unreadable(cluster, &["infra2", "infra3"]);
     let refusal = broken.recover(json!({ "allow": ["cluster_serves"] })).unwrap_err();
     assert!(refusal.help().unwrap().contains("--lost infra2,infra3"), "{refusal:?}");
+}
+
+#[test]
+fn backup_is_not_restored_while_a_host_that_is_no_member_cannot_be_read() {
+    let broken = break_cluster("3.5", &[Nothing, Nothing, Killed]);
+    let (cluster, profile) = (&broken.cluster, broken.cluster.profile());
+    let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
+    wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
+    make_unreadable(cluster, &["infra3"]);
+    for (at, name) in ["infra1", "infra2"].into_iter().enumerate() {
+        damage_disk(cluster, (at, name), CorruptDatabase);
+    }
+    let recover = |lost: &[&str]| {
+        let args = json_to_record(json!({ "backup": broken.backups, "lost": lost }));
+        cluster.call_for_value(&profile, "cluster recover", args)
+    };
+    assert_eq!(recover(&[]).unwrap_err().code(), "member_unknown");
+    assert_eq!(value_to_json(&recover(&["infra3"]).unwrap())["ok"], true);
+}
+
+#[test]
+fn own_cluster_without_a_quorum_does_not_hide_the_real_quorum() {
+    let broken = break_cluster("3.6", &[OwnCluster, Nothing, Nothing]);
+    broken.cluster.run_etcdctl_on("infra1", &["member", "add", "new", "--peer-urls=https://127.0.0.1:1"]);
+    broken.cluster.run_etcdctl_on("infra2", &["put", "/served", "v"]);
+    let quorum = broken.cluster.call("quorum", json!({})).unwrap();
+    assert_eq!(quorum["healthy_voters"], 2, "{quorum:#}");
 }
