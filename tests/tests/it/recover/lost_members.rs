@@ -323,7 +323,7 @@ fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     assert!(unread.code() == "member_unknown" && unread.to_string().contains("infra2"), "{unread:?}");
     std::fs::remove_dir(&database).and_then(|()| std::fs::rename(&away, &database)).unwrap();
     let refused = cluster.call("cluster recover", json!({ "backup": backup })).unwrap_err();
-    assert!(refused.help().unwrap().contains(&format!("--backup {} --lost infra3`.", backup.display())), "{refused:?}");
+    assert!(refused.help().unwrap().contains(&format!("--lost infra3 --backup {}`.", backup.display())), "{refused:?}");
     cluster.call("cluster recover", json!({ "backup": backup, "lost": ["infra3"] })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/new"]), "/new\nv\n");
 }
