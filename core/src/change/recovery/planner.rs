@@ -52,6 +52,9 @@ pub struct RecoveryRequest {
     pub(crate) pinned: Option<ClusterId>,
     #[serde(skip)]
     pub(crate) lone: Option<LoneMember>,
+    /// The members that this host has last seen in the cluster.
+    #[serde(skip)]
+    pub(crate) remembered: Vec<String>,
     /// The options that name files, with their values. Advised commands repeat them.
     #[serde(skip)]
     pub(crate) paths: Vec<(&'static str, PathBuf)>,
@@ -239,6 +242,10 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         }
     }
     if !planner.needs_rebuild() {
+        let was_member = |name: &String| !diagnosis.evidence.view.has_quorum() && request.remembered.contains(name);
+        if let Some(refusal) = planner.refuse_unread_hosts(was_member) {
+            return RecoveryPlan::refused(refusal);
+        }
         return planner.plan_stop_of_second_quorum().unwrap_or_else(|| planner.plan_repair());
     }
     match diagnosis.best.zip(diagnosis.choose_log()) {
@@ -326,9 +333,9 @@ impl<'d> Planner<'d> {
         (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
     }
 
-    /// Refuses while any host cannot be read. If the members have lost their data, their list does not tell which hosts had them.
-    fn refuse_unread_hosts(&self) -> Option<StepRefusal> {
-        let unread = self.select(|it| it.has_host && it.state == MemberState::Unknown && it.disk.is_err());
+    /// Refuses while hosts that are no members cannot be read. A member list from an outdated disk lacks those that have joined later.
+    fn refuse_unread_hosts(&self, counts: impl Fn(&String) -> bool) -> Option<StepRefusal> {
+        let unread = self.select(|it| it.is_unread_outsider() && counts(&it.name));
         (!unread.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unread, self.request))
     }
 
@@ -377,7 +384,7 @@ impl<'d> Planner<'d> {
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
             () => self
                 .refuse_unknown()
-                .or_else(|| self.refuse_unread_hosts().filter(|_| is_backup && !is_resumed))
+                .or_else(|| self.refuse_unread_hosts(|_| !is_resumed))
                 .or_else(|| advice::refuse_dropped_log(&data, self.request))
                 .or_else(|| advice::refuse_decrypting(&data, self.request)),
         };

@@ -99,6 +99,11 @@ impl<'e> DiagnosedMember<'e> {
         self.copy.filter(|copy| copy.database.is_ok() && self.state != MemberState::Diverged)
     }
 
+    /// Returns true if it is a host of the profile that is no member, and cannot be read.
+    pub(crate) fn is_unread_outsider(&self) -> bool {
+        self.view.is_none() && self.state == MemberState::Unknown && self.disk.is_err()
+    }
+
     /// Returns the copy that has the writes of its WAL.
     pub(crate) fn log_copy(&self) -> Option<&'e DataCopy> {
         self.copy.map(|copy| copy.later_log.as_deref().unwrap_or(copy))

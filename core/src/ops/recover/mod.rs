@@ -20,6 +20,7 @@ use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::recovery::{
     suggest_for_unread_disk, warn_of_dropped_tail, warn_of_former_members, warn_of_given_up, warn_of_return,
+    warn_of_unread_hosts,
 };
 use crate::change::refusals::add_refusals;
 use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
@@ -189,7 +190,11 @@ impl RecoveryRun {
             };
         }
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
-        let losses = [warn_of_given_up(&diagnosis, &request), warn_of_dropped_tail(&diagnosis, &recovery)];
+        let losses = [
+            warn_of_given_up(&diagnosis, &request),
+            warn_of_dropped_tail(&diagnosis, &recovery),
+            warn_of_unread_hosts(&diagnosis, &request),
+        ];
         for line in former.into_iter().chain(losses.iter().flatten().cloned()) {
             self.advice.extend((!self.advice.contains(&line)).then_some(line));
         }
@@ -398,7 +403,10 @@ impl RecoveryRun {
             // It is not printed if it is the key itself.
             ("--identity", ctx.identity.get().filter(|path| path.is_file()).cloned()),
         ];
+        let remembered =
+            gathered.cluster.remembered_members().filter(|it| it.cluster_id == gathered.evidence.view.cluster_id);
         Ok(RecoveryRequest {
+            remembered: remembered.into_iter().flat_map(|list| list.members).map(|member| member.name).collect(),
             source: self.args.source.clone(),
             lost: self.args.lost.clone(),
             served_as: diagnosis.served_as,

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, value_to_json, wait_until};
+use rstest::rstest;
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
@@ -188,14 +189,16 @@ fn empty_cluster_with_an_added_member_does_not_hide_unreadable_hosts() {
     assert!(refusal.help().unwrap().contains("--lost infra2,infra3"), "{refusal:?}");
 }
 
-#[test]
-fn backup_is_not_restored_while_a_host_that_is_no_member_cannot_be_read() {
+#[rstest]
+fn no_cluster_is_built_while_a_host_that_is_no_member_cannot_be_read(#[values(1, 2)] corrupt: usize) {
     let broken = break_cluster("3.5", &[Nothing, Nothing, Killed]);
     let (cluster, profile) = (&broken.cluster, broken.cluster.profile());
     let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
     wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
     make_unreadable(cluster, &["infra3"]);
-    for (at, name) in ["infra1", "infra2"].into_iter().enumerate() {
+    // The last member must know of the removal.
+    cluster.run_etcdctl_on("infra2", &["put", "/after", "v"]);
+    for (at, name) in ["infra1", "infra2"].into_iter().enumerate().take(corrupt) {
         damage_disk(cluster, (at, name), CorruptDatabase);
     }
     let recover = |lost: &[&str]| {
