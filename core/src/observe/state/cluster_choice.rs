@@ -103,7 +103,7 @@ pub(crate) fn is_bootstrapped_alone(
     let members: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
     // etcd derives the ID of a cluster from its first members.
     let had_others = NewCluster::compute_id(&members) != view.cluster_id || evidence.members.iter().any(has_shrunk);
-    // A join script may have added members to a cluster that nobody has used.
+    // A join script may have added members to a cluster that no client has used.
     let mut own = evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == view.cluster_id));
     let is_unused = own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
     let started = if is_unused { members.iter().filter(|it| it.has_started()).count() } else { members.len() };
