@@ -160,12 +160,11 @@ fn refuse_only_other_cluster(
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
 
-/// Names the unreadable hosts, and the remembered members without a host, that a member list from a disk lacks.
+/// Names the unreadable hosts that a member list from a disk lacks.
 pub(crate) fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
     let unread =
         diagnosis.members.iter().filter(|it| it.is_unread_outsider() && !request.left_out.contains_key(&it.name));
-    let unlisted = request.remembered.iter().filter(|name| diagnosis.evidence.find(name).is_none());
-    let names = unread.map(|member| &member.name).chain(unlisted).map(String::as_str).collect::<Vec<_>>().join(" and ");
+    let names = unread.map(|member| &*member.name).collect::<Vec<_>>().join(" and ");
     (!names.is_empty() && !diagnosis.evidence.view.has_quorum()).then(|| {
         format!(
             "the member list on the disks lacks {names}, which cannot be read. If these disks are older copies, newer data may be there; \
@@ -244,8 +243,12 @@ pub(super) fn refuse_unknown(
         ),
         None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member)) => remedy,
         None => format!(
-            "make the hosts readable, and run the command again. If they are gone for good, run {}; those members must then never \
-             start on their old data",
+            "{}, and run the command again. If they are gone for good, run {}; those members must then never start on their old data",
+            if silent.iter().all(|it| it.has_host) {
+                "make the hosts readable"
+            } else {
+                "add the hosts to `hosts` in the profile, make them readable"
+            },
             format_lost(diagnosis, request, &silent)
         ),
     };

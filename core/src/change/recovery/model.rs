@@ -238,6 +238,7 @@ impl ModelCluster {
                 peer_port: None,
                 is_superseded: false,
                 has_own_quorum: false,
+                is_unlisted: false,
                 may_have_wal_elsewhere: false,
             }
         };

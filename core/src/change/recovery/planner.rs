@@ -52,9 +52,6 @@ pub struct RecoveryRequest {
     pub(crate) pinned: Option<ClusterId>,
     #[serde(skip)]
     pub(crate) lone: Option<LoneMember>,
-    /// The members that this host has last seen in the cluster.
-    #[serde(skip)]
-    pub(crate) remembered: Vec<String>,
     /// The options that name files, with their values. Advised commands repeat them.
     #[serde(skip)]
     pub(crate) paths: Vec<(&'static str, PathBuf)>,
@@ -178,6 +175,11 @@ fn is_other_cluster(host: &DiagnosedMember<'_>) -> bool {
     host.view.is_none() && host.state == MemberState::OtherCluster && !host.copy().is_some_and(DataCopy::holds_nothing)
 }
 
+/// Returns true for a member whose state or data are not known.
+fn is_unknown_member(member: &DiagnosedMember<'_>) -> bool {
+    member.may_be_member() && (member.state == MemberState::Unknown || !member.has_host)
+}
+
 /// Plans the recovery of a cluster. A healthy one gets an empty plan.
 pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> RecoveryPlan {
     let planner = Planner { diagnosis, request, quorum: diagnosis.evidence.view.quorum_size() };
@@ -222,7 +224,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         let is_foreign = |at: &usize| {
             diagnosis.get(Some(*at)).is_some_and(|it| it.is_superseded || it.state == MemberState::OtherCluster)
         };
-        let unknown = planner.refuse_unknown().filter(|_| conflict.members.iter().all(is_foreign));
+        let unknown = planner.refuse_unread(is_unknown_member).filter(|_| conflict.members.iter().all(is_foreign));
         return RecoveryPlan::refused(unknown.unwrap_or_else(|| advice::refuse_conflict(diagnosis, conflict, request)));
     }
     if let Some(backup) =
@@ -242,15 +244,16 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         }
     }
     if !planner.needs_rebuild() {
-        let was_member = |name: &String| !diagnosis.evidence.view.has_quorum() && request.remembered.contains(name);
-        if let Some(refusal) = planner.refuse_unread_hosts(was_member) {
+        if let Some(refusal) = planner.refuse_unread(|it| it.is_unlisted && it.is_unread_outsider()) {
             return RecoveryPlan::refused(refusal);
         }
         return planner.plan_stop_of_second_quorum().unwrap_or_else(|| planner.plan_repair());
     }
     match diagnosis.best.zip(diagnosis.choose_log()) {
         Some((database, log)) => planner.plan_new_cluster(NewData::Disk { database, log: log.at }),
-        None => RecoveryPlan::refused(planner.refuse_unknown().unwrap_or_else(|| advice::refuse_no_copy(diagnosis))),
+        None => RecoveryPlan::refused(
+            planner.refuse_unread(is_unknown_member).unwrap_or_else(|| advice::refuse_no_copy(diagnosis)),
+        ),
     }
 }
 
@@ -327,15 +330,9 @@ impl<'d> Planner<'d> {
         self.count_voters(has_data) < self.quorum || has_disks && !is_best_blocked && self.list_electable().is_empty()
     }
 
-    /// Refuses to go on without the members that may still serve, or have newer data.
-    fn refuse_unknown(&self) -> Option<StepRefusal> {
-        let unknown = self.select(|it| it.view.is_some() && (it.state == MemberState::Unknown || !it.has_host));
-        (!unknown.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unknown, self.request))
-    }
-
-    /// Refuses while hosts that are no members cannot be read. A member list from an outdated disk lacks those that have joined later.
-    fn refuse_unread_hosts(&self, counts: impl Fn(&String) -> bool) -> Option<StepRefusal> {
-        let unread = self.select(|it| it.is_unread_outsider() && counts(&it.name));
+    /// Refuses to go on without those that may still serve, or have newer data.
+    fn refuse_unread(&self, is_unread: impl Fn(&DiagnosedMember<'_>) -> bool) -> Option<StepRefusal> {
+        let unread = self.select(is_unread);
         (!unread.is_empty()).then(|| advice::refuse_unknown(self.diagnosis, &unread, self.request))
     }
 
@@ -382,9 +379,9 @@ impl<'d> Planner<'d> {
                 Some(advice::refuse_serving(&data, self.diagnosis.get(self.diagnosis.best), self.request))
             }
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
+            // A member list from an outdated disk lacks the hosts that have joined later.
             () => self
-                .refuse_unknown()
-                .or_else(|| self.refuse_unread_hosts(|_| !is_resumed))
+                .refuse_unread(|it| is_unknown_member(it) || !is_resumed && it.is_unread_outsider())
                 .or_else(|| advice::refuse_dropped_log(&data, self.request))
                 .or_else(|| advice::refuse_decrypting(&data, self.request)),
         };
@@ -417,7 +414,7 @@ impl<'d> Planner<'d> {
         let mut plan = RecoveryPlan::default();
         let reason = format!("the data of {} are kept; the members are then diagnosed again", source.name);
         plan.add_step(RecoveryStep::fence(&running, false), reason);
-        Some(self.refuse_unknown().map_or(plan, RecoveryPlan::refused))
+        Some(self.refuse_unread(is_unknown_member).map_or(plan, RecoveryPlan::refused))
     }
 
     /// Stops the members that may be serving beside the cluster. They can receive writes until then, so the next round plans the rest.

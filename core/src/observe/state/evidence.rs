@@ -21,7 +21,7 @@ pub(crate) enum ProcessFact {
     Unknown,
 }
 
-/// A member of the cluster, or a host in the profile that is none.
+/// A member of the cluster, a host in the profile that is none, or a member that the list on the disks lacks.
 #[derive(Debug, Clone)]
 pub(crate) struct MemberEvidence {
     /// The name of its host in the profile, or else the name or ID of the member.
@@ -38,6 +38,8 @@ pub(crate) struct MemberEvidence {
     pub(crate) is_superseded: bool,
     /// True if the member list on its disk lets it form a quorum beside that of the cluster.
     pub(crate) has_own_quorum: bool,
+    /// True if it was a member when the cluster was last seen, and the list on the disks lacks it. Those disks may be from before it joined.
+    pub(crate) is_unlisted: bool,
     /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
     pub(crate) may_have_wal_elsewhere: bool,
     /// None if it has no WAL, and at most an unused database. The error is the reason why it is unknown.
@@ -65,12 +67,35 @@ pub(crate) fn is_tls_failure(code: &str) -> bool {
 }
 
 impl MemberEvidence {
+    pub(super) fn without_host(name: String, member: Option<&MemberView>) -> Self {
+        MemberEvidence {
+            name,
+            view: member.cloned(),
+            peer_urls: member.map(|view| view.member.peer_urls.clone()).unwrap_or_default(),
+            has_host: false,
+            is_serving: false,
+            process: ProcessFact::Unknown,
+            owner: None,
+            is_superseded: false,
+            has_own_quorum: false,
+            is_unlisted: false,
+            may_have_wal_elsewhere: false,
+            disk: Err("the profile has no host for it".to_owned()),
+            exit: None,
+            peer_port: None,
+        }
+    }
+
     pub(crate) fn find_tls_failure(&self) -> Option<&MemberFailure> {
         self.view.as_ref()?.first_failure().filter(|failure| self.may_run() && is_tls_failure(failure.code))
     }
 
     pub(crate) fn copy(&self) -> Option<&DataCopy> {
         self.disk.as_ref().ok()?.as_ref()
+    }
+
+    pub(crate) fn may_be_member(&self) -> bool {
+        self.view.is_some() || self.is_unlisted
     }
 
     pub(crate) fn is_voter(&self) -> bool {

@@ -103,7 +103,9 @@ pub(super) async fn gather_for(
     hosts: &[HostObservation],
     source: Option<&str>,
 ) -> Result<GatheredEvidence> {
-    let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..ctx.require_cluster()?.profile().clone() })?);
+    // Other commands cache the member list under the profile as it is, without this ID.
+    let of_profile = ctx.require_cluster()?;
+    let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..of_profile.profile().clone() })?);
     let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
     ctx.run_cancellable(find_other_members(ctx)).await?;
     let has_data = |host: &&HostObservation| find_owner(host).map(|owner| owner.cluster) == id;
@@ -139,7 +141,17 @@ pub(super) async fn gather_for(
             ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER))
         }
     };
-    read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full, source).await
+    let seen = list_seen_members(of_profile, &view).chain(view.members.iter().map(|it| it.member.clone())).collect();
+    let mut gathered = read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full, source).await?;
+    gathered.evidence.add_unlisted_members(seen);
+    gathered.files.resize_with(gathered.evidence.members.len(), DiskCopy::default);
+    Ok(gathered)
+}
+
+/// Lists the members that this host has last seen in the cluster of a view.
+fn list_seen_members(cluster: &Cluster, view: &ClusterView) -> impl Iterator<Item = Member> + use<> {
+    let list = cluster.remembered_members().filter(|list| list.cluster_id == view.cluster_id);
+    list.into_iter().flat_map(|list| list.members)
 }
 
 /// Finds an endpoint at which TLS fails. The error of all endpoints together has only one of their codes.
@@ -177,7 +189,9 @@ pub(crate) async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) ->
     };
     let read = Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Quick, None));
     // A check must work with a state directory that is full or read-only.
-    Some(tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence)
+    let mut evidence = tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence;
+    evidence.add_unlisted_members(list_seen_members(ctx.cluster.as_ref()?, view).collect());
+    Some(evidence)
 }
 
 /// Gathers all evidence about an observed cluster.
@@ -330,24 +344,6 @@ fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
     Ok(Some(DataCopy::new(Ok(database), log)))
 }
 
-fn describe_member(name: String, member: Option<&MemberView>) -> MemberEvidence {
-    MemberEvidence {
-        name,
-        view: member.cloned(),
-        peer_urls: member.map(|view| view.member.peer_urls.clone()).unwrap_or_default(),
-        has_host: false,
-        is_serving: false,
-        process: ProcessFact::Unknown,
-        owner: None,
-        is_superseded: false,
-        has_own_quorum: false,
-        may_have_wal_elsewhere: false,
-        disk: Err("the profile has no host for it".to_owned()),
-        exit: None,
-        peer_port: None,
-    }
-}
-
 fn describe_serving(host: &HostObservation, member: &MemberView) -> MemberEvidence {
     let status = member.known_status();
     MemberEvidence {
@@ -356,7 +352,7 @@ fn describe_serving(host: &HostObservation, member: &MemberView) -> MemberEviden
         process: ProcessFact::Running,
         owner: status.map(|status| WalMetadata { member: status.member_id, cluster: status.cluster_id }),
         disk: describe_status(member),
-        ..describe_member(host.view.name.clone(), Some(member))
+        ..MemberEvidence::without_host(host.view.name.clone(), Some(member))
     }
 }
 
@@ -366,7 +362,7 @@ async fn describe_without_host(
     member: &MemberView,
     depth: EvidenceDepth,
 ) -> MemberEvidence {
-    let known = describe_member(member.member.command_name(), Some(member));
+    let known = MemberEvidence::without_host(member.member.command_name(), Some(member));
     match is_in_quorum(view, member) {
         true => MemberEvidence { is_serving: true, disk: describe_status(member), ..known },
         false if view.is_not_reached(member) => known,
@@ -410,8 +406,11 @@ async fn read_host(
     (depth, directory): (EvidenceDepth, &Path),
 ) -> Result<(MemberEvidence, DiskCopy)> {
     let limit = if depth == EvidenceDepth::Quick { QUICK_SIZE } else { u64::MAX };
-    let mut known =
-        MemberEvidence { has_host: true, owner: find_owner(host), ..describe_member(host.view.name.clone(), member) };
+    let mut known = MemberEvidence {
+        has_host: true,
+        owner: find_owner(host),
+        ..MemberEvidence::without_host(host.view.name.clone(), member)
+    };
     known.peer_urls = member.map(|it| it.member.peer_urls.clone()).or(host.peer_urls.clone()).unwrap_or_default();
     let driver =
         find_driver(ctx, &host.view.name).ok().flatten().filter(|_| host.view.process != HostProcessState::Unknown);
@@ -505,8 +504,7 @@ fn list_stored_members(
     source: Option<&str>,
 ) -> Result<ClusterView> {
     let cluster = ctx.require_cluster()?;
-    let remembered =
-        cluster.remembered_members().filter(|list| list.cluster_id == view.cluster_id).map(|list| list.members);
+    let remembered: Vec<_> = list_seen_members(cluster, &view).collect();
     let is_left_out = |host: &HostObservation| {
         let owner = read.iter().find(|it| it.name == host.view.name).and_then(|it| it.owner);
         let successor = owner.and_then(|owner| find_successor(ctx.caller_dirs(), owner.cluster));
@@ -522,7 +520,8 @@ fn list_stored_members(
     let members = match choose_member_list(read, view.cluster_id, source) {
         Some(members) => members,
         None if !view.members.is_empty() => return Ok(view),
-        None => remembered.unwrap_or_else(|| of_hosts.collect()),
+        None if remembered.is_empty() => of_hosts.collect(),
+        None => remembered,
     };
     let build = |mut member: Member| {
         // Older versions do not store the name of an added member.

@@ -123,6 +123,29 @@ fn is_forced_apart(own: &RaftLog, other: &RaftLog) -> bool {
 }
 
 impl ClusterEvidence {
+    /// Marks or adds the members that were `seen`, if a list that no quorum has confirmed lacks them, and no WAL has their removal.
+    pub(super) fn add_unlisted_members(&mut self, mut seen: Vec<Member>) {
+        let is_from_disks = !self.view.confirmed && self.members.iter().any(|member| member.has_host);
+        let logs = self.members.iter().filter_map(MemberEvidence::copy).flat_map(|copy| &copy.log.changes);
+        // `--force-new-cluster` removes members without a request, and they can go on.
+        let removed: Vec<_> = logs.filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request != 0).collect();
+        seen.retain(|member| {
+            is_from_disks
+                && member.has_started()
+                && self.view.get(member.id).is_none()
+                && removed.iter().all(|(_, change)| change.member != member.id)
+        });
+        for Member { name, peer_urls, .. } in seen {
+            if self.find(&name).is_none() {
+                self.members.push(MemberEvidence::without_host(name.clone(), None));
+            }
+            if let Some(known) = self.members.iter_mut().find(|it| it.name == name && it.view.is_none()) {
+                known.is_unlisted = true;
+                known.peer_urls = if known.peer_urls.is_empty() { peer_urls } else { known.peer_urls.clone() };
+            }
+        }
+    }
+
     /// Marks the members that could form a second quorum.
     pub(super) fn mark_own_quorums(&mut self) {
         let (lists, voters) = (read_lists(&self.members, self.view.cluster_id), self.view.members.iter());

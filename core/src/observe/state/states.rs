@@ -99,7 +99,7 @@ impl<'e> DiagnosedMember<'e> {
         self.copy.filter(|copy| copy.database.is_ok() && self.state != MemberState::Diverged)
     }
 
-    /// Returns true if it is a host of the profile that is no member, and cannot be read.
+    /// Returns true if it is not in the member list, and cannot be read.
     pub(crate) fn is_unread_outsider(&self) -> bool {
         self.view.is_none() && self.state == MemberState::Unknown && self.disk.is_err()
     }
@@ -275,6 +275,9 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
         (ProcessFact::Unknown, ..) if !member.has_host && responds => {
             (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())
         }
+        (_, Err(why), _) if member.is_unlisted => unknown(format!(
+            "it was a member when the cluster was last seen, but is not in the member list on the disks, and cannot be read: {why}"
+        )),
         (_, Err(why), _) if member.has_host => unknown(format!("its host or its disk cannot be read: {why}")),
         (ProcessFact::Unknown, ..) | (_, Err(_), _) => unknown(format!(
             "{}, and the profile has no host for it",

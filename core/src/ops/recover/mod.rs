@@ -163,11 +163,7 @@ impl RecoveryRun {
         let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
         // `change resume` knows them also after another change, such as the removal of the new member.
         let joining = ctx.resume_state().or(outer.resume_state()).map(interrupted::list_joining).unwrap_or_default();
-        // Other commands cache the list under the profile as it is, without the ID that the diagnosis has chosen.
-        let seen = outer.require_cluster()?.remembered_members().filter(|list| list.cluster_id == view.cluster_id);
-        let remembered =
-            seen.into_iter().flat_map(|list| list.members).filter(|it| it.has_started()).map(|it| it.name).collect();
-        let request = RecoveryRequest { pinned, left_out, lone, joining, remembered, ..request };
+        let request = RecoveryRequest { pinned, left_out, lone, joining, ..request };
         let refusal = endpoints::refuse_other_servers(ctx, &gathered, &request).await;
         let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();
         let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);

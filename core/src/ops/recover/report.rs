@@ -143,9 +143,9 @@ async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i6
 /// Describes each member that is not healthy, except those at some positions.
 fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
     let shown =
-        diagnosis.members.iter().filter(|it| it.view.is_some() && !it.reason.is_empty() && !except.contains(&it.at));
+        diagnosis.members.iter().filter(|it| it.may_be_member() && !it.reason.is_empty() && !except.contains(&it.at));
     let states = shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason));
-    let is_all_read = diagnosis.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
+    let is_all_read = diagnosis.members.iter().all(|member| !member.may_be_member() || member.disk.is_ok());
     // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
     let best =
         diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none() && is_all_read);
@@ -173,7 +173,10 @@ pub(super) fn report_refusal(
     if may_start_by_hand
         && refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
         && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
-        && diagnosis.members.iter().all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData))
+        && diagnosis
+            .members
+            .iter()
+            .all(|member| matches!(member.state, Unknown | Stopped | Waiting | NoData) && !member.is_unlisted)
         && !diagnosis.evidence.view.has_quorum()
     {
         lines.push(format_steps(&list_quorum_steps(diagnosis, &RecoveryRequest::default())));

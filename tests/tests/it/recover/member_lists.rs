@@ -8,6 +8,8 @@ use etcdsh_tests::{TestCluster, get_column, run_command, wait_until};
 use rstest::rstest;
 use serde_json::json;
 
+use super::own_clusters::make_unreadable;
+
 const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
 
 fn check_voters_have(cluster: &TestCluster, names: [&str; 3], keys: &[&str]) {
@@ -57,6 +59,65 @@ fn disk_from_before_the_cluster_grew_is_not_started() {
     let start = &report["steps"][0];
     assert!(start["step"] == "start_with_data" && !start["target"].to_string().contains("infra1"), "{report:#}");
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
+}
+
+/// Takes the last member out of the sandbox, so that the profile has no host for it.
+fn forget_last_host(cluster: &TestCluster) {
+    let path = cluster.sandbox.directory().join("state.json");
+    let mut state: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    state["members"].as_array_mut().unwrap().pop();
+    std::fs::write(&path, state.to_string()).unwrap();
+}
+
+#[rstest]
+#[case::start_beside_an_unreadable_host(2, true)]
+#[case::start_without_the_host(2, false)]
+#[case::rebuild_without_the_host(1, false)]
+fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
+    #[case] copies: usize,
+    #[case] has_host: bool,
+) {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let (data, old) = (|name| cluster.member(name).data_dir().join("member"), |name| cluster.home().join(name));
+    cluster.run_etcdctl(&["put", "/key/1", "v"]);
+    for name in &NAMES[..copies] {
+        cluster.run_etcdctl_on(name, &["get", "/key/1"]);
+        cluster.pause(name);
+        run_command(Command::new("cp").arg("-a").arg(data(name)).arg(old(name)), "").unwrap();
+        cluster.resume(name);
+    }
+    add_voters(&cluster, &["infra4"]);
+    let profile = etcdsh_core::profile::Profile { cluster_id: None, ..cluster.profile() };
+    let call = |name, args| cluster.call_with_profile(&profile, name, args);
+    assert_eq!(get_column(&call("health", json!({})).unwrap(), "name").len(), 4);
+    cluster.kill(&["infra1", "infra2", "infra3", "infra4"]);
+    NAMES.iter().for_each(|name| std::fs::remove_dir_all(data(name)).unwrap());
+    NAMES[..copies].iter().for_each(|name| std::fs::rename(old(name), data(name)).unwrap());
+    if has_host {
+        make_unreadable(&cluster, &["infra4"])
+    } else {
+        forget_last_host(&cluster)
+    }
+    let findings = call("doctor", json!({})).unwrap().to_string();
+    assert!(findings.contains("shows the way back") && !findings.contains("repairs the cluster"), "{findings}");
+    let refusal = call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.code() == "member_unknown" && refusal.help().unwrap().contains("--lost infra4"), "{refusal:?}");
+    let report = call("cluster recover", json!({ "lost": ["infra4"] })).unwrap();
+    assert!(report["ok"] == true && report["summary"].to_string().contains("never start infra4"), "{report:#}");
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/key/1"]), "/key/1\nv\n");
+}
+
+#[test]
+fn member_that_was_removed_unseen_is_no_reason_to_refuse() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    let profile = cluster.profile();
+    let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
+    cluster.kill(&["infra3"]);
+    wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
+    NAMES[..2].iter().for_each(|name| drop(cluster.run_etcdctl_on(name, &["put", "/key/1", "v"])));
+    cluster.kill(&NAMES[..2]);
+    forget_last_host(&cluster);
+    assert_eq!(cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap()["ok"], true);
 }
 
 #[rstest]

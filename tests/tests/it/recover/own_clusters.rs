@@ -19,7 +19,7 @@ fn start_with_own_cluster() -> TestCluster {
 }
 
 /// Replaces the data of stopped members by a link to itself, which root cannot read either.
-fn make_unreadable(cluster: &TestCluster, names: &[&str]) {
+pub(super) fn make_unreadable(cluster: &TestCluster, names: &[&str]) {
     for member in names.iter().map(|name| cluster.member(name).data_dir().join("member")) {
         std::fs::remove_dir_all(&member).unwrap();
         std::os::unix::fs::symlink("member", member).unwrap();
