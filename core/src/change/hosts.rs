@@ -168,8 +168,9 @@ pub(crate) async fn check_hosts_ready(
     // Each check runs to its end, and so removes its scratch files.
     for checked in join_all(actions.map(check)).await {
         let Err(error) = checked else { continue };
-        let refusal =
-            to_refusal(&error).filter(|found| [RefusalCode::DiskFull, RefusalCode::UnitChanged].contains(&found.code));
+        let refusal = to_refusal(&error).filter(|found| {
+            [RefusalCode::DiskFull, RefusalCode::UnitChanged, RefusalCode::DataMissing].contains(&found.code)
+        });
         plan.refusals.push(refusal.ok_or_else(|| error.mark_not_sent())?);
     }
     Ok(())

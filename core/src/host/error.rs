@@ -68,6 +68,12 @@ pub enum HostError {
     #[info(code = "unit_changed")]
     #[help("run `systemctl daemon-reload` on that host")]
     UnitChanged { by: String },
+    #[error("{member} is running on a database that was deleted from its disk, so its data are lost when it stops")]
+    #[info(code = "data_missing", member)]
+    #[help(
+        "run `snapshot save FILE` now. Then stop etcd on {member}, and run `cluster recover --backup FILE`; repair one member at a time"
+    )]
+    DatabaseDeleted { member: String },
     #[error("{by} has {setting}=yes")]
     #[help("remove {setting} from the unit")]
     UnitRefuses { by: String, setting: &'static str },

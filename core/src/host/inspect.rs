@@ -39,6 +39,8 @@ pub(crate) struct MachineFacts {
     pub(crate) old_data: Vec<(String, i64)>,
     /// True if its unit was edited, and systemd has not read it since.
     pub(crate) is_unit_changed: bool,
+    /// True if its process has a database that was deleted.
+    pub(crate) is_database_deleted: bool,
 }
 
 /// The disk of a directory.
@@ -99,6 +101,7 @@ impl MemberDriver {
             in_swap: find_kilobytes(&status, "VmSwap:"),
             old_data,
             is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == codes::UNIT_CHANGED),
+            is_database_deleted: self.check_database_not_deleted(ctx).await.is_err(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{HostProcessState, MemberDriver};
+use super::{HostError, HostProcessState, MemberDriver};
 use crate::context::CallContext;
 use crate::error::Result;
 use crate::sandbox::find_exit_message;
@@ -35,6 +35,8 @@ pub(crate) enum ExitCause {
     LostEntries(u64),
     /// Its database is older than its Raft snapshot.
     OldDatabase,
+    /// Its WAL begins after a Raft snapshot whose file is missing. etcd 3.7 does not need that.
+    LostSnapshot,
     /// Its database lacks a member that its WAL has, as after a power failure right after it has joined.
     LostMember,
     /// Its check at the start found other data than on the other members.
@@ -44,9 +46,10 @@ pub(crate) enum ExitCause {
     Settings,
 }
 
-const EXIT_MESSAGES: [(&str, ExitCause); 18] = [
+const EXIT_MESSAGES: [(&str, ExitCause); 19] = [
     ("failed to find database snapshot file", ExitCause::OldDatabase),
     ("failed to recover v3 backend from snapshot", ExitCause::OldDatabase),
+    ("wal: file not found", ExitCause::LostSnapshot),
     ("failed to update; member unknown", ExitCause::LostMember),
     ("found data inconsistency with peers", ExitCause::OtherData),
     ("no space left on device", ExitCause::DiskFull),
@@ -81,6 +84,19 @@ impl MemberDriver {
         // The fields after the name of the program; see proc_pid_stat(5).
         let fields: Vec<_> = text.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect();
         Some(ProcessActivity { state: fields.first()?.clone(), ticks: fields.get(11..13)?.to_vec() })
+    }
+
+    /// Fails if the member's process is shown to have a database that was deleted. Its data end with it.
+    pub(crate) async fn check_database_not_deleted(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let Ok(Some(pid)) = self.process_id(ctx).await else { return Ok(()) };
+        let maps = self.site().machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/maps")]).await;
+        let maps = maps.map(|output| output.stdout_text()).unwrap_or_default();
+        let has = |end| maps.lines().any(|line| line.ends_with(end));
+        // For a moment after a snapshot from the leader, it has both.
+        match has("/member/snap/db (deleted)") && !has("/member/snap/db") {
+            true => Err(HostError::DatabaseDeleted { member: self.member_name().to_owned() }.into()),
+            false => Ok(()),
+        }
     }
 
     /// Reads why the last process of the member has exited, with the words of its log.

@@ -73,6 +73,9 @@ impl Action for RestartMember {
             host.check_unit_loaded(ctx).await?;
         }
         host.check_profile_dirs(ctx).await?;
+        if !allow.contains(&RefusalCode::DataMissing) {
+            host.check_database_not_deleted(ctx).await?;
+        }
         if let Some(flag) = self.find_defragment_flag(view) {
             host.check_defragmenting_start(ctx, flag).await?;
             check_room_to_defragment(ctx, view, self.id, allow).await?;

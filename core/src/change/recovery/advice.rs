@@ -288,15 +288,18 @@ pub(crate) fn suggest_for_unread_disk(name: &str) -> String {
     )
 }
 
-pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>) -> StepRefusal {
+pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
     let reasons: Vec<_> =
         diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
-    let message = format!("no disk has a valid database, and no backup is known ({})", reasons.join("; "));
+    let blank = diagnosis.get(diagnosis.best);
+    let except = blank.map(|it| format!(" except the empty one of {}", it.name)).unwrap_or_default();
+    let message = format!("no disk has a valid database{except}, and no backup is known ({})", reasons.join("; "));
     let remedy = "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, \
                   `snapshot verify DATA_DIR` shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 \
                   and shows no snapshot above index 0, etcd can recreate the database from the WAL: move `member/snap/db` away, start \
                   that member by hand, and repeat the command";
-    refusal(RefusalCode::NoCopy, message, remedy)
+    let empty = blank.map(|it| format!(". For a cluster without any data, run {}", format_source(request, it)));
+    refusal(RefusalCode::NoCopy, message, format!("{remedy}{}", empty.unwrap_or_default()))
 }
 
 pub(super) fn refuse_serving(

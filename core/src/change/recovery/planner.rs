@@ -249,10 +249,11 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
         }
         return planner.plan_stop_of_second_quorum().unwrap_or_else(|| planner.plan_repair());
     }
-    match diagnosis.best.zip(diagnosis.choose_log()) {
+    let has_data = |log: &&DiagnosedMember<'_>| request.source.is_some() || !log.copy.is_some_and(DataCopy::is_blank);
+    match diagnosis.best.zip(diagnosis.choose_log().filter(has_data)) {
         Some((database, log)) => planner.plan_new_cluster(NewData::Disk { database, log: log.at }),
         None => RecoveryPlan::refused(
-            planner.refuse_unread(is_unknown_member).unwrap_or_else(|| advice::refuse_no_copy(diagnosis)),
+            planner.refuse_unread(is_unknown_member).unwrap_or_else(|| advice::refuse_no_copy(diagnosis, request)),
         ),
     }
 }

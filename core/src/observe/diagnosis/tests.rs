@@ -321,6 +321,9 @@ type Fault = fn(&mut ClusterFacts);
 #[case::memory_short(Warning, FindingCode::MEMORY_SHORT, |f: &mut ClusterFacts| {
     f.members[1].machine = Some(Ok(MachineFacts { in_swap: Some(100 << 20), ..MachineFacts::default() }));
 })]
+#[case::database_deleted(Error, FindingCode::DATABASE_DELETED, |f: &mut ClusterFacts| {
+    f.members[1].machine = Some(Ok(MachineFacts { is_database_deleted: true, ..MachineFacts::default() }));
+})]
 #[case::disk_almost_full(Error, FindingCode::DISK_ALMOST_FULL, |f: &mut ClusterFacts| {
     let disks = vec![DiskFacts { mount: "/".to_owned(), size: 100 * GIB, available: 1 << 20 }];
     f.members[1].machine = Some(Ok(MachineFacts { disks, ..MachineFacts::default() }));

@@ -150,6 +150,11 @@ impl DataCopy {
         self.database.as_ref().is_ok_and(|database| database.is_unused) && self.log.list_writes().next().is_none()
     }
 
+    /// Returns true if it holds nothing, and has never had a leader. A member that was wiped and started again has such a copy.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.holds_nothing() && self.position().0 <= 1
+    }
+
     /// Describes what it holds, such as `revision 31 with 30 keys`.
     pub(crate) fn describe(&self) -> String {
         let Ok(database) = &self.database else { return format!("a WAL up to entry {}", self.log.last_index()) };

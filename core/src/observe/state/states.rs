@@ -233,6 +233,9 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
         (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
             (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
         }
+        (_, _, Some((ExitCause::LostSnapshot, quote))) => {
+            (MemberState::CorruptWal, format!("its WAL begins after a Raft snapshot that is missing ({quote})"))
+        }
         (_, _, Some((ExitCause::LostMember, quote))) => {
             (MemberState::StaleData, format!("its database lacks a member that its WAL has ({quote})"))
         }

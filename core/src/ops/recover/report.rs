@@ -1,5 +1,7 @@
 //! The end of a recovery, and what its result tells the operator.
 
+use futures_util::future::join_all;
+
 use super::{ClusterRecover, RecoveryRun};
 use crate::args::{Args as _, complete_args};
 use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
@@ -13,7 +15,9 @@ use crate::change::report::PlannedStep;
 use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
 use crate::codes;
 use crate::observe::diagnosis::finding::is_nearly_full;
+use crate::observe::hosts::find_driver;
 use crate::observe::refusal::{RefusalCode, refusal};
+use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
@@ -57,6 +61,7 @@ impl RecoveryRun {
         let mut problems: Vec<_> = left_alone().map(describe).collect();
         problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
         problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
+        problems.extend(warn_of_deleted_databases(ctx, diagnosis).await);
         if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
             problems.push(
                 "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
@@ -134,6 +139,16 @@ impl RecoveryRun {
     }
 }
 
+/// Names the serving members whose data end with their processes. Their disks are not read otherwise.
+async fn warn_of_deleted_databases(ctx: &CallContext<'_>, diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
+    let check = async |member: &DiagnosedMember<'_>| {
+        let error = find_driver(ctx, &member.name).ok()??.check_database_not_deleted(ctx).await.err()?;
+        Some(format!("{}: {}", error.to_single_line(), error.help()?))
+    };
+    let serving = diagnosis.members.iter().filter(|it| it.state.is_serving());
+    join_all(serving.map(check)).await.into_iter().flatten().collect()
+}
+
 /// Returns the quota of a member if the next writes may exceed it.
 async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i64> {
     let sizes = list_sizes_and_quotas(ctx, view).await.into_iter();
@@ -149,6 +164,7 @@ fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<St
     // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
     let best =
         diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none() && is_all_read);
+    let best = best.filter(|best| !best.copy.is_some_and(DataCopy::is_blank));
     states.chain(best.map(|best| format!("the best copy of the data is on {}", best.name))).collect()
 }
 

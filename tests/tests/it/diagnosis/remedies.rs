@@ -21,7 +21,8 @@ use crate::changes::procedure_faults::{list_member_ids, start_cluster, wait_unti
 use crate::diagnosis::doctor::{examine_quickly, find, replace_certificate};
 
 /// The findings whose remedy no test carries out, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 7] = [
+const NOT_CARRIED_OUT: [(&str, &str); 8] = [
+    ("the tests in recover/ carry it out", "database_deleted"),
     (
         "the tests in backup_rules/ carry it out",
         "last_backup_failed backup_corrupt backup_copy_missing backup_unencrypted",

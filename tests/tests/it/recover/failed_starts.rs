@@ -1,6 +1,7 @@
 //! Members that do not start or do not join, and the recoveries that they leave unfinished.
 
-use etcdsh_tests::{CrashOutcome, TestCluster};
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{CrashOutcome, TestCluster, wait_until};
 use serde_json::{Value as Json, json};
 
 use super::cases::{break_cluster, list_steps, read_summary};
@@ -39,6 +40,53 @@ fn member_with_a_compressed_database_is_replaced() {
     etcdsh_tests::run_command(compress.current_dir(directory), "").unwrap();
     broken.recover(json!({})).unwrap();
     broken.check_recovered();
+}
+
+#[test]
+fn member_that_was_wiped_and_started_again_is_no_copy() {
+    let broken = break_cluster("3.7", &[Wiped; 3]);
+    let cluster = &broken.cluster;
+    cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
+    wait_until("infra1 has bootstrapped", || match cluster.call("cluster recover", json!({ "dry_run": true })) {
+        Ok(report) if report["refusals"].to_string().contains("--source infra1") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "no_copy");
+    assert_eq!(cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap()["ok"], true);
+}
+
+/// Large values make etcd begin a second WAL file, and it deletes the first one at its next start.
+#[test]
+fn member_without_its_raft_snapshots_is_replaced() {
+    let flags = ["--snapshot-count=5", "--max-wals=1"].map(str::to_owned).to_vec();
+    let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    let (data, value) = (cluster.member("infra3").data_dir().join("member"), "x".repeat(1_400_000));
+    (0..60).for_each(|_| drop(cluster.run_etcdctl_with_input(&["put", "/key"], &value).unwrap()));
+    cluster.call("sandbox restart", json!({ "member": "infra3" })).unwrap();
+    let first = data.join(format!("wal/{0:016x}-{0:016x}.wal", 0));
+    wait_until("etcd has deleted the first WAL file", || (!first.exists()).then_some(()).ok_or(String::new()));
+    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
+    let files = std::fs::read_dir(data.join("snap")).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|path| path.extension().is_some()).for_each(|path| std::fs::remove_file(path).unwrap());
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == true && report.to_string().contains("Raft snapshot that is missing"), "{report:#}");
+}
+
+#[test]
+fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member")).unwrap();
+    let report = cluster.call("cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == false && read_summary(&report).contains("snapshot save FILE"), "{report:#}");
+    assert!(cluster.call("doctor", json!({})).unwrap().to_string().contains("database_deleted"));
+    let restart = cluster.call("rolling-restart", json!({ "allow": ["quorum_at_risk"] }));
+    assert_eq!(restart.unwrap_err().code(), "data_missing");
+    let file = cluster.home().join("saved.db");
+    cluster.call("snapshot save", json!({ "path": file })).unwrap();
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    assert_eq!(cluster.call("cluster recover", json!({ "backup": file })).unwrap()["ok"], true);
+    assert_eq!(cluster.run_etcdctl(&["get", "/key"]), "/key\nv\n");
 }
 
 #[test]

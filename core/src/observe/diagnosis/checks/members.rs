@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::codes;
 use crate::endpoint::Endpoint;
+use crate::host::HostError;
 use crate::observe::diagnosis::describe_wrong_cluster;
 use crate::observe::diagnosis::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
 use crate::observe::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
@@ -19,6 +20,7 @@ finding_codes! {
     10 NO_QUORUM = "no_quorum",
     70 MEMBER_UNHEALTHY = "member_unhealthy",
     110 MEMBER_WAITING = "member_waiting",
+    135 DATABASE_DELETED = "database_deleted",
     140 MANIFEST_PARKED = "manifest_parked",
     280 MEMBER_UNSTARTED = "member_unstarted",
     290 NO_TOLERANCE = "no_tolerance",
@@ -46,7 +48,7 @@ fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         found.extend(
             check_progress(facts, member)
                 .into_iter()
-                .chain(check_unit_or_pod(member, known))
+                .chain(check_host(member, known))
                 .map(|finding| finding.for_member(member)),
         );
     }
@@ -161,7 +163,7 @@ fn check_health(
     Some(diagnosed.into_iter().fold(finding, |finding, found| finding.with_evidence("state", found.state.word())))
 }
 
-fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     if let Some(path) = &known.parked_manifest {
         let message = format!(
             "the static pod manifest was moved out of the manifest directory to {}, so the kubelet does not run the member",
@@ -173,7 +175,13 @@ fn check_unit_or_pod(member: &MemberView, known: &MemberFacts) -> Option<Cluster
         );
         return Some(ClusterFinding::new(Error, FindingCode::MANIFEST_PARKED, message, remedy));
     }
-    known.machine.as_ref()?.as_ref().ok()?.is_unit_changed.then(|| {
+    let machine = known.machine.as_ref()?.as_ref().ok()?;
+    if machine.is_database_deleted {
+        let error = crate::error::Error::from(HostError::DatabaseDeleted { member: member.member.command_name() });
+        let (message, remedy) = (error.to_single_line(), error.help().unwrap_or_default());
+        return Some(ClusterFinding::new(Error, FindingCode::DATABASE_DELETED, message, remedy));
+    }
+    machine.is_unit_changed.then(|| {
         let message = "the systemd unit was edited but not reloaded, so a restart would use the old settings";
         ClusterFinding::new(
             Warning,
