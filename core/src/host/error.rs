@@ -71,7 +71,9 @@ pub enum HostError {
     #[error("{member} is running on a database that was deleted from its disk, so its data are lost when it stops")]
     #[info(code = "data_missing", member)]
     #[help(
-        "run `snapshot save FILE` now. Then stop etcd on {member}, and run `cluster recover --backup FILE`; repair one member at a time"
+        "etcd may exit within seconds, so run `snapshot save FILE` now; later writes are not in it. If that fails, as on etcd 3.4, copy \
+         the deleted `db` that `ls -l /proc/PID/fd` shows on its host. Then bring back any other member with `cluster recover`. When all \
+         are running, stop etcd on {member} alone, and run `cluster recover --backup FILE`"
     )]
     DatabaseDeleted { member: String },
     #[error("{by} has {setting}=yes")]

@@ -243,12 +243,9 @@ pub(super) fn refuse_unknown(
         ),
         None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member)) => remedy,
         None => format!(
-            "{}, and run the command again. If they are gone for good, run {}; those members must then never start on their old data",
-            if silent.iter().all(|it| it.has_host) {
-                "make the hosts readable"
-            } else {
-                "add the hosts to `hosts` in the profile, make them readable"
-            },
+            "make the hosts readable{}, and run the command again. If they are gone for good, run {}; those members must then never \
+             start on their old data",
+            if silent.iter().all(|it| it.has_host) { "" } else { " with entries under `hosts` in the profile" },
             format_lost(diagnosis, request, &silent)
         ),
     };
@@ -274,6 +271,12 @@ fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMembe
              directory aside, and a swapped one back, and then run `cluster recover`"
         ));
     }
+    if member.has_deleted_database {
+        return Some(format!(
+            "only the process of {name} still has its database. To keep it, copy the deleted `db` that `ls -l /proc/PID/fd` shows on its \
+             host. Then kill the process, and run `cluster recover`, with the copy as `--backup`"
+        ));
+    }
     if let Some(failure) = member.find_tls_failure() {
         let repair = failure.help.as_deref().unwrap_or("check its certificate and the TLS settings of the profile");
         return Some(format!("{repair}. Then run `cluster recover`"));
@@ -294,12 +297,14 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
     let blank = diagnosis.get(diagnosis.best);
     let except = blank.map(|it| format!(" except the empty one of {}", it.name)).unwrap_or_default();
     let message = format!("no disk has a valid database{except}, and no backup is known ({})", reasons.join("; "));
-    let remedy = "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, \
-                  `snapshot verify DATA_DIR` shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 \
-                  and shows no snapshot above index 0, etcd can recreate the database from the WAL: move `member/snap/db` away, start \
-                  that member by hand, and repeat the command";
     let empty = blank.map(|it| format!(". For a cluster without any data, run {}", format_source(request, it)));
-    refusal(RefusalCode::NoCopy, message, format!("{remedy}{}", empty.unwrap_or_default()))
+    let remedy = format!(
+        "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, `snapshot verify DATA_DIR` \
+         shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 and shows no snapshot above index 0, etcd \
+         can recreate the database from the WAL: move `member/snap/db` away, start that member by hand, and repeat the command{}",
+        empty.unwrap_or_default()
+    );
+    refusal(RefusalCode::NoCopy, message, remedy)
 }
 
 pub(super) fn refuse_serving(

@@ -240,6 +240,7 @@ impl ModelCluster {
                 has_own_quorum: false,
                 is_unlisted: false,
                 may_have_wal_elsewhere: false,
+                has_deleted_database: false,
             }
         };
         let read = |(at, host): (usize, &ModelHost)| {

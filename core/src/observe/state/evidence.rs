@@ -42,6 +42,8 @@ pub(crate) struct MemberEvidence {
     pub(crate) is_unlisted: bool,
     /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
     pub(crate) may_have_wal_elsewhere: bool,
+    /// True if it does not serve, and its process has a database that was deleted.
+    pub(crate) has_deleted_database: bool,
     /// None if it has no WAL, and at most an unused database. The error is the reason why it is unknown.
     pub(crate) disk: Result<Option<DataCopy>, String>,
     /// Why its last process has exited, with the words of its log.
@@ -80,6 +82,7 @@ impl MemberEvidence {
             has_own_quorum: false,
             is_unlisted: false,
             may_have_wal_elsewhere: false,
+            has_deleted_database: false,
             disk: Err("the profile has no host for it".to_owned()),
             exit: None,
             peer_port: None,

@@ -436,6 +436,9 @@ async fn read_host(
     {
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
+    if known.may_run() && disk.as_ref().is_ok_and(|(_, files)| files.database.is_none()) {
+        known.has_deleted_database = driver.check_database_not_deleted(ctx).await.is_err();
+    }
     match disk {
         Ok((copy, files)) => Ok((MemberEvidence { disk: Ok(copy), ..known }, files)),
         Err(error)

@@ -169,7 +169,8 @@ fn judge_data(all: &ClusterEvidence, member: &MemberEvidence) -> Option<(MemberS
     }
     // Such a process may have the last copy, in files that were deleted or overwritten under it.
     let status = member.view.as_ref().and_then(|view| view.known_status());
-    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1);
+    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1)
+        || member.has_deleted_database && !all.view.has_quorum();
     let found = match &member.disk {
         Err(_) => return None,
         Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),

@@ -4,6 +4,7 @@ use crate::change::actions::recover_cluster::{RecoveryStep, find_programs};
 use crate::change::actions::restore_cluster::ClusterRestore;
 use crate::change::actions::save_snapshot::new_snapshot_path;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
+use crate::format::bolt::BoltFile;
 use crate::observe::hosts::find_driver;
 use crate::observe::state::gather::GatheredEvidence;
 use crate::observe::state::read_copy::read_database;
@@ -22,9 +23,15 @@ pub(super) async fn add_steps(
 ) -> Result<Option<ClusterRestore>> {
     let Some((data, members)) = &recovery.new_cluster else { return Ok(None) };
     let view = &gathered.evidence.view;
+    let mut lacks_checksum = false;
     let (source, file, revision, size, reason) = match data {
         NewData::Backup(backup) => {
-            let size = file_source::read_file(ctx, "backup", &backup.file, |image| Ok(image.file_length())).await?;
+            let measure = |image: &BoltFile| Ok((image.file_length(), image.hash_offset().is_none()));
+            let (size, is_plain) = file_source::read_file(ctx, "backup", &backup.file, measure).await?;
+            if is_plain {
+                ctx.warn(format!("{} has no checksum, so only its structure was checked", backup.file.display()));
+            }
+            lacks_checksum = is_plain && backup.later_log.is_none();
             let reason =
                 format!("confirm that no disk has more than {} (revision {})", backup.file.display(), backup.revision);
             match &backup.later_log {
@@ -82,7 +89,14 @@ pub(super) async fn add_steps(
     let earlier = request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| it.clusters.clone());
     let owners = diagnosis.members.iter().filter_map(|member| Some(member.owner?.cluster));
     let replaces: std::collections::BTreeSet<_> = owners.chain(earlier).chain([view.cluster_id]).collect();
-    let data = RecoveredData { file: &file, revision, size, initial_cluster, replaces: replaces.into_iter().collect() };
+    let data = RecoveredData {
+        file: &file,
+        revision,
+        size,
+        lacks_checksum,
+        initial_cluster,
+        replaces: replaces.into_iter().collect(),
+    };
     let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
     let choose = RecoveryStep::ChooseSource { source, request: Box::new(request.clone()), file, etcd };
     // The journal stays under the old cluster, which the hosts have until the new data are installed.

@@ -90,6 +90,27 @@ fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
 }
 
 #[test]
+fn frozen_process_with_the_last_copy_is_not_killed() {
+    let cluster = TestCluster::start_three("3.4").unwrap();
+    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
+    cluster.run_etcdctl_on("infra1", &["put", "/key", "v"]);
+    let (pid, file) = (cluster.sandbox.member_rows().unwrap()[0].pid.unwrap(), cluster.home().join("copy.db"));
+    // A snapshot makes etcd write its database.
+    cluster.run_etcdctl_on("infra1", &["snapshot", "save", cluster.home().join("unused.db").to_str().unwrap()]);
+    for name in ["infra1", "infra2"] {
+        cluster.pause(name);
+        std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();
+    }
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.code() == "member_unknown" && refusal.help().unwrap().contains("/proc/PID/fd"), "{refusal:?}");
+    let mut open = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().map(|entry| entry.unwrap().path());
+    std::fs::copy(open.find(|path| path.read_link().unwrap().ends_with("db (deleted)")).unwrap(), &file).unwrap();
+    cluster.kill(&["infra1", "infra2"]);
+    assert_eq!(cluster.call("cluster recover", json!({ "backup": file })).unwrap()["ok"], true);
+    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/key"]), "/key\nv\n");
+}
+
+#[test]
 fn member_whose_database_has_lost_a_member_is_replaced() {
     let broken = break_cluster("3.6", &[Nothing, Nothing, Killed]);
     let members = broken.cluster.call("member list", json!({})).unwrap();

@@ -18,6 +18,8 @@ pub(crate) struct RecoveredData<'d> {
     pub(crate) file: &'d Path,
     pub(crate) revision: Revision,
     pub(crate) size: u64,
+    /// True for a copy of a member's database, which has been checked like a disk.
+    pub(crate) lacks_checksum: bool,
     /// The name of each member, with each of its peer URLs.
     pub(crate) initial_cluster: Vec<(String, String)>,
     /// The clusters that have data on the hosts.
@@ -33,9 +35,10 @@ pub(crate) async fn prepare_cluster(
     data: RecoveredData<'_>,
     old: &ClusterView,
 ) -> Result<ClusterRestore> {
-    let RecoveredData { file, revision, size, initial_cluster, replaces } = data;
+    let RecoveredData { file, revision, size, lacks_checksum, initial_cluster, replaces } = data;
     // The alarms name members that no longer exist. A full database raises NOSPACE again.
-    let given = [("file", Value::from(&*file.to_string_lossy())), ("scrub_alarms", true.into())].into_iter().collect();
+    let given = [("file", Value::from(&*file.to_string_lossy())), ("scrub_alarms", true.into())];
+    let given = given.into_iter().chain([("skip_hash_check", lacks_checksum.into())]).collect();
     let args = Args::read(complete_args(&[Args::PARAMS], given, &|path| PathBuf::from(path))?)?;
     let (backup, origins) =
         (find_backup(ctx, file).await, replaces.iter().map(ClusterId::to_string).collect::<Vec<_>>());
