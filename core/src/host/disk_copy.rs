@@ -28,6 +28,8 @@ const LAST_FILES: usize = 2;
 #[derive(Debug, Default)]
 pub(crate) struct DiskCopy {
     pub(crate) database: Option<PathBuf>,
+    /// The newest Raft snapshot, which has the v2 store.
+    pub(crate) snapshot: Option<PathBuf>,
     /// The directory with the WAL files.
     pub(crate) wal: Option<PathBuf>,
 }
@@ -49,20 +51,22 @@ impl MemberDriver {
         let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
         let (snap, wal, local_wal) = (format!("{}/snap", dirs.member_dir()), dirs.wal_dir(), into.join("wal"));
         let mut segments = list_numbered_files(ctx, machine, &wal, ".wal").await?;
-        let mut database = None;
+        let (mut database, mut snapshot) = (None, None);
         if part == CopiedPart::LogEnd {
             segments.drain(..segments.len().saturating_sub(LAST_FILES));
         } else {
             // A database that the leader has sent replaces the member's own at its next start, if the WAL has its index.
             let names = machine.list_dir(ctx, &snap).await??.unwrap_or_default();
-            let applied = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop().map(|((_, index), _)| index);
-            let received = applied.map(|index| format!("{index:016x}.snap.db"));
+            snapshot = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop();
+            let received = snapshot.as_ref().map(|((_, index), _)| format!("{index:016x}.snap.db"));
             database = received.into_iter().chain(["db".to_owned()]).find(|name| names.contains(name));
         }
         let mut files: Vec<_> = database.iter().map(|name| (format!("{snap}/{name}"), into.join("db"))).collect();
+        files.extend(snapshot.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snapshot"))));
         files.extend(segments.iter().map(|(_, name)| (format!("{wal}/{name}"), local_wal.join(name))));
         let copy = DiskCopy {
             database: database.map(|_| into.join("db")),
+            snapshot: snapshot.map(|_| into.join("snapshot")),
             wal: (!segments.is_empty()).then(|| local_wal.clone()),
         };
         if files.is_empty() {

@@ -46,7 +46,7 @@ pub(crate) enum ExitCause {
     Settings,
 }
 
-const EXIT_MESSAGES: [(&str, ExitCause); 19] = [
+const EXIT_MESSAGES: [(&str, ExitCause); 20] = [
     ("failed to find database snapshot file", ExitCause::OldDatabase),
     ("failed to recover v3 backend from snapshot", ExitCause::OldDatabase),
     ("wal: file not found", ExitCause::LostSnapshot),
@@ -64,6 +64,7 @@ const EXIT_MESSAGES: [(&str, ExitCause); 19] = [
     ("address already in use", ExitCause::Settings),
     ("cannot assign requested address", ExitCause::Settings),
     ("permission denied", ExitCause::Settings),
+    ("read-only file system", ExitCause::Settings),
     ("tls: ", ExitCause::Settings),
     ("cannot listen on TLS", ExitCause::Settings),
 ];

@@ -350,6 +350,20 @@ pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> O
     ))
 }
 
+/// Refuses to build a new cluster from a database, which has none of the data of the v2 API.
+pub(super) fn refuse_v2_data(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<StepRefusal> {
+    let with_data = diagnosis.members.iter().filter(|it| it.copy.is_some_and(|copy| copy.log.v2_write.is_some()));
+    let member = with_data.max_by_key(|it| it.copy.map(DataCopy::position)).filter(|_| !request.allows_dropped_log)?;
+    let name = &member.name;
+    let remedy = format!(
+        "to keep them, stop all members, and start {name} once with --force-new-cluster, which can lose its last writes; then add the \
+         others again. To leave them in the archived data, run {}",
+        format_command(request, "--allow writes_missing")
+    );
+    let message = format!("{name} has keys or users of the v2 API, which a new cluster would lack");
+    Some(refusal(RefusalCode::WritesMissing, message, remedy))
+}
+
 pub(super) fn refuse_decrypting(data: &NewData, request: &RecoveryRequest) -> Option<StepRefusal> {
     let NewData::Backup(backup) = data else { return None };
     let member = backup.later_log.as_ref().filter(|_| backup.needs_decrypting && !request.allows_decrypting)?;

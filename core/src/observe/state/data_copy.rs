@@ -147,7 +147,8 @@ impl DataCopy {
 
     /// Returns true if no key, user or lease was ever written to it.
     pub(crate) fn holds_nothing(&self) -> bool {
-        self.database.as_ref().is_ok_and(|database| database.is_unused) && self.log.list_writes().next().is_none()
+        self.database.as_ref().is_ok_and(|database| database.is_unused)
+            && self.log.list_writes().next().or(self.log.v2_write).is_none()
     }
 
     /// Returns true if it holds nothing, and has never had a leader. A member that was wiped and started again has such a copy.
@@ -165,6 +166,7 @@ impl DataCopy {
             1 => ", and 1 later write in its WAL".to_owned(),
             count => format!(", and {count} later writes in its WAL"),
         };
-        format!("revision {}{}{later}", database.revision, keys.unwrap_or_default())
+        let v2 = if self.log.v2_write.is_some() { ", and data of the v2 API" } else { "" };
+        format!("revision {}{}{later}{v2}", database.revision, keys.unwrap_or_default())
     }
 }

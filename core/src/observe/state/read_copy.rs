@@ -13,6 +13,8 @@ use crate::format::archive::DatabaseFile;
 use crate::format::bolt::BoltFile;
 use crate::format::check::{CorruptionSeverity, check_file};
 use crate::format::mvcc::for_each_row;
+use crate::format::snap::SnapFile;
+use crate::format::v2::V2Store;
 use crate::format::wal::{RaftLog, find_applied_lease_change, list_puts, may_put, read_store_requests};
 use crate::host::DiskCopy;
 use crate::id::MemberId;
@@ -64,7 +66,13 @@ pub(crate) async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<
 }
 
 pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
-    let log = read_log(files.wal.clone()).await?;
+    let mut log = read_log(files.wal.clone()).await?;
+    if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
+        && let Ok(store) = V2Store::parse(&snapshot.store)
+    {
+        let stored = (store.user_nodes + store.auth_nodes > 0).then_some(snapshot.index);
+        log.v2_write = log.v2_write.filter(|index| *index > snapshot.index).or(stored);
+    }
     let mut database = match &files.database {
         Some(path) if DatabaseFile::from(path).is_wrapped() => {
             Err("it is compressed or encrypted, so etcd cannot open it until it is unpacked".to_owned())

@@ -116,7 +116,10 @@ async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) 
         return Ok(stored.to_vec());
     }
     let (to, from) = (new.join(","), stored.join(","));
-    ctx.warn(format!("in the new cluster, {name} has the peer URLs {to} from the profile, instead of {from}"));
+    ctx.warn(format!(
+        "in the new cluster, {name} has the peer URLs {to} from the profile, instead of {from}. If it does not listen there, the others \
+         cannot reach it: correct its `peer_urls` in the profile, and check the result with `doctor`"
+    ));
     Ok(new)
 }
 

@@ -3,7 +3,10 @@
 use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, value_to_json, wait_until};
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{
+    CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json, wait_until,
+};
 use rstest::rstest;
 use serde_json::json;
 
@@ -39,6 +42,28 @@ fn write_between_the_diagnosis_and_the_stop_is_not_archived() {
     assert_eq!(error.unwrap_err().code(), "histories_differ");
     cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/late"]), "/late\nv\n");
+}
+
+/// The key is in the WAL, or only in a Raft snapshot.
+#[rstest]
+#[case("3.4", 100_000)]
+#[case("3.5", 1)]
+fn keys_of_the_v2_api_are_not_dropped_without_an_override(#[case] version: &str, #[case] count: u32) {
+    let flags = vec!["--enable-v2".to_owned(), format!("--snapshot-count={count}")];
+    let options = SandboxOptions { flags, tls: false, ..SandboxOptions::default() };
+    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let mut set = Command::new(cluster.tools.program("etcdctl"));
+    set.env("ETCDCTL_API", "2").args(["--endpoints", &cluster.profile().endpoints[2].to_string(), "--no-sync"]);
+    run_command(set.args(["set", "/old", "v"]), "").unwrap();
+    (0..4).for_each(|_| drop(cluster.run_etcdctl_on("infra3", &["put", "/key", "v"])));
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    for name in ["infra1", "infra2"] {
+        std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();
+    }
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.code() == "writes_missing" && refusal.to_string().contains("v2 API"), "{refusal:?}");
+    cluster.call("cluster recover", json!({ "allow": ["writes_missing"] })).unwrap();
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key"]), "/key\nv\n");
 }
 
 #[test]

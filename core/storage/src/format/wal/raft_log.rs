@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use super::record_content::{is_data_write, read_lease_change};
+use super::record_content::{is_data_write, is_v2_write, read_lease_change};
 use super::{ConfChange, EntryKind, RecordContent, WalEntry, WalMetadata, WalReader, collect_entries, request_name};
 use crate::format::bolt::BoltFile;
 use crate::format::leases::for_each_lease;
@@ -33,6 +33,8 @@ pub struct RaftLog {
     pub commit: u64,
     /// The membership changes, each with its index.
     pub changes: Vec<(u64, ConfChange)>,
+    /// The index of the last write to the v2 store. No database has those.
+    pub v2_write: Option<u64>,
     /// The corruption that ended the reading. An incomplete last record is none: etcd repairs that.
     pub problem: Option<String>,
 }
@@ -103,6 +105,7 @@ impl RaftLog {
         // The members of a new cluster write its first membership changes themselves, each in its own way.
         let checksum = if entry.kind == EntryKind::Normal { crc32c::crc32c(entry.data) } else { 0 };
         self.entries.push(LogEntry { term: entry.term, checksum, is_write: is_write(entry) });
+        self.v2_write = is_v2_write(entry).then_some(entry.index).or(self.v2_write);
         self.last_term = entry.term;
     }
 

@@ -432,9 +432,8 @@ pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
     }
 }
 
-/// Returns whether an entry is a user's request to the v2 API. Up to 3.5, etcd itself wrote member attributes and the cluster
-/// version with such requests. etcd 3.6 understands only those.
-pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
+/// Returns the method and the path of a request to the v2 store.
+fn read_v2_request<'e>(entry: &WalEntry<'e>) -> Option<(&'e [u8], &'e [u8])> {
     let field = |data, number: u32| {
         read_fields(data)
             .flatten()
@@ -443,14 +442,26 @@ pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
             .unwrap_or_default()
     };
     let request = match request_name(entry.data) {
-        _ if entry.kind != EntryKind::Normal => return false,
+        _ if entry.kind != EntryKind::Normal => return None,
         "v2" => field(entry.data, WRAPPED_V2_FIELD),
         V2_REQUEST => entry.data,
-        _ => return false,
+        _ => return None,
     };
-    let path = field(request, V2_PATH_FIELD);
-    let is_members = path.starts_with(b"/0/members/") && path.ends_with(b"/attributes");
-    field(request, V2_METHOD_FIELD) != b"PUT" || !(is_members || path == b"/0/version")
+    Some((field(request, V2_METHOD_FIELD), field(request, V2_PATH_FIELD)))
+}
+
+/// Returns whether an entry is a user's request to the v2 API. Up to 3.5, etcd itself wrote member attributes and the cluster
+/// version with such requests. etcd 3.6 understands only those.
+pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
+    read_v2_request(entry).is_some_and(|(method, path)| {
+        let is_members = path.starts_with(b"/0/members/") && path.ends_with(b"/attributes");
+        method != b"PUT" || !(is_members || path == b"/0/version")
+    })
+}
+
+/// Returns whether an entry writes a key or a user of the v2 API. A health check of etcd 3.4 only reads there.
+pub(super) fn is_v2_write(entry: &WalEntry<'_>) -> bool {
+    read_v2_request(entry).is_some_and(|(method, path)| matches!(method, b"PUT" | b"POST") && !path.starts_with(b"/0/"))
 }
 
 #[cfg(test)]
