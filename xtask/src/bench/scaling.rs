@@ -121,7 +121,8 @@ fn write_files(bench: &BenchRun, keys: u32, directory: &str, runs: usize) -> Res
         cluster.command_on_other_host(&format!("etcdsh backup copy log encrypted-log --encrypt-to {recipient}")),
     )?;
     let measure = |line| {
-        let command = cluster.command(&format!("etcdsh {line} -o jsonl"));
+        // The server counts all keys for a page, which can take a slow host more than the default timeout.
+        let command = cluster.command(&format!("etcdsh {line} -o jsonl --timeout 30s"));
         bench.measure(runs, [command, bench.command("rm -rf out other-host")]).map(|[cost, _]| cost)
     };
     let costs = CLUSTER_COMMANDS.iter().map(measure).collect::<Result<_>>()?;

@@ -368,8 +368,16 @@ pub async fn read_keys(
     sink: &mut impl KeySink,
 ) -> Result<Revision> {
     let (cluster, node) = (Arc::clone(cluster), find_reader(cluster, query.consistency).await?);
-    let read =
-        KeyReader { cluster, node, query, remaining: limit, page_size: FIRST_PAGE, streams: true, is_pinned: false };
+    let read = KeyReader {
+        cluster,
+        node,
+        query,
+        remaining: limit,
+        page_size: FIRST_PAGE,
+        fastest: Duration::MAX,
+        streams: true,
+        is_pinned: false,
+    };
     read.read_all(sink).await
 }
 
@@ -384,8 +392,16 @@ pub async fn read_member_keys(
     sink: &mut impl KeySink,
 ) -> Result<Revision> {
     let cluster = Arc::clone(cluster);
-    let read =
-        KeyReader { cluster, node, query, remaining: None, page_size: FIRST_PAGE, streams: true, is_pinned: true };
+    let read = KeyReader {
+        cluster,
+        node,
+        query,
+        remaining: None,
+        page_size: FIRST_PAGE,
+        fastest: Duration::MAX,
+        streams: true,
+        is_pinned: true,
+    };
     read.read_all(sink).await
 }
 
@@ -395,6 +411,8 @@ struct KeyReader {
     query: RangeQuery,
     remaining: Option<i64>,
     page_size: i64,
+    /// The least time that the server has taken for a page.
+    fastest: Duration,
     /// False if the server does not support streams.
     streams: bool,
     /// True if no other member may continue the read.
@@ -464,7 +482,8 @@ impl KeyReader {
         if mode == RangeMode::Page {
             let each = i64::try_from(bytes).unwrap_or(i64::MAX) / count.max(1);
             let most = if self.query.keys_only { PAGE_BARE_KEYS } else { PAGE_KEYS };
-            let most = most.min(next_page_size(self.page_size, waited, timeout));
+            self.fastest = self.fastest.min(waited);
+            let most = most.min(next_page_size(self.page_size, waited, self.fastest, timeout));
             self.page_size = (PAGE_BYTES / each.max(1)).min(most).max(1);
         }
         Ok(more)
@@ -473,8 +492,12 @@ impl KeyReader {
 
 /// Returns the number of keys for the next page, from the time that the server took for this one. The server must finish within the
 /// timeout, even under more load. Pages grow step by step, because the first keys may be smaller than the others.
-fn next_page_size(page: i64, took: Duration, timeout: Duration) -> i64 {
-    let times = (timeout.as_millis() / 4 / took.as_millis().max(1)).min(8);
+///
+/// With millions of keys, even the `fastest` page is slow, because the server counts the rest of the range. Smaller pages would only make
+/// it count more often, so they still grow while they take little more than that.
+fn next_page_size(page: i64, took: Duration, fastest: Duration, timeout: Duration) -> i64 {
+    let fit = |time: Duration| timeout.as_millis() / 4 / time.as_millis().max(1);
+    let times = fit(took).min(8).max(fit(took.saturating_sub(fastest)).min(2));
     match i64::try_from(times) {
         Ok(times @ 1..) => page.saturating_mul(times),
         _ => (page / 2).max(FIRST_PAGE.min(page)),
@@ -503,6 +526,18 @@ mod tests {
     // Large values make a page smaller than the first one.
     #[case(64, 4000, 64)]
     fn pages_grow_while_the_server_is_fast(#[case] page: i64, #[case] took: u64, #[case] next: i64) {
-        assert_eq!(next_page_size(page, Duration::from_millis(took), Duration::from_secs(5)), next);
+        assert_eq!(next_page_size(page, Duration::from_millis(took), Duration::ZERO, Duration::from_secs(5)), next);
+    }
+
+    /// The server needs some time to count, and 10 µs for each key of a page.
+    #[rstest]
+    fn pages_grow_although_counting_is_slow(#[values(700, 1500, 3000)] count: u64) {
+        let (count, timeout, mut page) = (Duration::from_millis(count), Duration::from_secs(5), FIRST_PAGE);
+        let measure = |page: i64| count + Duration::from_micros(10 * page.unsigned_abs());
+        for _ in 0..20 {
+            page = next_page_size(page, measure(page), measure(FIRST_PAGE), timeout);
+            assert!(measure(page) < timeout);
+        }
+        assert_eq!(page, 64_000);
     }
 }
