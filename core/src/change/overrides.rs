@@ -13,8 +13,16 @@ const RESTART: &[RefusalCode] = &[NotRestarted, UnitChanged, ForceNewCluster, Da
 const REPLACE: &[RefusalCode] =
     &[LastVoter, LearnerLagging, NoSnapshot, DataInUse, DataDiffers, ProcessRuns, ProcessUnknown, UnitChanged];
 const DEFRAGMENT: &[RefusalCode] = &[KnownCorruption, NotServing];
-const RECOVER: &[RefusalCode] =
-    &[ClusterServes, HistoriesDiffer, WritesMissing, MemberUnknown, MemberAnswers, SpaceNotFree];
+const RECOVER: &[RefusalCode] = &[
+    ClusterServes,
+    HistoriesDiffer,
+    WritesMissing,
+    MemberUnknown,
+    MemberAnswers,
+    SpaceNotFree,
+    BackupEncrypted,
+    V2Data,
+];
 
 /// Returns the codes that can refuse an operation. One that continues or reverts another change has them all.
 pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {

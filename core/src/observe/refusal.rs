@@ -132,6 +132,8 @@ crate::choice! {
         NoCopy = "no_copy",
         /// An encrypted backup can get the later writes of a WAL only as a decrypted copy on a disk.
         BackupEncrypted = "backup_encrypted",
+        /// A disk has data of the v2 API, which a rebuilt or restored cluster would lack.
+        V2Data = "v2_data",
         /// A check of `cluster upgrade-check` fails for the expected version.
         UpgradeBlocked = "upgrade_blocked",
         /// The voters that remain are not connected to each other.
@@ -143,7 +145,8 @@ impl RefusalCode {
     /// Returns whether the remedy of such a refusal names its override, if it has one.
     pub(crate) fn is_of_recovery(self) -> bool {
         use RefusalCode::{
-            BackupEncrypted, ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown, NoCopy, NoHost, WritesMissing,
+            BackupEncrypted, ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown, NoCopy, NoHost, V2Data,
+            WritesMissing,
         };
         matches!(
             self,
@@ -155,6 +158,7 @@ impl RefusalCode {
                 | NoHost
                 | ClusterServes
                 | BackupEncrypted
+                | V2Data
         )
     }
 

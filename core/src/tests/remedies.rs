@@ -23,7 +23,7 @@ use crate::text_commands::TextCommand;
 const NOT_CARRIED_OUT: [(&str, &str); 7] = [
     (
         "they belong to recoveries, whose overrides change/recovery/model.rs carries out",
-        "data_differs histories_differ writes_missing member_unknown no_copy backup_encrypted",
+        "data_differs histories_differ writes_missing member_unknown no_copy backup_encrypted v2_data",
     ),
     (
         "they belong to restores, which tests/it/restore/safety.rs has",

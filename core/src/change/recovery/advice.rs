@@ -26,6 +26,7 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
         // It would choose the backup over the source.
         (RefusalCode::WritesMissing, request.allows_dropped_log && !more.starts_with("--source")),
         (RefusalCode::BackupEncrypted, request.allows_decrypting),
+        (RefusalCode::V2Data, request.allows_dropped_v2),
     ];
     let codes: Vec<_> =
         given.iter().filter(|(_, is_given)| *is_given).map(|(code, _)| code.word()).chain(needed).collect();
@@ -351,17 +352,31 @@ pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> O
 }
 
 /// Refuses to build a new cluster from a database, which has none of the data of the v2 API.
-pub(super) fn refuse_v2_data(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<StepRefusal> {
-    let with_data = diagnosis.members.iter().filter(|it| it.copy.is_some_and(|copy| copy.log.v2_write.is_some()));
-    let member = with_data.max_by_key(|it| it.copy.map(DataCopy::position)).filter(|_| !request.allows_dropped_log)?;
-    let name = &member.name;
-    let remedy = format!(
-        "to keep them, stop all members, and start {name} once with --force-new-cluster, which can lose its last writes; then add the \
-         others again. To leave them in the archived data, run {}",
-        format_command(request, "--allow writes_missing")
+pub(super) fn refuse_v2_data(
+    diagnosis: &ClusterDiagnosis<'_>,
+    data: &NewData,
+    request: &RecoveryRequest,
+) -> Option<StepRefusal> {
+    let has_data = |it: &&DiagnosedMember<'_>| it.copy.is_some_and(|copy| copy.log.v2_write.is_some());
+    let names: Vec<_> = diagnosis.members.iter().filter(has_data).map(|it| &*it.name).collect();
+    if names.is_empty() || request.allows_dropped_v2 {
+        return None;
+    }
+    let source = if let NewData::Disk { database, .. } = data { diagnosis.get(Some(*database)) } else { None };
+    let by_hand = source.filter(|it| has_data(it) && it.state.can_run()).map(|it| {
+        format!(
+            ". To keep them, stop all members, and start {} once with --force-new-cluster, which can lose its last writes; then add the \
+             others again",
+            it.name
+        )
+    });
+    let message = format!(
+        "keys or users were written to {} with the v2 API, and a new cluster would lack them",
+        names.join(" and ")
     );
-    let message = format!("{name} has keys or users of the v2 API, which a new cluster would lack");
-    Some(refusal(RefusalCode::WritesMissing, message, remedy))
+    let command = format_command(request, "--allow v2_data");
+    let remedy = format!("to leave them in the archived data, run {command}{}", by_hand.unwrap_or_default());
+    Some(refusal(RefusalCode::V2Data, message, remedy))
 }
 
 pub(super) fn refuse_decrypting(data: &NewData, request: &RecoveryRequest) -> Option<StepRefusal> {

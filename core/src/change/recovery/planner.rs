@@ -38,12 +38,15 @@ pub struct RecoveryRequest {
     pub(crate) successor: Option<(Successor, bool)>,
     /// True if a cluster may be replaced although it may be serving.
     pub(crate) allows_serving: bool,
-    /// True if a new cluster may lack the later writes in a WAL beside a backup, or the data of the v2 API.
+    /// True if a backup may be restored without the later writes in a WAL.
     #[serde(default)]
     pub(crate) allows_dropped_log: bool,
     /// True if an encrypted backup may be written to a disk in plain text.
     #[serde(default)]
     pub(crate) allows_decrypting: bool,
+    /// True if a new cluster may lack the data of the v2 API.
+    #[serde(default)]
+    pub(crate) allows_dropped_v2: bool,
     pub(crate) backup: Option<BackupCopy>,
     /// The members that an interrupted run has begun to replace.
     pub(crate) joining: Vec<JoiningMember>,
@@ -383,7 +386,7 @@ impl<'d> Planner<'d> {
             // A member list from an outdated disk lacks the hosts that have joined later.
             () => self
                 .refuse_unread(|it| is_unknown_member(it) || !is_resumed && it.is_unread_outsider())
-                .or_else(|| advice::refuse_v2_data(self.diagnosis, self.request).filter(|_| !is_resumed))
+                .or_else(|| advice::refuse_v2_data(self.diagnosis, &data, self.request).filter(|_| !is_resumed))
                 .or_else(|| advice::refuse_dropped_log(&data, self.request))
                 .or_else(|| advice::refuse_decrypting(&data, self.request)),
         };

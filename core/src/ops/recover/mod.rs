@@ -410,6 +410,7 @@ impl RecoveryRun {
             allows_serving: self.options.allow.contains(&RefusalCode::ClusterServes),
             allows_dropped_log: self.options.allow.contains(&RefusalCode::WritesMissing),
             allows_decrypting: self.options.allow.contains(&RefusalCode::BackupEncrypted),
+            allows_dropped_v2: self.options.allow.contains(&RefusalCode::V2Data),
             backup,
             paths: paths.into_iter().filter_map(|(option, path)| Some((option, path?))).collect(),
             successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),

@@ -60,9 +60,9 @@ fn keys_of_the_v2_api_are_not_dropped_without_an_override(#[case] version: &str,
     for name in ["infra1", "infra2"] {
         std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();
     }
-    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(refusal.code() == "writes_missing" && refusal.to_string().contains("v2 API"), "{refusal:?}");
-    cluster.call("cluster recover", json!({ "allow": ["writes_missing"] })).unwrap();
+    let refusal = cluster.call("cluster recover", json!({ "allow": ["writes_missing"] })).unwrap_err();
+    assert!(refusal.code() == "v2_data" && refusal.help().unwrap().contains("start infra3 once"), "{refusal:?}");
+    cluster.call("cluster recover", json!({ "allow": ["v2_data"] })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key"]), "/key\nv\n");
 }
 
