@@ -182,22 +182,10 @@ fn lock_of_a_killed_run_is_taken_over() {
 }
 
 fn take_over_lock(cluster: &TestCluster) {
-    let before = list_process_ids(cluster);
-    let mut command = cluster.crash_command("sandbox", &["step"], None, "rolling-restart", &json!({ "settle": "4s" }));
-    let mut child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
-    wait_until("it has the lock", || match cluster.run_etcdctl(&["get", "etcdsh/change", "--print-value-only"]) {
-        note if note.contains("rolling-restart") => Ok(()),
-        other => Err(other),
-    });
     // A kill between the stop and the start of a member would leave the member down.
-    wait_until("the first member was restarted", || {
-        match (list_process_ids(cluster), cluster.call("quorum", json!({}))) {
-            (pids, Ok(quorum)) if pids != before && quorum["verdict"] == "healthy" => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
-    child.kill().unwrap();
-    child.wait().unwrap();
+    let args = json!({ "settle": "1s" });
+    let outcome = cluster.run_until_crash("sandbox", &["outcome restart_member"], Some(1), "rolling-restart", &args);
+    assert_eq!(outcome, CrashOutcome::Crashed);
     assert!(cluster.run_etcdctl(&["get", "etcdsh/change"]).contains("rolling-restart"), "the lock outlives its holder");
     wait_until_healthy(cluster, 3);
     let (caller, profile) = make_other_user(cluster);
