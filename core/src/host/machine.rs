@@ -410,7 +410,8 @@ impl HostMachine {
         ctx: &CallContext<'_>,
         directory: &str,
     ) -> Result<Result<Option<Vec<String>>, HostError>> {
-        let words = ["ls", "-A1", "--", directory];
+        // With -H, a link to a volume that is not mounted is an error, and no missing directory.
+        let words = ["ls", "-A1H", "--", directory];
         let mut done = self.run_query(ctx, &words).await?;
         if done.code != 0 {
             // A failure does not say why. The name is missing if its parent is, or lacks it.

@@ -174,6 +174,18 @@ pub(crate) fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &R
     })
 }
 
+/// Warns before a new cluster is built without members that have no data. An empty mount point looks the same.
+pub(crate) fn warn_of_empty_disks(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan) -> Option<String> {
+    let empty = diagnosis.members.iter().filter(|it| it.is_voter() && it.state == MemberState::NoData);
+    let names = empty.map(|member| &*member.name).collect::<Vec<_>>().join(" and ");
+    (plan.new_cluster.is_some() && !names.is_empty()).then(|| {
+        format!(
+            "no data were found on {names}. If a volume is only not mounted there, it may have later writes: mount it before the \
+             recovery, and do not start etcd on it afterwards"
+        )
+    })
+}
+
 fn has_database(member: &DiagnosedMember<'_>) -> bool {
     member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok())
 }
@@ -362,7 +374,10 @@ pub(super) fn refuse_v2_data(
     if names.is_empty() || request.allows_dropped_v2 {
         return None;
     }
-    let source = if let NewData::Disk { database, .. } = data { diagnosis.get(Some(*database)) } else { None };
+    let source = match data {
+        NewData::Disk { database, log } if database == log => diagnosis.get(Some(*database)),
+        _ => None,
+    };
     let by_hand = source.filter(|it| has_data(it) && it.state.can_run()).map(|it| {
         format!(
             ". To keep them, stop all members, and start {} once with --force-new-cluster, which can lose its last writes; then add the \

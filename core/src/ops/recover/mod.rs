@@ -19,8 +19,8 @@ use crate::change::recovery::by_hand::suggest_for_stopped_source;
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::recovery::{
-    suggest_for_unread_disk, warn_of_dropped_tail, warn_of_former_members, warn_of_given_up, warn_of_return,
-    warn_of_unread_hosts,
+    suggest_for_unread_disk, warn_of_dropped_tail, warn_of_empty_disks, warn_of_former_members, warn_of_given_up,
+    warn_of_return, warn_of_unread_hosts,
 };
 use crate::change::refusals::add_refusals;
 use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
@@ -194,6 +194,7 @@ impl RecoveryRun {
             warn_of_given_up(&diagnosis, &request),
             warn_of_dropped_tail(&diagnosis, &recovery),
             warn_of_unread_hosts(&diagnosis, &request),
+            warn_of_empty_disks(&diagnosis, &recovery),
         ];
         for line in former.into_iter().chain(losses.iter().flatten().cloned()) {
             self.advice.extend((!self.advice.contains(&line)).then_some(line));

@@ -44,6 +44,18 @@ fn write_between_the_diagnosis_and_the_stop_is_not_archived() {
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/late"]), "/late\nv\n");
 }
 
+#[test]
+fn link_to_a_volume_that_is_not_mounted_is_no_empty_disk() {
+    let broken = break_cluster("3.6", &[Killed; 3]);
+    let data = |name| broken.cluster.member(name).data_dir().join("member");
+    ["infra2", "infra3"].into_iter().for_each(|name| std::fs::remove_dir_all(data(name)).unwrap());
+    let dry = broken.cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(dry["summary"].to_string().contains("only not mounted"), "{dry:#}");
+    std::os::unix::fs::symlink("volume/member", data("infra3")).unwrap();
+    let refusal = broken.cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.code() == "member_unknown" && refusal.help().unwrap().contains("--lost infra3"), "{refusal:?}");
+}
+
 /// The key is in the WAL, or only in a Raft snapshot.
 #[rstest]
 #[case("3.4", 100_000)]
