@@ -96,7 +96,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 /// Returns whether no member responds to this host, although enough processes run for a quorum.
 fn may_serve_others(facts: &ClusterFacts) -> bool {
     let view = &facts.view;
-    // Members that are frozen, have lost their data or cannot reach each other serve nobody.
+    // Members that are frozen, have lost their data or cannot reach each other serve no client.
     let is_explained = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
     view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(view) && !is_explained
 }
