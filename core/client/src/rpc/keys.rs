@@ -12,6 +12,7 @@ use super::call::{CallKind, MAX_RESPONSE, RangeRequest, RangeStreamResponse, Res
 use super::error::RpcError;
 use super::message_splitter::SplitLevel;
 use super::node::{Node, ReadConsistency};
+use super::page_size::PageSize;
 use super::rights::ignore_denial;
 use crate::codes;
 use crate::error::{Error, Result};
@@ -288,17 +289,6 @@ impl From<StoredKey> for KeyValue {
 // Reader for many keys of a cluster. It uses pages, or a stream if the server supports it. After an interruption, another member
 // continues.
 
-/// Number of keys in the first page, which is small so that the first row appears at once.
-const FIRST_PAGE: i64 = 500;
-/// Target size of a page. For every page, the server counts the rest of the range, which takes 80 to 100 ms for a million keys. Pages are
-/// therefore large. They are processed while they arrive, so only the server holds a whole page in memory.
-const PAGE_BYTES: i64 = 64 << 20;
-/// Maximum number of keys in a page. Later values may be larger than the previous ones, and the server holds a whole page of them in
-/// memory.
-const PAGE_KEYS: i64 = 150_000;
-/// Maximum number of keys in a page without values.
-const PAGE_BARE_KEYS: i64 = 500_000;
-
 /// Range end that means "no end" in etcd.
 pub const NO_RANGE_END: &[u8] = &[0];
 
@@ -367,18 +357,8 @@ pub async fn read_keys(
     limit: Option<i64>,
     sink: &mut impl KeySink,
 ) -> Result<Revision> {
-    let (cluster, node) = (Arc::clone(cluster), find_reader(cluster, query.consistency).await?);
-    let read = KeyReader {
-        cluster,
-        node,
-        query,
-        remaining: limit,
-        page_size: FIRST_PAGE,
-        fastest: Duration::MAX,
-        streams: true,
-        is_pinned: false,
-    };
-    read.read_all(sink).await
+    let node = find_reader(cluster, query.consistency).await?;
+    KeyReader { remaining: limit, ..KeyReader::new(cluster, node, query) }.read_all(sink).await
 }
 
 /// Reads keys like [`read_keys`], but only from one member.
@@ -391,18 +371,7 @@ pub async fn read_member_keys(
     query: RangeQuery,
     sink: &mut impl KeySink,
 ) -> Result<Revision> {
-    let cluster = Arc::clone(cluster);
-    let read = KeyReader {
-        cluster,
-        node,
-        query,
-        remaining: None,
-        page_size: FIRST_PAGE,
-        fastest: Duration::MAX,
-        streams: true,
-        is_pinned: true,
-    };
-    read.read_all(sink).await
+    KeyReader { is_pinned: true, ..KeyReader::new(cluster, node, query) }.read_all(sink).await
 }
 
 struct KeyReader {
@@ -410,9 +379,7 @@ struct KeyReader {
     node: Arc<Node>,
     query: RangeQuery,
     remaining: Option<i64>,
-    page_size: i64,
-    /// The least time that the server has taken for a page.
-    fastest: Duration,
+    page_size: PageSize,
     /// False if the server does not support streams.
     streams: bool,
     /// True if no other member may continue the read.
@@ -420,6 +387,11 @@ struct KeyReader {
 }
 
 impl KeyReader {
+    fn new(cluster: &Arc<Cluster>, node: Arc<Node>, query: RangeQuery) -> Self {
+        let page_size = PageSize::new(query.keys_only, cluster.profile().timeout);
+        Self { cluster: Arc::clone(cluster), node, query, remaining: None, page_size, streams: true, is_pinned: false }
+    }
+
     /// Reads a first page, which determines the revision, and then the rest, with a stream if the server supports it. After an
     /// interruption, another member continues after the last key, at the same revision.
     async fn read_all(mut self, sink: &mut impl KeySink) -> Result<Revision> {
@@ -433,10 +405,9 @@ impl KeyReader {
                 Err(error) if error.is_retryable() && self.query.revision > 0 => {
                     // If even a small page fails twice at the same key, further attempts are useless.
                     let again = failed_at.replace(self.query.key.clone()).as_ref() == Some(&self.query.key);
-                    if again && self.page_size <= FIRST_PAGE {
+                    if !self.page_size.shrink() && again {
                         return Err(error);
                     }
-                    self.page_size = self.page_size.min(FIRST_PAGE);
                     if !self.is_pinned {
                         self.node = find_reader(&self.cluster, self.query.consistency).await?;
                     }
@@ -449,7 +420,7 @@ impl KeyReader {
     /// Reads one page, or the rest as a stream. Returns true if more keys follow.
     async fn read_part(&mut self, mode: RangeMode, sink: &mut impl KeySink) -> Result<bool> {
         let most = match mode {
-            RangeMode::Page => Some(self.page_size),
+            RangeMode::Page => Some(self.page_size.keys),
             RangeMode::Stream => None,
         };
         self.query.limit = match (self.remaining, most) {
@@ -480,64 +451,11 @@ impl KeyReader {
             sink.accept_keys(part.items).await?;
         }
         if mode == RangeMode::Page {
-            let each = i64::try_from(bytes).unwrap_or(i64::MAX) / count.max(1);
-            let most = if self.query.keys_only { PAGE_BARE_KEYS } else { PAGE_KEYS };
-            self.fastest = self.fastest.min(waited);
-            let most = most.min(next_page_size(self.page_size, waited, self.fastest, timeout));
-            self.page_size = (PAGE_BYTES / each.max(1)).min(most).max(1);
+            self.page_size.adapt(waited, i64::try_from(bytes).unwrap_or(i64::MAX) / count.max(1));
         }
         Ok(more)
     }
 }
 
-/// Returns the number of keys for the next page, from the time that the server took for this one. The server must finish within the
-/// timeout, even under more load. Pages grow step by step, because the first keys may be smaller than the others.
-///
-/// With millions of keys, even the `fastest` page is slow, because the server counts the rest of the range. Smaller pages would only make
-/// it count more often, so they still grow while they take little more than that.
-fn next_page_size(page: i64, took: Duration, fastest: Duration, timeout: Duration) -> i64 {
-    let fit = |time: Duration| timeout.as_millis() / 4 / time.as_millis().max(1);
-    let times = fit(took).min(8).max(fit(took.saturating_sub(fastest)).min(2));
-    match i64::try_from(times) {
-        Ok(times @ 1..) => page.saturating_mul(times),
-        _ => (page / 2).max(FIRST_PAGE.min(page)),
-    }
-}
-
 /// Approximate size of a key in a response, without its own bytes and those of its value.
 const KEY_OVERHEAD: usize = 20;
-
-#[cfg(test)]
-mod tests {
-    use rstest::rstest;
-
-    use super::*;
-
-    // Reader for many keys of a cluster. It uses pages, or a stream if the server supports it. After an interruption, another member
-    // continues.
-
-    #[rstest]
-    #[case(500, 90, 4000)]
-    #[case(4000, 300, 16_000)]
-    #[case(32_000, 700, 32_000)]
-    #[case(500_000, 2000, 250_000)]
-    #[case(600, 4000, 500)]
-    #[case(500, 4000, 500)]
-    // Large values make a page smaller than the first one.
-    #[case(64, 4000, 64)]
-    fn pages_grow_while_the_server_is_fast(#[case] page: i64, #[case] took: u64, #[case] next: i64) {
-        assert_eq!(next_page_size(page, Duration::from_millis(took), Duration::ZERO, Duration::from_secs(5)), next);
-    }
-
-    /// The server needs some time to count, and 10 µs for each key of a page.
-    #[rstest]
-    fn pages_grow_although_counting_is_slow(#[values(700, 1500, 3000)] count: u64) {
-        let (count, timeout, mut page) = (Duration::from_millis(count), Duration::from_secs(5), FIRST_PAGE);
-        let measure = |page: i64| count + Duration::from_micros(10 * page.unsigned_abs());
-        for _ in 0..20 {
-            page = next_page_size(page, measure(page), measure(FIRST_PAGE), timeout);
-            assert!(measure(page) < timeout);
-        }
-        assert_eq!(page, 64_000);
-    }
-}

@@ -17,6 +17,7 @@ mod member_cache;
 mod message_splitter;
 mod node;
 mod page;
+mod page_size;
 mod rights;
 mod snapshot;
 #[cfg(test)]
