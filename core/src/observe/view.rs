@@ -137,6 +137,10 @@ impl MemberFailure {
     pub(crate) fn without_request(code: &'static str, message: &str) -> Self {
         MemberFailure { code, message: message.to_owned(), help: None, sent: SendState::Never }
     }
+
+    pub(crate) fn rejects_user(&self) -> bool {
+        matches!(self.code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
+    }
 }
 
 /// Shortens the message of a failure for the row of its member: without the member's endpoint, and the number of a system error.
@@ -254,12 +258,16 @@ impl ClusterView {
     /// # Errors
     /// The member's rejection.
     pub(crate) fn require_access(self) -> Result<Self> {
-        let about_user = |f: &&MemberFailure| matches!(f.code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED);
-        let refusal = self.members.iter().filter_map(MemberView::first_failure).find(about_user);
-        match refusal.filter(|_| self.healthy_voters() == 0) {
-            Some(refusal) => Err(refusal.clone().into()),
+        match self.find_rejection() {
+            Some(rejection) => Err(rejection.clone().into()),
             None => Ok(self),
         }
+    }
+
+    /// Returns the failure for which [`Self::require_access`] fails.
+    pub(crate) fn find_rejection(&self) -> Option<&MemberFailure> {
+        let mut failures = self.members.iter().filter_map(MemberView::first_failure);
+        failures.find(|failure| failure.rejects_user()).filter(|_| self.healthy_voters() == 0)
     }
 
     /// Returns the number of voters needed for a quorum.

@@ -197,7 +197,7 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
                 return Err(MemberExited { member, host: host.describe_driver(), log }.into());
             }
         }
-        Ok(match step.observe_members().await {
+        Ok(match step.observe_members().await.and_then(ClusterView::require_access) {
             Ok(view)
                 if view.has_quorum() && serving.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving)) =>
             {

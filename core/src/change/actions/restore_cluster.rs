@@ -385,7 +385,7 @@ impl ClusterRestore {
                     check_still_running(step.ctx, host).await?;
                 }
             }
-            Ok(match observe_cluster(cluster, ObserveDepth::Reads).await {
+            Ok(match observe_cluster(cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
                 Ok(view) if view.cluster_id == id && view.healthy_voters() == all => WaitStatus::Ready(view),
                 Ok(view) => {
                     let status = format!(

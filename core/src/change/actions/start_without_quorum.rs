@@ -170,7 +170,7 @@ impl Action for StartWithoutQuorum {
             for host in &started {
                 check_still_running(run.ctx, host).await?;
             }
-            Ok(match observe_cluster(run.cluster, ObserveDepth::Reads).await {
+            Ok(match observe_cluster(run.cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
                 Ok(view) if view.has_quorum() && view.members.iter().filter(is_started).all(MemberView::is_serving) => {
                     WaitStatus::Ready(view)
                 }

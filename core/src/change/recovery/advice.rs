@@ -174,16 +174,24 @@ pub(crate) fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &R
     })
 }
 
-/// Warns before a new cluster is built without members that have no data. An empty mount point looks the same.
+/// Names the voters whose data or WAL are gone. An empty mount point looks the same, also after etcd has bootstrapped a cluster there.
+fn join_empty_disks(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
+    let is_empty = |it: &&DiagnosedMember<'_>| match it.state {
+        MemberState::NoData => true,
+        MemberState::OtherCluster => !it.is_superseded,
+        _ => it.copy().is_some_and(DataCopy::has_no_wal),
+    };
+    let empty = diagnosis.members.iter().filter(|it| it.is_voter()).filter(is_empty);
+    Some(empty.map(|member| &*member.name).collect::<Vec<_>>().join(" and ")).filter(|names| !names.is_empty())
+}
+
+/// Warns before a new cluster is built without the data of those voters.
 pub(crate) fn warn_of_empty_disks(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan) -> Option<String> {
-    let empty = diagnosis.members.iter().filter(|it| it.is_voter() && it.state == MemberState::NoData);
-    let names = empty.map(|member| &*member.name).collect::<Vec<_>>().join(" and ");
-    (plan.new_cluster.is_some() && !names.is_empty()).then(|| {
-        format!(
-            "no data were found on {names}. If a volume is only not mounted there, it may have later writes: mount it before the \
-             recovery, and do not start etcd on it afterwards"
-        )
-    })
+    let names = plan.new_cluster.as_ref().and(join_empty_disks(diagnosis))?;
+    Some(format!(
+        "data of this cluster are missing on {names}. If a volume is only not mounted there, it may have later writes, which are kept \
+         only if it is mounted before the recovery. Once the new cluster exists, never start etcd on that volume"
+    ))
 }
 
 fn has_database(member: &DiagnosedMember<'_>) -> bool {
@@ -290,8 +298,8 @@ fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMembe
              host. Then kill the process, and run `cluster recover`, with the copy as `--backup`"
         ));
     }
-    if let Some(failure) = member.find_tls_failure() {
-        let repair = failure.help.as_deref().unwrap_or("check its certificate and the TLS settings of the profile");
+    if let Some(failure) = member.find_access_failure() {
+        let repair = failure.help.as_deref().unwrap_or("check its certificate, and the TLS settings and the login");
         return Some(format!("{repair}. Then run `cluster recover`"));
     }
     (member.process == ProcessFact::Running && member.disk.is_err()).then(|| suggest_for_unread_disk(name))
@@ -738,5 +746,7 @@ pub(super) fn describe_plan(
         (_, Some(member)) if !member.state.can_run() || member.state.can_start() => "starts the member".to_owned(),
         _ => "repairs the cluster".to_owned(),
     };
-    format!("run `cluster recover`, which {effect}; `--dry-run` shows the steps")
+    let empty = plan.new_cluster.as_ref().and(join_empty_disks(diagnosis));
+    let first = empty.map(|names| format!("check that the volumes of {names} are mounted, and ")).unwrap_or_default();
+    format!("{first}run `cluster recover`, which {effect}; `--dry-run` shows the steps")
 }

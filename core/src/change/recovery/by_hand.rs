@@ -135,7 +135,7 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
 
 /// Returns true if a member has no host driver, and may need new data.
 pub(crate) fn needs_steps_by_hand(member: &DiagnosedMember<'_>) -> bool {
-    member.find_tls_failure().is_none()
+    member.find_access_failure().is_none()
         && member.view.is_some()
         && !member.has_host
         && (member.state == MemberState::Unknown || member.state.needs_new_data())

@@ -33,7 +33,7 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
     let plan = plan_recovery(&diagnosis, &request);
     // A quick look leaves out large disks, and `cluster recover` reads them.
     let is_unread = |member: &DiagnosedMember<'_>| {
-        member.has_host && member.state == MemberState::Unknown && member.find_tls_failure().is_none()
+        member.has_host && member.state == MemberState::Unknown && member.find_access_failure().is_none()
     };
     let pinned = ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id);
     let is_read = evidence.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());

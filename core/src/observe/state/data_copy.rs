@@ -5,6 +5,9 @@ use crate::id::Revision;
 use crate::member::Member;
 use crate::version::Version;
 
+/// The problem of a WAL without files.
+pub(super) const NO_WAL_FILES: &str = "its files are missing";
+
 /// What a valid database says about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DatabaseFacts {
@@ -143,6 +146,10 @@ impl DataCopy {
             && self.log.last_term == 1
             && self.log.problem.is_none()
             && self.find_lone_database().is_none()
+    }
+
+    pub(crate) fn has_no_wal(&self) -> bool {
+        self.log.problem.as_deref() == Some(NO_WAL_FILES)
     }
 
     /// Returns true if no key, user or lease was ever written to it.

@@ -89,8 +89,10 @@ impl MemberEvidence {
         }
     }
 
-    pub(crate) fn find_tls_failure(&self) -> Option<&MemberFailure> {
-        self.view.as_ref()?.first_failure().filter(|failure| self.may_run() && is_tls_failure(failure.code))
+    /// Returns the failure of a running member that may be serving clients with other certificates or another login.
+    pub(crate) fn find_access_failure(&self) -> Option<&MemberFailure> {
+        let failure = self.view.as_ref()?.first_failure().filter(|_| self.may_run());
+        failure.filter(|failure| is_tls_failure(failure.code) || failure.rejects_user())
     }
 
     pub(crate) fn copy(&self) -> Option<&DataCopy> {

@@ -135,6 +135,7 @@ pub(super) async fn gather_for(
         {
             return Err(error);
         }
+        Ok(view) if may_serve || hosts.is_empty() => view.require_access()?,
         Ok(view) => view,
         Err(_) => {
             let remembered = cluster.remembered_members().map(|list| list.cluster_id);

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 
-use super::data_copy::{DataCopy, DatabaseFacts};
+use super::data_copy::{DataCopy, DatabaseFacts, NO_WAL_FILES};
 use crate::codes;
 use crate::context::CallContext;
 use crate::error::{CallInterrupted, Error, Result};
@@ -25,7 +25,7 @@ const COMPARED_WRITES: usize = 100;
 
 pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
     let Some(directory) = directory else {
-        return Ok(RaftLog { problem: Some("its files are missing".to_owned()), ..RaftLog::default() });
+        return Ok(RaftLog { problem: Some(NO_WAL_FILES.to_owned()), ..RaftLog::default() });
     };
     Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
 }

@@ -267,7 +267,7 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
     if view.is_some_and(|view| all.view.is_not_reached(view)) {
         return unknown("it is unreachable from this host, but nothing shows that it has failed".to_owned());
     }
-    if member.find_tls_failure().is_some() {
+    if member.find_access_failure().is_some() {
         return unknown(format!("it is running, but this host cannot connect to it: {}", failure.unwrap_or_default()));
     }
     let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));

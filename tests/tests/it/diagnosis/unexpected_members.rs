@@ -143,6 +143,18 @@ fn login_works_with_mixed_versions() {
     assert_eq!(can["allowed"], true, "{can}");
 }
 
+/// Unlike later versions, 3.4 lists its members and their status without a login.
+#[test]
+fn missing_login_is_no_lost_quorum() {
+    let cluster = start_cluster("3.4", SandboxOptions { tls: false, auth: true, ..SandboxOptions::default() });
+    let call = |name| cluster.call_with_profile(&Profile { user: None, ..cluster.profile() }, name, json!({}));
+    assert_eq!(call("cluster recover").unwrap_err().code(), "unauthenticated");
+    let health = call("health").unwrap();
+    assert_eq!(get_column(&health, "state"), ["unknown"; 3], "{health:#}");
+    let findings = call("doctor").unwrap().to_string();
+    assert!(findings.contains("--user") && !findings.contains("cannot accept writes"), "{findings}");
+}
+
 /// A learner is the only endpoint. Operations that it supports succeed, and the others name the reason.
 #[test]
 fn learner_as_endpoint_supports_some_operations() {

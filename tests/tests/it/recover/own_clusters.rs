@@ -51,9 +51,19 @@ fn link_to_a_volume_that_is_not_mounted_is_no_empty_disk() {
     ["infra2", "infra3"].into_iter().for_each(|name| std::fs::remove_dir_all(data(name)).unwrap());
     let dry = broken.cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
     assert!(dry["summary"].to_string().contains("only not mounted"), "{dry:#}");
+    let findings = broken.cluster.call("doctor", json!({})).unwrap();
+    assert!(findings.to_string().contains("the volumes of infra2 and infra3 are mounted"), "{findings:#}");
     std::os::unix::fs::symlink("volume/member", data("infra3")).unwrap();
     let refusal = broken.cluster.call("cluster recover", json!({})).unwrap_err();
     assert!(refusal.code() == "member_unknown" && refusal.help().unwrap().contains("--lost infra3"), "{refusal:?}");
+}
+
+#[test]
+fn rebuild_warns_of_a_missing_wal_and_of_a_cluster_on_an_empty_mount_point() {
+    let broken = break_cluster("3.6", &[Killed, Killed, OwnCluster]);
+    std::fs::remove_dir_all(broken.cluster.member("infra2").data_dir().join("member/wal")).unwrap();
+    let dry = broken.cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(dry["summary"].to_string().contains("missing on infra2 and infra3. If a volume"), "{dry:#}");
 }
 
 /// The key is in the WAL, or only in a Raft snapshot.

@@ -57,6 +57,12 @@ fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let view = facts.newest_view();
     let (voters, quorum) = (view.voters().count(), view.quorum_size());
+    if let Some(rejection) = view.find_rejection() {
+        let message = format!("the quorum cannot be checked, because the user is rejected: {}", rejection.message);
+        let remedy = rejection.help.as_deref().unwrap_or("log in as root with `--user`");
+        found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
+        return;
+    }
     if may_serve_others(facts) {
         let message = "no member is reachable from this host, although enough etcd processes are running for a quorum";
         let remedy = "check the network connection to the endpoints that `profile show` lists; restart members only if other clients cannot reach them either";
