@@ -1,5 +1,6 @@
 //! Decides which cluster a recovery is about, if the hosts have data of several.
 
+use super::compare::find_failed_voter;
 use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::gather::{
@@ -22,8 +23,32 @@ use crate::restore::NewCluster;
 /// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost.
 ///
 /// # Errors
-/// No member responds and the profile has no hosts, or the call was interrupted.
+/// No member responds and the profile has no hosts, the user may not compare the members, a member fails at each comparison, or the
+/// call was interrupted.
 pub(crate) async fn gather_evidence(
+    ctx: &CallContext<'_>,
+    choice: (Option<&str>, &[String]),
+    pinned: Option<ClusterId>,
+) -> Result<GatheredEvidence> {
+    let mut failed = Vec::new();
+    loop {
+        let gathered = Box::pin(gather_once(ctx, choice, pinned)).await?;
+        let Some((name, error)) = ctx.run_cancellable(find_failed_voter(&gathered)).await? else { return Ok(gathered) };
+        if failed.contains(&name) {
+            return Err(error.with_help(&format!(
+                "{name} has failed twice while the members were compared. Stop it, keep it from restarting, and run `cluster recover` \
+                 again, which then checks its disk"
+            )));
+        }
+        ctx.warn(format!(
+            "{name} has stopped responding while the members were compared, so they are diagnosed again; etcd crashes when it hashes a \
+             corrupt database"
+        ));
+        failed.push(name);
+    }
+}
+
+async fn gather_once(
     ctx: &CallContext<'_>,
     (source, lost): (Option<&str>, &[String]),
     pinned: Option<ClusterId>,

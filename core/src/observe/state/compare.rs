@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use super::data_copy::DatabaseFacts;
 use super::evidence::{ClusterEvidence, MemberEvidence};
-use super::gather::EvidenceDepth;
+use super::gather::{EvidenceDepth, GatheredEvidence};
 use super::read_copy::has_unlogged_put;
+use crate::codes;
 use crate::context::CallContext;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::file_source::read_file;
 use crate::format::hashkv::compute_hashkv;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
@@ -159,6 +160,28 @@ pub(super) async fn compare_all(
         }
     }
     ctx.check_cancelled().map(|()| found)
+}
+
+/// Finds a voter that served before the comparison, and no longer responds.
+///
+/// # Errors
+/// The user may not request hashes, so nothing was compared.
+pub(super) async fn find_failed_voter(gathered: &GatheredEvidence) -> Result<Option<(String, Error)>> {
+    let (cluster, members) = (&gathered.cluster, gathered.evidence.members.iter());
+    let serving = members.filter(|it| it.is_serving && it.is_voter());
+    for (name, endpoint) in serving.filter_map(|it| Some((&it.name, it.view.as_ref()?.endpoint.as_ref()?))) {
+        // etcd checks the role, and then refuses this revision without reading its database.
+        match cluster.node(endpoint)?.hash_store(Revision(i64::MAX), cluster.call_deadline()).await {
+            Err(error) if error.code() == codes::PERMISSION_DENIED => {
+                return Err(error.with_help("a recovery compares the members' hashes, which requires the root role"));
+            }
+            Err(error) if error.is_retryable() && error.code() != codes::FUTURE_REVISION => {
+                return Ok(Some((name.clone(), error)));
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// The number of keys of a serving member that are compared with a disk.

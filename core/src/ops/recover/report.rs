@@ -18,6 +18,7 @@ use crate::observe::diagnosis::finding::is_nearly_full;
 use crate::observe::hosts::find_driver;
 use crate::observe::refusal::{RefusalCode, refusal};
 use crate::observe::state::data_copy::DataCopy;
+use crate::observe::state::evidence::ClusterEvidence;
 use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
 use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
@@ -67,6 +68,8 @@ impl RecoveryRun {
                 "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
                     .to_owned(),
             );
+        } else if recovery.steps.is_empty() {
+            problems.extend(warn_of_uncompared(diagnosis.evidence));
         }
         let is_new = recovery.new_cluster.is_none() && find_unfinished_rebuild(ctx.caller_dirs(), view).is_some();
         if is_new && self.built != Some(view.cluster_id) {
@@ -137,6 +140,15 @@ impl RecoveryRun {
         let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }
+}
+
+/// Names the serving voters that could be compared with none of the others.
+fn warn_of_uncompared(evidence: &ClusterEvidence) -> Option<String> {
+    let serving = || evidence.members.iter().enumerate().filter(|(_, it)| it.is_serving && it.is_voter());
+    let is_compared = |at| serving().any(|(other, _)| other != at && evidence.is_same(at, other).is_some());
+    let names: Vec<_> = serving().filter(|(at, _)| !is_compared(*at)).map(|(_, it)| &*it.name).collect();
+    (serving().count() > 1 && !names.is_empty())
+        .then(|| format!("the data of {} could not be compared with the others; `hash` shows why", names.join(" and ")))
 }
 
 /// Names the serving members whose data end with their processes. Their disks are not read otherwise.

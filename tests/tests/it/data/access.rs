@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use crate::fixtures::terminal::TestTerminal;
 use etcdsh_tests::failures::error_text;
 
-fn profile_of(cluster: &TestCluster, name: &str, password: &str) -> Profile {
+pub(crate) fn profile_of(cluster: &TestCluster, name: &str, password: &str) -> Profile {
     let password = SecretText::new(password.to_owned());
     Profile { user: Some(UserCredentials { name: name.to_owned(), password }), ..cluster.profile() }
 }

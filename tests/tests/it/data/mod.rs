@@ -1,6 +1,6 @@
 //! Keys, leases, users and Kubernetes objects.
 
-mod access;
+pub(crate) mod access;
 pub(crate) mod edits;
 mod history;
 mod key_primitives;

@@ -39,7 +39,7 @@ impl From<Fault> for MemberFault {
 }
 
 /// The value that a fault changes.
-const VALUE: &str = "TRUE-VALUE-OF-THE-KEY";
+pub(super) const VALUE: &str = "TRUE-VALUE-OF-THE-KEY";
 /// The keys from before the backup, from before the outdated copies, and from after them. The kill follows the last one.
 const KEYS: [&str; 6] = ["/key/backup", "/key/early", "/key/late1", "/key/late2", "/key/late3", "/key/last"];
 const RESTORED_KEY: &str = "/key/restored";

@@ -11,3 +11,4 @@ mod member_lists;
 mod older_quorum;
 mod oracle;
 mod own_clusters;
+mod uncompared;
