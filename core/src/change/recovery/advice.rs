@@ -4,7 +4,7 @@ use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, need
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::data_copy::DataCopy;
-use crate::observe::state::evidence::ProcessFact;
+use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::START_SPACE;
 use crate::observe::state::rebuilds::Successor;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
@@ -303,6 +303,22 @@ fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMembe
         return Some(format!("{repair}. Then run `cluster recover`"));
     }
     (member.process == ProcessFact::Running && member.disk.is_err()).then(|| suggest_for_unread_disk(name))
+}
+
+/// Names the leader if a member that has just joined has a corrupt database. It has received the leader's file, and a hash reads only
+/// the keys in that.
+pub(crate) fn suggest_for_corrupt_copy(evidence: &ClusterEvidence) -> Option<String> {
+    let is_corrupt = |it: &&MemberEvidence| {
+        it.view.as_ref().is_some_and(|view| view.member.is_learner) && it.copy().is_some_and(|it| it.database.is_err())
+    };
+    let (new, leader) = (&evidence.members.iter().find(is_corrupt)?.name, &evidence.view.find_leader()?.member.name);
+    let argument = quote_argument(leader);
+    Some(format!(
+        "the database of {new} is corrupt after it has joined, so it may be corrupt on {leader}, the leader that sent it. To check that, \
+         run `snapshot save FILE --member {argument}` and `snapshot verify FILE`. If it is, run `leader move`, `cluster recover`, \
+         `member promote {}`, and `member replace {argument} --allow member_healthy`; otherwise check the disk of {new}",
+        quote_argument(new)
+    ))
 }
 
 pub(crate) fn suggest_for_unread_disk(name: &str) -> String {

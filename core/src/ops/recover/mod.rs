@@ -19,8 +19,8 @@ use crate::change::recovery::by_hand::suggest_for_stopped_source;
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::recovery::{
-    suggest_for_unread_disk, warn_of_dropped_tail, warn_of_empty_disks, warn_of_former_members, warn_of_given_up,
-    warn_of_return, warn_of_unread_hosts,
+    suggest_for_corrupt_copy, suggest_for_unread_disk, warn_of_dropped_tail, warn_of_empty_disks,
+    warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts,
 };
 use crate::change::refusals::add_refusals;
 use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
@@ -293,13 +293,15 @@ impl RecoveryRun {
         let describe = |action: &ChangeAction| match action {
             // A member has a new ID after each replacement.
             ChangeAction::RemoveMember(_) => action.word().to_owned(),
-            _ => format!("{} {}", action.word(), action.target_label(&evidence.view)),
+            _ => format!("{} {}", action.word(), action.target_label(&evidence.view)).trim_end().to_owned(),
         };
         let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).collect();
         let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
         match self.plans.iter_mut().rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
             Some((planned, error)) => {
-                Err(error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into()))
+                let advice = suggest_for_corrupt_copy(evidence);
+                let error = error.take().filter(|_| advice.is_none());
+                Err(error.unwrap_or_else(|| FaultRemains { steps: planned.join(", "), advice }.into()))
             }
             None => Ok(steps),
         }
@@ -423,10 +425,12 @@ impl RecoveryRun {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the fault has come back after these steps: {steps}")]
 #[info(code = "fault_remains")]
+#[help(if let Some(advice) = advice, "{advice}")]
 #[help(
     "`doctor` shows the state of the members; look for the cause in their logs and on their disks. If a replaced member differs again, \
      the majority may be wrong: `hash --keys` lists the keys, and `cluster recover --source MEMBER` keeps the data of one member"
 )]
 struct FaultRemains {
     steps: String,
+    advice: Option<String>,
 }

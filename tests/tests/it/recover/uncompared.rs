@@ -1,14 +1,23 @@
-//! Members that serve, but return no hash.
+//! Members that serve, but return no hash, or one that does not show their fault.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{TestCluster, wait_until};
 use rstest::rstest;
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
-use super::faults::Fault::Nothing;
-use super::faults::{DATABASE, VALUE, find_bytes, overwrite};
+use super::faults::Fault::{Nothing, Wiped};
+use super::faults::{BrokenCluster, DATABASE, VALUE, damage_disk, find_bytes, overwrite};
 use crate::data::access::profile_of;
+
+/// Fills the pages that contain a text with zeros, in the database of infra3, which keeps running.
+fn erase_pages(cluster: &TestCluster, text: &str) {
+    const PAGE: usize = 4096;
+    // Hashing waits for the last commit.
+    cluster.run_etcdctl(&["endpoint", "hashkv"]);
+    let database = cluster.member("infra3").data_dir().join(DATABASE);
+    find_bytes(&database, text).into_iter().for_each(|at| overwrite(&database, at / PAGE * PAGE, &[0; PAGE]));
+}
 
 #[rstest]
 fn user_without_the_root_role_is_refused(#[values("3.4", "3.7")] version: &str) {
@@ -22,16 +31,38 @@ fn user_without_the_root_role_is_refused(#[values("3.4", "3.7")] version: &str) 
 
 #[test]
 fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
-    const PAGE: usize = 4096;
     let broken = break_cluster("3.6", &[Nothing; 3]);
     // Later writes no longer touch the page with the first key.
     for number in 0..12 {
         broken.cluster.run_etcdctl(&["put", &format!("/filler/{number}"), &"v".repeat(1500)]);
     }
-    broken.cluster.run_etcdctl(&["endpoint", "hashkv"]);
-    let database = broken.cluster.member("infra3").data_dir().join(DATABASE);
-    find_bytes(&database, VALUE).into_iter().for_each(|at| overwrite(&database, at / PAGE * PAGE, &[0; PAGE]));
+    erase_pages(&broken.cluster, VALUE);
     let report = broken.recover(json!({})).unwrap();
     assert!(report["ok"] == true && list_steps(&report).contains(&"add_member"), "{report:#}");
+    broken.check_recovered();
+}
+
+#[test]
+fn leader_that_sends_a_corrupt_database_is_named() {
+    // Without the start of the log, a new member receives the leader's file.
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();
+    let options = SandboxOptions { flags, ..SandboxOptions::default() };
+    let broken = BrokenCluster::start_with("3.6", options, 2, &[Nothing.into(); 3]).unwrap();
+    let cluster = &broken.cluster;
+    for number in 0..6 {
+        cluster.run_etcdctl(&["user", "add", &format!("UNHASHED-{number}-{}", "u".repeat(500)), "--no-password"]);
+    }
+    wait_until("the users are stored", || {
+        let database = cluster.member("infra3").data_dir().join(DATABASE);
+        find_bytes(&database, "UNHASHED-5").first().map(drop).ok_or_else(|| "not yet".to_owned())
+    });
+    erase_pages(cluster, "UNHASHED");
+    damage_disk(cluster, (0, "infra1"), Wiped);
+    let error = broken.recover(json!({})).unwrap_err();
+    assert!(error.help().is_some_and(|help| help.contains("`member replace infra3 ")), "{error:?}");
+    cluster.call("leader move", json!({})).unwrap();
+    broken.recover(json!({})).unwrap();
+    cluster.call("member promote", json!({ "member": "infra1" })).unwrap();
+    cluster.call("member replace", json!({ "member": "infra3", "allow": ["member_healthy"] })).unwrap();
     broken.check_recovered();
 }
