@@ -2,6 +2,7 @@
 
 use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
+use crate::error::Error;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
@@ -306,10 +307,12 @@ fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMembe
 }
 
 /// Names the leader if a member that has just joined has a corrupt database. It has received the leader's file, and a hash reads only
-/// the keys in that.
-pub(crate) fn suggest_for_corrupt_copy(evidence: &ClusterEvidence) -> Option<String> {
+/// the keys in that. If the round has failed at another member, it has not got that far.
+pub(crate) fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: Option<&Error>) -> Option<String> {
     let is_corrupt = |it: &&MemberEvidence| {
-        it.view.as_ref().is_some_and(|view| view.member.is_learner) && it.copy().is_some_and(|it| it.database.is_err())
+        it.view.as_ref().is_some_and(|view| view.member.is_learner)
+            && it.copy().is_some_and(|it| it.database.is_err())
+            && failure.is_none_or(|error| error.member().as_ref() == Some(&it.name))
     };
     let (new, leader) = (&evidence.members.iter().find(is_corrupt)?.name, &evidence.view.find_leader()?.member.name);
     let argument = quote_argument(leader);

@@ -299,7 +299,7 @@ impl RecoveryRun {
         let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
         match self.plans.iter_mut().rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
             Some((planned, error)) => {
-                let advice = suggest_for_corrupt_copy(evidence);
+                let advice = suggest_for_corrupt_copy(evidence, error.as_ref());
                 let error = error.take().filter(|_| advice.is_none());
                 Err(error.unwrap_or_else(|| FaultRemains { steps: planned.join(", "), advice }.into()))
             }
