@@ -175,7 +175,7 @@ pub(super) async fn find_failed_voter(gathered: &GatheredEvidence) -> Result<Opt
             Err(error) if error.code() == codes::PERMISSION_DENIED => {
                 return Err(error.with_help("a recovery compares the members' hashes, which requires the root role"));
             }
-            Err(error) if error.is_retryable() && error.code() != codes::FUTURE_REVISION => {
+            Err(error) if error.is_retryable() => {
                 return Ok(Some((name.clone(), error)));
             }
             _ => {}
