@@ -307,12 +307,12 @@ fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMembe
 }
 
 /// Names the leader if a member that has just joined has a corrupt database. It has received the leader's file, and a hash reads only
-/// the keys in that. If the round has failed at another member, it has not got that far.
-pub(crate) fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: Option<&Error>) -> Option<String> {
+/// the keys in that. A member with an empty log has received nothing: it has exited while it created its database.
+pub(crate) fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: &Error) -> Option<String> {
     let is_corrupt = |it: &&MemberEvidence| {
         it.view.as_ref().is_some_and(|view| view.member.is_learner)
-            && it.copy().is_some_and(|it| it.database.is_err())
-            && failure.is_none_or(|error| error.member().as_ref() == Some(&it.name))
+            && it.copy().is_some_and(|it| it.database.is_err() && it.log.last_index() > 0)
+            && failure.member().is_none_or(|failed| failed == it.name)
     };
     let (new, leader) = (&evidence.members.iter().find(is_corrupt)?.name, &evidence.view.find_leader()?.member.name);
     let argument = quote_argument(leader);

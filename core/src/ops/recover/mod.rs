@@ -299,9 +299,8 @@ impl RecoveryRun {
         let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
         match self.plans.iter_mut().rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
             Some((planned, error)) => {
-                let advice = suggest_for_corrupt_copy(evidence, error.as_ref());
-                let error = error.take().filter(|_| advice.is_none());
-                Err(error.unwrap_or_else(|| FaultRemains { steps: planned.join(", "), advice }.into()))
+                let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
+                Err(suggest_for_corrupt_copy(evidence, &error).iter().fold(error, |error, help| error.with_help(help)))
             }
             None => Ok(steps),
         }
@@ -425,12 +424,10 @@ impl RecoveryRun {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the fault has come back after these steps: {steps}")]
 #[info(code = "fault_remains")]
-#[help(if let Some(advice) = advice, "{advice}")]
 #[help(
     "`doctor` shows the state of the members; look for the cause in their logs and on their disks. If a replaced member differs again, \
      the majority may be wrong: `hash --keys` lists the keys, and `cluster recover --source MEMBER` keeps the data of one member"
 )]
 struct FaultRemains {
     steps: String,
-    advice: Option<String>,
 }

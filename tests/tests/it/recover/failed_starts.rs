@@ -224,5 +224,6 @@ fn member_that_exits_after_each_replacement_ends_the_recovery() {
     set_flags(&broken.cluster, 2, &[MISSING_KEYS]);
     let error = broken.recover(json!({})).unwrap_err();
     assert!(format!("{error:?}").contains("invalid auth options"), "{error:#?}");
+    assert!(!error.help().unwrap().contains("leader"), "{:?}", error.help());
     assert!(broken.cluster.call("change list", json!({})).unwrap().as_array().unwrap().len() <= 3);
 }
