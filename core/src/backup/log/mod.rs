@@ -150,7 +150,7 @@ impl ChangeLog {
         legacy.add_segments(&manifest, &mut listing);
         let location = repository.location.path().to_owned();
         // A writer commits a segment soon after it has sent it.
-        let committed = UtcTimestamp(UtcTimestamp::now().0 - repository.location.heartbeat_interval());
+        let committed = UtcTimestamp(repository.now().0 - repository.location.heartbeat_interval());
         let is_due = |(chain, _, modified): &&(u32, Revision, UtcTimestamp)| {
             *modified < committed && manifest.find_chain(*chain).is_none_or(|chain| !chain.is_closed)
         };
