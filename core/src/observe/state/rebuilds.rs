@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
 use crate::caller_dirs::CallerDirs;
 use crate::error::{Error, Result};
@@ -43,6 +44,9 @@ struct RebuildRecord {
     /// Set until a recovery has reported that rebuild.
     lost: Option<LostMembers>,
     successors: Vec<Successor>,
+    /// The `--source` of the rebuild, if that is no member of the cluster.
+    #[serde(default)]
+    outside_source: Option<String>,
 }
 
 fn record_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
@@ -92,6 +96,24 @@ pub(crate) fn record_new_cluster(
 pub(crate) fn record_lost(dirs: &CallerDirs, cluster: ClusterId, lost: Option<LostMembers>) -> Result<()> {
     lost.is_none().then(|| record_cluster_start(dirs, cluster)).transpose()?;
     update_record(dirs, cluster, |record| record.lost = lost)
+}
+
+/// Records that a cluster is built from the data of a learner or a former member, whose disk keeps the old cluster.
+pub(crate) fn record_outside_source(dirs: &CallerDirs, cluster: ClusterId, source: &str) -> Result<()> {
+    update_record(dirs, cluster, |record| record.outside_source = Some(source.to_owned()))
+}
+
+/// Finds a cluster that was built from the data of a host outside it, and that may have received writes since.
+pub(crate) fn find_built_from(dirs: &CallerDirs, evidence: &ClusterEvidence, source: &str) -> Option<ClusterId> {
+    let host = evidence.members.get(evidence.find(source)?)?;
+    let has_joined = |cluster: ClusterId| {
+        host.owner.is_some_and(|it| it.cluster == cluster) || host.view.is_some() && evidence.view.cluster_id == cluster
+    };
+    let has_run = |it: &&MemberEvidence| {
+        it.is_serving || it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.is_newly_restored())
+    };
+    let mut clusters = evidence.members.iter().filter(has_run).filter_map(|it| Some(it.owner?.cluster));
+    clusters.find(|id| !has_joined(*id) && read_record(dirs, *id).outside_source.as_deref() == Some(source))
 }
 
 /// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may receive writes, so each

@@ -474,7 +474,8 @@ impl<'e> ClusterDiagnosis<'e> {
         let differs =
             |one: &&DiagnosedMember<'_>| current().any(|it| self.evidence.is_same(it.at, one.at) == Some(false));
         let members: Vec<_> = current().filter(differs).map(|member| member.at).collect();
-        let problem = "the members' data contradict each other, and no majority of the voters agrees".to_owned();
+        let problem =
+            "the members' data contradict each other, and no majority of the voters is shown to agree".to_owned();
         (!members.is_empty()).then(|| self.build_conflict(RefusalCode::DataDiffers, problem, members))
     }
 

@@ -31,7 +31,9 @@ use crate::observe::revision_samples::descends_from;
 use crate::observe::state::cluster_choice::gather_evidence;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::GatheredEvidence;
-use crate::observe::state::rebuilds::{LostMembers, find_successor, find_unfinished_rebuild, record_return};
+use crate::observe::state::rebuilds::{
+    LostMembers, find_built_from, find_successor, find_unfinished_rebuild, record_return,
+};
 use crate::observe::state::states::{ClusterDiagnosis, DataChoice};
 use crate::observe::unreachable_cluster::is_no_response;
 use crate::observe::view::MemberView;
@@ -146,6 +148,17 @@ impl RecoveryRun {
             }
             gathered => gathered?,
         };
+        // A repeated or resumed command must not undo what its source was chosen for.
+        if let Some(name) = source
+            && let Some(built) = find_built_from(outer.caller_dirs(), &gathered.evidence, name)
+        {
+            outer.warn(format!(
+                "cluster {built} was built from the data of {name}, so it is kept with its later writes, as without `--source`. To go \
+                 back to the disk of {name} instead, first stop the members of that cluster, and move their data directories aside"
+            ));
+            self.args.source = None;
+            return Ok(None);
+        }
         let (connected, view) = (outer.with_cluster(Arc::clone(&gathered.cluster)), &gathered.evidence.view);
         let interrupted = interrupted::find_run(outer, &gathered.evidence)?;
         let resumed = interrupted
@@ -190,7 +203,9 @@ impl RecoveryRun {
             };
         }
         let former = warn_of_former_members(&diagnosis, request.source.as_deref());
+        let returns = request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _)));
         let losses = [
+            warn_of_return(&diagnosis, &request).filter(|_| returns && self.plans.is_empty()),
             warn_of_given_up(&diagnosis, &request),
             warn_of_dropped_tail(&diagnosis, &recovery),
             warn_of_unread_hosts(&diagnosis, &request),
@@ -199,8 +214,7 @@ impl RecoveryRun {
         for line in former.into_iter().chain(losses.iter().flatten().cloned()) {
             self.advice.extend((!self.advice.contains(&line)).then_some(line));
         }
-        if request.successor.is_some() && !matches!(recovery.new_cluster, Some((NewData::Backup(_), _))) {
-            self.advice.extend(warn_of_return(&diagnosis, &request).filter(|_| self.plans.is_empty()));
+        if returns {
             let is_finished = steps.is_empty() && view.has_quorum();
             (!self.options.dry_run).then(|| record_return(ctx.caller_dirs(), view, is_finished)).transpose()?;
         }

@@ -326,8 +326,13 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
     let steps = get_column(&report["steps"], "step");
     assert_eq!(steps.iter().filter(|step| ***step == "fence_members").count(), 1, "{report:#}");
     assert!(report["summary"].to_string().contains(&cluster.observe().unwrap().cluster_id.to_string()), "{report:#}");
+    cluster.run_etcdctl_on("infra1", &["put", "/key/3", "v"]);
+    if is_killed {
+        cluster.kill(&["infra1"]);
+    }
+    cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
     let found = cluster.run_etcdctl_on("infra1", &["get", "/key", "--prefix", "--keys-only"]);
-    assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["/key/1", "/key/2"]);
+    assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["/key/1", "/key/2", "/key/3"]);
 }
 
 #[test]
