@@ -27,7 +27,7 @@ use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::gather::{GatheredEvidence, read_disk};
 use crate::observe::state::read_copy::read_database;
-use crate::observe::state::rebuilds::{record_lost, record_outside_source};
+use crate::observe::state::rebuilds::{record_lost, record_outside_sources};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::observe::view::{ClusterView, MemberView};
 use crate::restore::{KeptAlarms, RestoreSpec, append_requests, restore_data_dir};
@@ -245,9 +245,10 @@ async fn choose_source(
         _ => return Err(DisksChanged.into()),
     };
     record_lost(ctx.caller_dirs(), restore.cluster_id, Some(request.left_out.clone()))?;
-    if let Some(source) = request.source.as_ref().filter(|name| restore.find_member(name).is_none()) {
-        record_outside_source(ctx.caller_dirs(), restore.cluster_id, source)?;
-    }
+    let (evidence, outside) =
+        (diagnosis.evidence, request.source.as_ref().filter(|it| restore.find_member(it).is_none()));
+    let outside = outside.and_then(|name| evidence.members.get(evidence.find(name)?));
+    record_outside_sources(ctx.caller_dirs(), (evidence.view.cluster_id, restore.cluster_id), outside)?;
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
     let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
     let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);

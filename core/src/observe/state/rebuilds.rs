@@ -44,9 +44,9 @@ struct RebuildRecord {
     /// Set until a recovery has reported that rebuild.
     lost: Option<LostMembers>,
     successors: Vec<Successor>,
-    /// The `--source` of the rebuild, if that is no member of the cluster.
+    /// Each `--source` that a rebuild on the way to this cluster has left out, with the cluster that its disk had.
     #[serde(default)]
-    outside_source: Option<String>,
+    outside_sources: BTreeMap<String, Option<ClusterId>>,
 }
 
 fn record_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
@@ -98,22 +98,25 @@ pub(crate) fn record_lost(dirs: &CallerDirs, cluster: ClusterId, lost: Option<Lo
     update_record(dirs, cluster, |record| record.lost = lost)
 }
 
-/// Records that a cluster is built from the data of a learner or a former member, whose disk keeps the old cluster.
-pub(crate) fn record_outside_source(dirs: &CallerDirs, cluster: ClusterId, source: &str) -> Result<()> {
-    update_record(dirs, cluster, |record| record.outside_source = Some(source.to_owned()))
+/// Records the sources that a new cluster leaves out, and those of the cluster that it continues.
+pub(crate) fn record_outside_sources(
+    dirs: &CallerDirs,
+    (old, new): (ClusterId, ClusterId),
+    source: Option<&MemberEvidence>,
+) -> Result<()> {
+    let mut sources = read_record(dirs, old).outside_sources;
+    sources.extend(source.map(|it| (it.name.clone(), it.owner.map(|owner| owner.cluster))));
+    if sources.is_empty() { Ok(()) } else { update_record(dirs, new, |record| record.outside_sources = sources) }
 }
 
-/// Finds a cluster that was built from the data of a host outside it, and that may have received writes since.
+/// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes since.
 pub(crate) fn find_built_from(dirs: &CallerDirs, evidence: &ClusterEvidence, source: &str) -> Option<ClusterId> {
-    let host = evidence.members.get(evidence.find(source)?)?;
-    let has_joined = |cluster: ClusterId| {
-        host.owner.is_some_and(|it| it.cluster == cluster) || host.view.is_some() && evidence.view.cluster_id == cluster
-    };
+    let on_disk = evidence.members.get(evidence.find(source)?)?.owner.map(|owner| owner.cluster);
     let has_run = |it: &&MemberEvidence| {
         it.is_serving || it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.is_newly_restored())
     };
     let mut clusters = evidence.members.iter().filter(has_run).filter_map(|it| Some(it.owner?.cluster));
-    clusters.find(|id| !has_joined(*id) && read_record(dirs, *id).outside_source.as_deref() == Some(source))
+    clusters.find(|id| read_record(dirs, *id).outside_sources.get(source) == Some(&on_disk))
 }
 
 /// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may receive writes, so each

@@ -195,7 +195,8 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
         && !member.is_unstarted()
         && own_cluster.any(holds_data)
         && !(member.is_serving && all.members.iter().any(|it| it.is_serving && holds_data(it)));
-    let owner = member.owner.map(|owner| owner.member);
+    // A member that is starting may have created its WAL after its host was inspected.
+    let owner = member.owner.or(copy.log.owner).map(|owner| owner.member);
     let listed = member.view.as_ref().map(|view| view.member.id);
     Some(match (&copy.database, &copy.log.problem, &member.exit) {
         _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),

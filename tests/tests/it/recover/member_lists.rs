@@ -328,7 +328,11 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
     assert!(report["summary"].to_string().contains(&cluster.observe().unwrap().cluster_id.to_string()), "{report:#}");
     cluster.run_etcdctl_on("infra1", &["put", "/key/3", "v"]);
     if is_killed {
+        // Without its WAL, the new cluster is rebuilt in turn.
+        cluster.run_etcdctl_on("infra1", &["endpoint", "hashkv"]);
         cluster.kill(&["infra1"]);
+        std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member/wal")).unwrap();
+        assert!(cluster.call("cluster recover", json!({})).unwrap()["steps"].to_string().contains("choose_source"));
     }
     cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
     let found = cluster.run_etcdctl_on("infra1", &["get", "/key", "--prefix", "--keys-only"]);
@@ -350,6 +354,35 @@ fn copies_of_one_data_directory_are_explained() {
     NAMES[1..].iter().for_each(|name| std::fs::rename(data(name), cluster.home().join(name)).unwrap());
     cluster.call("cluster recover", json!({})).unwrap();
     check_voters_have(&cluster, NAMES, &["/key/1"]);
+}
+
+/// The process on infra1 gives its name to the member infra3, so the list has no name for that host.
+#[test]
+fn swapped_data_directories_are_explained() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let data = |name: &str| cluster.member(name).data_dir().join("member");
+    let swap = || {
+        let paths = [cluster.home().join("moved"), data("infra1"), data("infra3"), cluster.home().join("moved")];
+        paths.windows(2).for_each(|pair| std::fs::rename(&pair[1], &pair[0]).unwrap());
+    };
+    let restart =
+        |name: &str| drop(cluster.call("sandbox break", json!({ "member": name, "how": "restarted" })).unwrap());
+    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
+    cluster.kill(&["infra1", "infra3"]);
+    swap();
+    restart("infra1");
+    wait_until("two members have one name", || {
+        let members = cluster.run_etcdctl_on("infra2", &["member", "list"]);
+        (members.matches("infra1").count() == 2).then_some(()).ok_or(members)
+    });
+    let summary = cluster.call("cluster recover", json!({})).unwrap()["summary"].to_string();
+    assert!(summary.contains("a swapped one back, restart etcd") && !summary.contains("member replace"), "{summary}");
+    cluster.kill(&["infra1"]);
+    swap();
+    NAMES.into_iter().for_each(restart);
+    cluster.run_etcdctl_on("infra3", &["put", "/key/2", "v"]);
+    cluster.call("cluster recover", json!({})).unwrap();
+    check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
 #[test]
