@@ -105,7 +105,9 @@ pub enum HostError {
     ActiveTrigger { member: String, by: String, trigger: String },
     #[error("{by} uses {setting} {dir}, but the profile has {profile} for {member}")]
     #[info(code = "host_data_dir", member)]
-    #[help("correct `{setting}` in the profile, or correct `host` if that host runs a different member")]
+    #[help(
+        "correct `{setting}` in the profile, or correct `host` if that host runs a different member. If two members on that host have one `--name`, correct that instead"
+    )]
     DirMismatch { member: String, by: String, setting: &'static str, dir: String, profile: String },
     #[error(
         "{by} keeps {setting} {dir} only inside its container, so {member} would lose its data when the container is removed"

@@ -491,6 +491,11 @@ impl ClusterView {
         self.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name_with_id())
     }
 
+    /// Returns true if another member has the name of one. etcd lists a member under the `--name` of the last process on its data.
+    pub(crate) fn shares_name(&self, one: &Member) -> bool {
+        one.has_started() && self.members.iter().any(|it| it.member.id != one.id && it.member.name == one.name)
+    }
+
     /// Returns the names of some members for messages.
     pub(crate) fn join_names(&self, is_wanted: impl Fn(&MemberView) -> bool) -> String {
         self.members.iter().filter(|m| is_wanted(m)).map(|m| m.member.display_name()).collect::<Vec<_>>().join(", ")
@@ -586,6 +591,12 @@ pub struct HostObservation {
     pub peer_urls: Option<Vec<String>>,
     /// The description of the host, for messages.
     pub about: String,
+}
+
+impl HostObservation {
+    pub(crate) fn has_peer_urls(&self, member: &Member) -> bool {
+        self.peer_urls.as_ref().is_some_and(|urls| same_urls(urls, &member.peer_urls))
+    }
 }
 
 impl HostAccess {

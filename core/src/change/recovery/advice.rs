@@ -1,6 +1,7 @@
 //! The words of the planner: why it refuses, and what to do about the members that it leaves alone.
 
 use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
+use super::misplaced;
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::error::Error;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
@@ -9,7 +10,6 @@ use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFa
 use crate::observe::state::gather::START_SPACE;
 use crate::observe::state::rebuilds::Successor;
 use crate::observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
-use crate::observe::view::{ClusterView, MemberView};
 use crate::units::quote_argument;
 
 /// Returns the command that repeats a request with one more option.
@@ -265,6 +265,7 @@ pub(super) fn refuse_unknown(
             quote_argument(&member.name)
         ),
         None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member)) => remedy,
+        None if let Some(remedy) = misplaced::suggest_for_others(diagnosis) => remedy,
         None => format!(
             "make the hosts readable{}, and run the command again. If they are gone for good, run {}; those members must then never \
              start on their old data",
@@ -284,33 +285,10 @@ pub(super) fn refuse_without_hosts(
     refusal(RefusalCode::NoHost, message, format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {steps}"))
 }
 
-/// Says what to do if a host has the data of another member. A process on those data gives its own name to that member.
-fn suggest_for_misplaced_data(view: &ClusterView, host: &DiagnosedMember<'_>) -> Option<String> {
-    let owner = view.get(host.owner.filter(|_| host.state == MemberState::Unknown)?.member)?;
-    let has_twin = |one: &MemberView| {
-        let is_twin = |it: &MemberView| it.member.id != one.member.id && it.member.name == one.member.name;
-        one.member.has_started() && view.members.iter().any(is_twin)
-    };
-    let names = match view.members.iter().any(has_twin) {
-        true => {
-            ", restart etcd by hand on each host that has its own data, which corrects the names in the member list"
-        }
-        false => "",
-    };
-    host.view.as_ref().is_none_or(|own| own.member.id != owner.member.id).then(|| {
-        format!(
-            "check the entry of {} under `hosts` in the profile. If that is right, stop etcd on each host with the data of another \
-             member. Such a process votes in place of that member, so the cluster may lose its quorum meanwhile. Move a copied data \
-             directory aside, and a swapped one back{names}, and then run `cluster recover`",
-            host.name
-        )
-    })
-}
-
 /// Says what to do if the host of a member responds, but its disk or its port decides nothing.
 fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> Option<String> {
     let name = &member.name;
-    if let Some(remedy) = suggest_for_misplaced_data(&diagnosis.evidence.view, member) {
+    if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member) {
         return Some(remedy);
     }
     if member.has_deleted_database {
@@ -717,12 +695,9 @@ pub(crate) fn advise_on_member(
     let closed: Vec<_> =
         closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
     let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
-    let misplaced = diagnosis.members.iter().find_map(|it| Some((&it.name, suggest_for_misplaced_data(view, it)?)));
     match member.state {
-        _ if let Some(remedy) = suggest_for_misplaced_data(view, member) => remedy,
-        MemberState::Waiting | MemberState::Unknown if let Some((host, remedy)) = misplaced => {
-            format!("the cause may be that {host} has the data of another member; {remedy}")
-        }
+        _ if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member) => remedy,
+        MemberState::Waiting | MemberState::Unknown if let Some(remedy) = misplaced::suggest_for_others(diagnosis) => remedy,
         _ if member.view.is_none() => format!(
             "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
             quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })

@@ -4,6 +4,7 @@
 mod advice;
 pub(crate) mod by_hand;
 pub(crate) mod endpoints;
+mod misplaced;
 #[cfg(test)]
 mod model;
 pub(crate) mod planner;

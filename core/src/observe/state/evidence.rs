@@ -182,4 +182,10 @@ impl ClusterEvidence {
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.members.iter().position(|member| member.name == name)
     }
+
+    /// Returns true if a host has the data and the peer URLs of a member that is listed under another name.
+    pub(crate) fn is_misnamed(&self, host: &MemberEvidence) -> bool {
+        let listed = host.owner.and_then(|owner| self.view.get(owner.member)).filter(|it| it.member.name != host.name);
+        listed.zip(self.view.hosting.find_host(&host.name)).is_some_and(|(it, own)| own.has_peer_urls(&it.member))
+    }
 }

@@ -242,11 +242,25 @@ fn is_in_quorum(view: &ClusterView, member: &MemberView) -> bool {
 /// Finds the member of a host: by its name, by its data, or by its peer URLs.
 fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<&'v MemberView> {
     let unnamed = || members.iter().filter(|it| !it.member.has_started());
-    let by_name = members.iter().find(|it| it.member.name == host.view.name);
-    let by_data = || unnamed().find(|it| find_owner(host).is_some_and(|owner| owner.member == it.member.id));
-    let by_urls =
-        || unnamed().find(|it| host.peer_urls.as_ref().is_some_and(|urls| same_urls(urls, &it.member.peer_urls)));
-    by_name.or_else(by_data).or_else(by_urls)
+    let has_data = |it: &&MemberView| find_owner(host).is_some_and(|owner| owner.member == it.member.id);
+    let has_urls = |it: &&MemberView| host.has_peer_urls(&it.member);
+    let named = members.iter().filter(|it| it.member.name == host.view.name);
+    let by_name = named.max_by_key(|it| (has_urls(it), has_data(it)));
+    by_name.or_else(|| unnamed().find(has_data)).or_else(|| unnamed().find(has_urls))
+}
+
+/// Gives members the names of the hosts with their peer URLs, if the list has no name for those hosts. Without a quorum, no restart could
+/// correct a name.
+fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
+    for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
+        let has_data = |it: &Member| find_owner(host).is_some_and(|owner| owner.member == it.id);
+        let has_own_host = |it: &Member| hosts.iter().any(|other| other.view.name == it.name);
+        let is_misnamed = |it: &Member| view.shares_name(it) || has_data(it) && !has_own_host(it);
+        let at = view.members.iter().position(|it| host.has_peer_urls(&it.member) && is_misnamed(&it.member));
+        if let Some(own) = at.and_then(|at| view.members.get_mut(at)) {
+            own.member.name.clone_from(&host.view.name);
+        }
+    }
 }
 
 pub(super) async fn read_evidence(
@@ -271,6 +285,8 @@ pub(super) async fn read_evidence(
     infer_other_owners(&mut members, &view);
     if !view.confirmed {
         view = list_stored_members(ctx, view, (&members, &hosts), source)?;
+        join_all(hosts.iter_mut().map(|host| add_peer_urls(ctx, &view, host))).await;
+        rename_by_peer_urls(&mut view, &hosts);
     }
     view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts.clone()) };
     for (member, host) in members.iter_mut().zip(&hosts) {
@@ -318,7 +334,7 @@ pub(super) async fn read_evidence(
 async fn add_peer_urls(ctx: &CallContext<'_>, view: &ClusterView, host: &mut HostObservation) {
     if host.peer_urls.is_none()
         && host.view.process != HostProcessState::Unknown
-        && find_member(&view.members, host).is_none()
+        && find_member(&view.members, host).is_none_or(|it| view.shares_name(&it.member))
         && let Ok(Some(driver)) = find_driver(ctx, &host.view.name)
     {
         host.peer_urls = driver.read_peer_urls(ctx).await;
@@ -363,7 +379,10 @@ async fn describe_without_host(
     member: &MemberView,
     depth: EvidenceDepth,
 ) -> MemberEvidence {
-    let known = MemberEvidence::without_host(member.member.command_name(), Some(member));
+    // `--lost` and `--source` must mean one member.
+    let name =
+        if view.shares_name(&member.member) { member.member.id.to_string() } else { member.member.command_name() };
+    let known = MemberEvidence::without_host(name, Some(member));
     match is_in_quorum(view, member) {
         true => MemberEvidence { is_serving: true, disk: describe_status(member), ..known },
         false if view.is_not_reached(member) => known,

@@ -212,6 +212,10 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
                     MemberState::OtherCluster,
                     format!("it is another cluster with the IDs of {other} ({})", copy.describe()),
                 ),
+                false if all.is_misnamed(member) => {
+                    let listed = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
+                    (MemberState::Unknown, format!("its member is listed as {listed}"))
+                }
                 false => (
                     MemberState::Unknown,
                     format!("its host has the data of {other}, so `hosts` in the profile may be wrong"),
@@ -284,6 +288,9 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
             "it was a member when the cluster was last seen, but is not in the member list on the disks, and cannot be read: {why}"
         )),
         (_, Err(why), _) if member.has_host => unknown(format!("its host or its disk cannot be read: {why}")),
+        (_, Err(_), _) if let Some(own) = view.filter(|own| all.view.shares_name(&own.member)) => {
+            unknown(format!("it does not serve, and shares the name {} with another member", own.member.display_name()))
+        }
         (ProcessFact::Unknown, ..) | (_, Err(_), _) => unknown(format!(
             "{}, and the profile has no host for it",
             failure.as_deref().unwrap_or("it does not respond")

@@ -385,6 +385,27 @@ fn swapped_data_directories_are_explained() {
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
+/// Afterwards the only list with the last write has two members named infra1, and no quorum could correct that.
+#[test]
+fn copied_data_directory_with_the_last_write_is_moved_to_its_member() {
+    let cluster = TestCluster::start_three("3.5").unwrap();
+    let data = |name: &str| cluster.member(name).data_dir().join("member");
+    cluster.kill(&["infra1", "infra3"]);
+    std::fs::remove_dir_all(data("infra1")).unwrap();
+    run_command(Command::new("cp").arg("-a").arg(data("infra3")).arg(data("infra1")), "").unwrap();
+    cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
+    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
+    cluster.run_etcdctl_on("infra1", &["endpoint", "hashkv"]);
+    cluster.kill(&NAMES[..2]);
+    std::fs::remove_dir_all(data("infra2")).unwrap();
+    let help = cluster.call("cluster recover", json!({})).unwrap_err().help().unwrap();
+    assert!(help.contains("on infra1 may have the only copy") && !help.contains("--lost"), "{help}");
+    std::fs::remove_dir_all(data("infra3")).unwrap();
+    std::fs::rename(data("infra1"), data("infra3")).unwrap();
+    cluster.call("cluster recover", json!({})).unwrap();
+    check_voters_have(&cluster, NAMES, &["/key/1"]);
+}
+
 #[test]
 fn rebuild_takes_the_peer_urls_of_the_profile() {
     let cluster = TestCluster::start_three("3.6").unwrap();
