@@ -409,7 +409,12 @@ impl KeyReader {
                         return Err(error);
                     }
                     if !self.is_pinned {
-                        self.node = find_reader(&self.cluster, self.query.consistency).await?;
+                        let find = || find_reader(&self.cluster, self.query.consistency);
+                        self.node = match find().await {
+                            // If the leader has died, the reads that have waited for the election fail with "leader changed".
+                            Err(error) if error.code() == codes::NO_LEADER => find().await?,
+                            found => found?,
+                        };
                     }
                 }
                 Err(error) => return Err(error),

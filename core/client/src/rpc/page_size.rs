@@ -12,6 +12,8 @@ const PAGE_BYTES: i64 = 64 << 20;
 const PAGE_KEYS: i64 = 150_000;
 /// Maximum number of keys in a page without values.
 const PAGE_BARE_KEYS: i64 = 500_000;
+/// Number of pages after which a size that has failed is tried again. The cause may have been a pause, or the loss of a member.
+const RETRY_AFTER_PAGES: u32 = 64;
 
 /// Size of the next page. The server must finish it within the timeout, even under more load. Pages grow step by step, because the first
 /// keys may be smaller than the others.
@@ -21,24 +23,26 @@ pub(super) struct PageSize {
     timeout: Duration,
     /// The least time that the server has taken for a page.
     fastest: Duration,
-    /// The size of the last large page that failed.
+    /// The size of the last large page that failed, and the number of pages since.
     failed: i64,
+    pages: u32,
 }
 
 impl PageSize {
     pub(super) fn new(keys_only: bool, timeout: Duration) -> Self {
         let most = if keys_only { PAGE_BARE_KEYS } else { PAGE_KEYS };
-        Self { keys: FIRST_PAGE, most, timeout, fastest: Duration::MAX, failed: i64::MAX }
+        Self { keys: FIRST_PAGE, most, timeout, fastest: Duration::MAX, failed: i64::MAX, pages: 0 }
     }
 
     /// Chooses the next size from the time that the server took for a page, and the mean size of its keys.
     ///
     /// With millions of keys, even the fastest page is slow, because the server counts the rest of the range. Smaller pages would only
-    /// make it count more often, so they still grow while they take little more than that, but not to a size that has failed.
+    /// make it count more often, so they still grow while they take little more than that, but not to a size that has just failed.
     pub(super) fn adapt(&mut self, took: Duration, key_bytes: i64) {
         self.fastest = self.fastest.min(took);
+        self.pages = self.pages.saturating_add(1);
         let fit = |time: Duration| self.timeout.as_millis() / 4 / time.as_millis().max(1);
-        let slow_growth = if self.keys * 2 < self.failed { 2 } else { 1 };
+        let slow_growth = if self.keys * 2 < self.failed || self.pages > RETRY_AFTER_PAGES { 2 } else { 1 };
         let times = fit(took).min(8).max(fit(took.saturating_sub(self.fastest)).min(slow_growth));
         let keys = match i64::try_from(times) {
             Ok(times @ 1..) => self.keys * times,
@@ -51,7 +55,7 @@ impl PageSize {
     pub(super) fn shrink(&mut self) -> bool {
         let was_large = self.keys > FIRST_PAGE;
         if was_large {
-            (self.failed, self.keys) = (self.keys, FIRST_PAGE);
+            (self.failed, self.pages, self.keys) = (self.keys, 0, FIRST_PAGE);
         }
         was_large
     }
@@ -98,6 +102,14 @@ mod tests {
     #[rstest]
     fn pages_grow_although_counting_is_slow(#[values(700, 1500, 3000)] count_millis: u64) {
         assert_eq!(read_pages(count_millis, 10), (64_000, 0));
+    }
+
+    #[test]
+    fn one_failure_does_not_keep_the_pages_small() {
+        let mut size = PageSize { keys: 1000, ..PageSize::new(false, TIMEOUT) };
+        assert!(size.shrink());
+        (0..RETRY_AFTER_PAGES + 10).for_each(|_| size.adapt(Duration::from_millis(1400), 100));
+        assert_eq!(size.keys, PAGE_KEYS);
     }
 
     #[test]

@@ -2,12 +2,14 @@
 
 use std::ffi::OsStr;
 use std::fmt::Write;
+use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::value::{Record, Value};
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, record_rpc_calls, run_command, run_on_versions};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, find_program, record_rpc_calls, run_command, run_on_versions};
 use rstest::rstest;
 use serde_json::Value as Json;
 
@@ -213,6 +215,22 @@ fn all_pages_of_a_read_have_one_revision(#[values("3.4", "3.5", "3.6", "3.7")] v
             assert_eq!((last, rows.len()), (first, MANY + 2 + first));
         }
     });
+}
+
+/// The read waits for its output to be taken, so it is unfinished when the leader dies.
+#[test]
+fn read_continues_after_the_death_of_the_leader() {
+    let flags = vec!["--max-txn-ops=10000".to_owned()];
+    let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    put_many_keys(&cluster);
+    let leader = cluster.wait_for_leader();
+    let mut command = cluster.command(find_program("etcdsh"));
+    command.env("ETCDSH_PROFILE", "sandbox").args(["keys", "-o", "jsonl", "--timeout", "20s"]);
+    let mut keys = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut rows = BufReader::new(keys.stdout.take().unwrap()).lines();
+    rows.next().unwrap().unwrap();
+    cluster.kill(&[&leader]);
+    assert_eq!((rows.count() + 1, keys.wait().unwrap().code()), (MANY, Some(0)));
 }
 
 #[rstest]
