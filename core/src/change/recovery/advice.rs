@@ -36,7 +36,7 @@ fn format_command(request: &RecoveryRequest, more: &str) -> String {
     format!("`{}`", words.join(" "))
 }
 
-fn format_source(request: &RecoveryRequest, member: &DiagnosedMember<'_>) -> String {
+pub(super) fn format_source(request: &RecoveryRequest, member: &DiagnosedMember<'_>) -> String {
     format_command(request, &format!("--source {}", quote_argument(&member.name)))
 }
 
@@ -264,8 +264,10 @@ pub(super) fn refuse_unknown(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
             quote_argument(&member.name)
         ),
-        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member)) => remedy,
-        None if let Some(remedy) = misplaced::suggest_for_others(diagnosis) => remedy,
+        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member, request)) => {
+            remedy
+        }
+        None if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
         None => format!(
             "make the hosts readable{}, and run the command again. If they are gone for good, run {}; those members must then never \
              start on their old data",
@@ -286,9 +288,13 @@ pub(super) fn refuse_without_hosts(
 }
 
 /// Says what to do if the host of a member responds, but its disk or its port decides nothing.
-fn suggest_for_unknown(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> Option<String> {
+fn suggest_for_unknown(
+    diagnosis: &ClusterDiagnosis<'_>,
+    member: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> Option<String> {
     let name = &member.name;
-    if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member) {
+    if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member, request) {
         return Some(remedy);
     }
     if member.has_deleted_database {
@@ -696,8 +702,9 @@ pub(crate) fn advise_on_member(
         closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
     let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
     match member.state {
-        _ if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member) => remedy,
-        MemberState::Waiting | MemberState::Unknown if let Some(remedy) = misplaced::suggest_for_others(diagnosis) => remedy,
+        _ if let Some(remedy) = misplaced::suggest_for_pair(diagnosis, member) => remedy,
+        _ if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member, request) => remedy,
+        MemberState::Waiting | MemberState::Unknown if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
         _ if member.view.is_none() => format!(
             "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
             quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })
@@ -720,10 +727,10 @@ pub(crate) fn advise_on_member(
         MemberState::Unstarted => {
             format!("start it with the settings that `member add` printed, or remove it with `member remove {name}`")
         }
-        _ if needs_steps_by_hand(member) => {
+        _ if needs_steps_by_hand(diagnosis, member) => {
             format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))
         }
-        MemberState::Unknown if let Some(remedy) = suggest_for_unknown(diagnosis, member) => remedy,
+        MemberState::Unknown if let Some(remedy) = suggest_for_unknown(diagnosis, member, request) => remedy,
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
             format_lost(diagnosis, request, &[member])

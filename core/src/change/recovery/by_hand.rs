@@ -134,10 +134,11 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
 }
 
 /// Returns true if a member has no host driver, and may need new data.
-pub(crate) fn needs_steps_by_hand(member: &DiagnosedMember<'_>) -> bool {
+pub(crate) fn needs_steps_by_hand(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> bool {
     member.find_access_failure().is_none()
         && member.view.is_some()
         && !member.has_host
+        && super::misplaced::suggest_for_pair(diagnosis, member).is_none()
         && (member.state == MemberState::Unknown || member.state.needs_new_data())
 }
 
@@ -148,7 +149,7 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
     let has_alarm = diagnosis.evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
     // The alarm can name a member whose data are right.
     let allow = if has_alarm { " --allow corrupt_alarm" } else { "" };
-    for member in diagnosis.members.iter().filter(|member| needs_steps_by_hand(member)) {
+    for member in diagnosis.members.iter().filter(|member| needs_steps_by_hand(diagnosis, member)) {
         let (host, urls) = (&member.name, quote_argument(&member.peer_urls.join(",")));
         let has_started = member.view.as_ref().is_some_and(|view| view.member.has_started());
         let name = if has_started { quote_argument(host) } else { "NAME".to_owned() };
@@ -180,7 +181,9 @@ pub(crate) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String>
             member.is_voter().then(|| format!("here, run `member promote {name}`, again if it is still catching up")),
         );
     }
-    if !join.is_empty() && diagnosis.members.iter().filter(|it| it.is_voter() && !needs_steps_by_hand(it)).count() > 1 {
+    if !join.is_empty()
+        && diagnosis.members.iter().filter(|it| it.is_voter() && !needs_steps_by_hand(diagnosis, it)).count() > 1
+    {
         remove.push(
             "here, run `hash`, and stop if the members differ, because a new member copies the leader's data"
                 .to_owned(),

@@ -250,7 +250,7 @@ fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<
 }
 
 /// Gives members the names of the hosts with their peer URLs, if the list has no name for those hosts. Without a quorum, no restart could
-/// correct a name.
+/// correct a name. Beside one, it would lead to a replacement, in which a wrong `--name` can take the identity of another member.
 fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
     for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
         let has_data = |it: &Member| find_owner(host).is_some_and(|owner| owner.member == it.id);

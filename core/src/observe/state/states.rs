@@ -153,7 +153,7 @@ pub(crate) struct ClusterDiagnosis<'e> {
 }
 
 /// Returns the state that the data of a member decide alone.
-fn judge_data(all: &ClusterEvidence, member: &MemberEvidence) -> Option<(MemberState, String)> {
+fn judge_data(all: &ClusterEvidence, member: &MemberEvidence, is_source: bool) -> Option<(MemberState, String)> {
     let failure = member.view.as_ref().and_then(|view| view.first_failure());
     if let Some(cluster) = member.find_other_cluster(all.view.cluster_id) {
         let held = member
@@ -175,7 +175,7 @@ fn judge_data(all: &ClusterEvidence, member: &MemberEvidence) -> Option<(MemberS
         Err(_) => return None,
         Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),
         Ok(None) => (MemberState::NoData, "its data directory has no data".to_owned()),
-        Ok(Some(copy)) => judge_copy(all, member, copy)?,
+        Ok(Some(copy)) => judge_copy(all, member, copy, is_source)?,
     };
     Some(match found {
         (MemberState::NoData | MemberState::CorruptDatabase | MemberState::CorruptWal, reason)
@@ -187,7 +187,12 @@ fn judge_data(all: &ClusterEvidence, member: &MemberEvidence) -> Option<(MemberS
     })
 }
 
-fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -> Option<(MemberState, String)> {
+fn judge_copy(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+    copy: &DataCopy,
+    is_source: bool,
+) -> Option<(MemberState, String)> {
     let holds_data = |it: &MemberEvidence| it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.holds_nothing());
     let mut own_cluster = all.members.iter().filter(|it| it.find_other_cluster(all.view.cluster_id).is_none());
     // A member of a quorum with data is catching up.
@@ -203,7 +208,9 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
         _ if member.is_serving => return None,
         _ if owner != listed && owner.and_then(|id| all.view.get(id)).is_some() => {
             // A process on a copied data directory gives its own name to that member.
-            let original = all.members.iter().find(|it| it.owner == member.owner && it.name != member.name);
+            let may_be_own = |it: &MemberEvidence| it.view.as_ref().is_none_or(|own| Some(own.member.id) == owner);
+            let original =
+                all.members.iter().find(|it| it.owner == member.owner && it.name != member.name && may_be_own(it));
             let other =
                 original.map(|it| it.name.clone()).or(owner.map(|id| all.view.member_label(id))).unwrap_or_default();
             let mut same_id = all.members.iter().filter(|it| it.owner == member.owner).filter_map(MemberEvidence::copy);
@@ -215,6 +222,10 @@ fn judge_copy(all: &ClusterEvidence, member: &MemberEvidence, copy: &DataCopy) -
                 false if all.is_misnamed(member) => {
                     let listed = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
                     (MemberState::Unknown, format!("its member is listed as {listed}"))
+                }
+                // The operator has checked the profile.
+                false if is_source && listed.is_some() && !member.may_run() => {
+                    (MemberState::StaleData, format!("its host has the data of {other} ({})", copy.describe()))
                 }
                 false => (
                     MemberState::Unknown,
@@ -329,7 +340,8 @@ impl<'e> ClusterDiagnosis<'e> {
                     MemberState::Unknown,
                     "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned(),
                 ),
-                false => judge_data(evidence, member).unwrap_or_else(|| judge_process(evidence, member)),
+                false => judge_data(evidence, member, source == Some(&member.name))
+                    .unwrap_or_else(|| judge_process(evidence, member)),
             };
             let counts =
                 !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !lost.contains(&member.name);

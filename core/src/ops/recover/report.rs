@@ -53,14 +53,18 @@ impl RecoveryRun {
         let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
         let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
         let describe = |member: &DiagnosedMember<'_>| {
-            let remedy = match needs_steps_by_hand(member) {
+            let remedy = match needs_steps_by_hand(diagnosis, member) {
                 true => CONFIGURE_HOSTS.to_owned(),
                 false => advise_on_member(diagnosis, member, request),
             };
             format!("{} is not repaired, because {}: {remedy}", member.name, member.reason)
         };
         let mut problems: Vec<_> = left_alone().map(describe).collect();
-        problems.extend(left_alone().any(needs_steps_by_hand).then(|| format_steps(&list_member_steps(diagnosis))));
+        problems.extend(
+            left_alone()
+                .any(|it| needs_steps_by_hand(diagnosis, it))
+                .then(|| format_steps(&list_member_steps(diagnosis))),
+        );
         problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
         problems.extend(warn_of_deleted_databases(ctx, diagnosis).await);
         if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {

@@ -387,7 +387,7 @@ fn swapped_data_directories_are_explained() {
 
 /// Afterwards the only list with the last write has two members named infra1, and no quorum could correct that.
 #[test]
-fn copied_data_directory_with_the_last_write_is_moved_to_its_member() {
+fn copied_data_directory_with_the_last_write_can_be_the_source() {
     let cluster = TestCluster::start_three("3.5").unwrap();
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     cluster.kill(&["infra1", "infra3"]);
@@ -399,10 +399,8 @@ fn copied_data_directory_with_the_last_write_is_moved_to_its_member() {
     cluster.kill(&NAMES[..2]);
     std::fs::remove_dir_all(data("infra2")).unwrap();
     let help = cluster.call("cluster recover", json!({})).unwrap_err().help().unwrap();
-    assert!(help.contains("on infra1 may have the only copy") && !help.contains("--lost"), "{help}");
-    std::fs::remove_dir_all(data("infra3")).unwrap();
-    std::fs::rename(data("infra1"), data("infra3")).unwrap();
-    cluster.call("cluster recover", json!({})).unwrap();
+    assert!(help.contains("--source infra1") && !help.contains("--lost"), "{help}");
+    cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
     check_voters_have(&cluster, NAMES, &["/key/1"]);
 }
 
