@@ -340,7 +340,7 @@ fn errors_of_hosts_have_codes() {
     host_triggered: 10.0.0.1 infra1
       help: `systemctl start etcd.path` `systemctl stop etcd.path`
     host_data_dir: /var/lib/etcd /var/lib/etdc 10.0.0.1 infra1
-      help: `data_dir` `host`
+      help: `--name` `data_dir` `host`
     host_data_dir: /fast infra1 root@10.0.0.1
       help: `wal_dir`
     host_data_dir: /fast/wal /slow root@10.0.0.1

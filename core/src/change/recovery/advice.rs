@@ -255,10 +255,23 @@ pub(super) fn refuse_unknown(
     let (responding, silent): (Vec<&DiagnosedMember<'_>>, Vec<_>) =
         unknown.iter().partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
     let without_wal = silent.iter().filter(|member| member.may_have_wal_elsewhere);
+    let is_disputed = |member: &DiagnosedMember<'_>| {
+        member.state == MemberState::Diverged
+            || request.source.as_ref().is_some_and(|source| *source != member.name)
+            || diagnosis.members.iter().any(|it| diagnosis.evidence.is_same(it.at, member.at) == Some(false))
+    };
     let remedy = match responding.first() {
         _ if let Some(member) = without_wal.max_by_key(|member| member.copy.map(|copy| copy.position())) => format!(
             "if etcd uses --wal-dir, set `wal_dir` under `hosts` in the profile. If the WAL is lost, run {}",
             format_source(request, member)
+        ),
+        Some(member) if is_disputed(member) && member.has_host => {
+            format!("if you give up the data of {}, stop its etcd by hand, and run the command again", member.name)
+        }
+        Some(member) if is_disputed(member) => format!(
+            "the profile has no host for {}, so it cannot be stopped. Add it under `hosts`, or correct its `--name` and restart it, and \
+             run the command again",
+            member.name
         ),
         Some(member) => format!(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",

@@ -215,6 +215,10 @@ fn judge_copy(
                 original.map(|it| it.name.clone()).or(owner.map(|id| all.view.member_label(id))).unwrap_or_default();
             let mut same_id = all.members.iter().filter(|it| it.owner == member.owner).filter_map(MemberEvidence::copy);
             match same_id.any(|it| it.contradicts(copy)) {
+                // The operator has checked the profile.
+                _ if is_source && listed.is_some() && !member.may_run() && !all.is_misnamed(member) => {
+                    (MemberState::StaleData, format!("its host has the data of {other} ({})", copy.describe()))
+                }
                 true => (
                     MemberState::OtherCluster,
                     format!("it is another cluster with the IDs of {other} ({})", copy.describe()),
@@ -222,10 +226,6 @@ fn judge_copy(
                 false if all.is_misnamed(member) => {
                     let listed = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
                     (MemberState::Unknown, format!("its member is listed as {listed}"))
-                }
-                // The operator has checked the profile.
-                false if is_source && listed.is_some() && !member.may_run() => {
-                    (MemberState::StaleData, format!("its host has the data of {other} ({})", copy.describe()))
                 }
                 false => (
                     MemberState::Unknown,
