@@ -223,6 +223,8 @@ fn read_continues_after_the_death_of_the_leader() {
     let flags = vec!["--max-txn-ops=10000".to_owned()];
     let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
     put_many_keys(&cluster);
+    // The read begins at the first endpoint.
+    cluster.call("leader move", serde_json::json!({ "member": "infra1" })).unwrap();
     let leader = cluster.wait_for_leader();
     let mut command = cluster.command(find_program("etcdsh"));
     command.env("ETCDSH_PROFILE", "sandbox").args(["keys", "-o", "jsonl", "--timeout", "20s"]);
