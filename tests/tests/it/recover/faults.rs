@@ -66,6 +66,21 @@ pub(super) fn find_bytes(file: &Path, text: &str) -> Vec<usize> {
     bytes.windows(text.len()).enumerate().filter(|(_, part)| *part == text.as_bytes()).map(|(at, _)| at).collect()
 }
 
+/// Waits until the databases of these members have a text. etcd commits its writes in batches, after it has acknowledged them.
+pub(super) fn wait_until_stored(cluster: &TestCluster, names: &[impl AsRef<str>], text: &str) {
+    let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+    wait_until("every database has the text", || {
+        let lacking =
+            names.iter().find(|name| find_bytes(&cluster.member(name).data_dir().join(DATABASE), text).is_empty());
+        lacking.map_or(Ok(()), |name| Err(name.to_string()))
+    });
+    // A commit ends with its meta page. Hashing waits for that. A follower may not know etcdctl's new token yet.
+    let profile = cluster.profile_of_members(&names);
+    wait_until("every member has committed", || {
+        run_command(cluster.etcdctl_for_profile(&profile).args(["endpoint", "hashkv"]), "")
+    });
+}
+
 pub(super) fn overwrite(file: &Path, at: usize, bytes: &[u8]) {
     std::fs::File::options().write(true).open(file).unwrap().write_all_at(bytes, at as u64).unwrap();
 }
@@ -116,25 +131,17 @@ impl BrokenCluster {
         let put = |key: &str| {
             drop(cluster.run_etcdctl_on(&name_member(leader), &["put", key, if key == KEYS[0] { VALUE } else { "v" }]))
         };
-        let wait_until_stored = |key: &str| {
-            wait_until("every database has the key", || {
-                let lacking = members()
-                    .find(|(name, _)| find_bytes(&cluster.member(name).data_dir().join(DATABASE), key).is_empty());
-                lacking.map_or(Ok(()), |(name, _)| Err(name))
-            });
-            // A commit ends with its meta page. Hashing waits for that. A follower may not know etcdctl's new token yet.
-            wait_until("every member has committed", || cluster.run_etcdctl_with_input(&["endpoint", "hashkv"], ""));
-        };
+        let names: Vec<String> = (0..faults.len()).map(name_member).collect();
         let rows = cluster.sandbox.member_rows().unwrap();
         let signal = |name: &str, signal| {
             let pid = rows.iter().find(|row| row.name == name).unwrap().pid.unwrap();
             kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
         };
         put(KEYS[0]);
-        wait_until_stored(KEYS[0]);
+        wait_until_stored(&cluster, &names, KEYS[0]);
         cluster.call("backup run", json!({ "folder": backups })).unwrap();
         put(KEYS[1]);
-        wait_until_stored(KEYS[1]);
+        wait_until_stored(&cluster, &names, KEYS[1]);
         for (name, _) in members().filter(|(_, fault)| fault.kind == Fault::Stale) {
             copy_dir(&cluster.member(&name).data_dir(), &cluster.home().join(&name));
         }

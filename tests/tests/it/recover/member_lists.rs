@@ -8,6 +8,7 @@ use etcdsh_tests::{TestCluster, get_column, run_command, wait_until};
 use rstest::rstest;
 use serde_json::json;
 
+use super::faults::wait_until_stored;
 use super::own_clusters::make_unreadable;
 
 const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
@@ -329,7 +330,7 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
     cluster.run_etcdctl_on("infra1", &["put", "/key/3", "v"]);
     if is_killed {
         // Without its WAL, the new cluster is rebuilt in turn.
-        cluster.run_etcdctl_on("infra1", &["endpoint", "hashkv"]);
+        wait_until_stored(&cluster, &["infra1"], "/key/3");
         cluster.kill(&["infra1"]);
         std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member/wal")).unwrap();
         assert!(cluster.call("cluster recover", json!({})).unwrap()["steps"].to_string().contains("choose_source"));
@@ -395,7 +396,7 @@ fn copied_data_directory_with_the_last_write_can_be_the_source() {
     run_command(Command::new("cp").arg("-a").arg(data("infra3")).arg(data("infra1")), "").unwrap();
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
-    cluster.run_etcdctl_on("infra1", &["endpoint", "hashkv"]);
+    wait_until_stored(&cluster, &["infra1"], "/key/1");
     cluster.kill(&NAMES[..2]);
     std::fs::remove_dir_all(data("infra2")).unwrap();
     let help = cluster.call("cluster recover", json!({})).unwrap_err().help().unwrap();

@@ -1,20 +1,18 @@
 //! Members that serve, but return no hash, or one that does not show their fault.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, wait_until};
+use etcdsh_tests::TestCluster;
 use rstest::rstest;
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
 use super::faults::Fault::{Nothing, Wiped};
-use super::faults::{BrokenCluster, DATABASE, VALUE, damage_disk, find_bytes, overwrite};
+use super::faults::{BrokenCluster, DATABASE, VALUE, damage_disk, find_bytes, overwrite, wait_until_stored};
 use crate::data::access::profile_of;
 
 /// Fills the pages that contain a text with zeros, in the database of infra3, which keeps running.
 fn erase_pages(cluster: &TestCluster, text: &str) {
     const PAGE: usize = 4096;
-    // Hashing waits for the last commit.
-    cluster.run_etcdctl(&["endpoint", "hashkv"]);
     let database = cluster.member("infra3").data_dir().join(DATABASE);
     find_bytes(&database, text).into_iter().for_each(|at| overwrite(&database, at / PAGE * PAGE, &[0; PAGE]));
 }
@@ -36,6 +34,7 @@ fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
     for number in 0..12 {
         broken.cluster.run_etcdctl(&["put", &format!("/filler/{number}"), &"v".repeat(1500)]);
     }
+    wait_until_stored(&broken.cluster, &["infra3"], "/filler/11");
     erase_pages(&broken.cluster, VALUE);
     let report = broken.recover(json!({})).unwrap();
     assert!(report["ok"] == true && list_steps(&report).contains(&"add_member"), "{report:#}");
@@ -52,10 +51,7 @@ fn leader_that_sends_a_corrupt_database_is_named() {
     for number in 0..6 {
         cluster.run_etcdctl(&["user", "add", &format!("UNHASHED-{number}-{}", "u".repeat(500)), "--no-password"]);
     }
-    wait_until("the users are stored", || {
-        let database = cluster.member("infra3").data_dir().join(DATABASE);
-        find_bytes(&database, "UNHASHED-5").first().map(drop).ok_or_else(|| "not yet".to_owned())
-    });
+    wait_until_stored(cluster, &["infra3"], "UNHASHED-5");
     erase_pages(cluster, "UNHASHED");
     damage_disk(cluster, (0, "infra1"), Wiped);
     let error = broken.recover(json!({})).unwrap_err();
