@@ -30,6 +30,7 @@ use crate::event::OperationEvent;
 use crate::profile::{CommandLine, MemberCommands};
 use crate::releases::SettingOrigin;
 use crate::sandbox::end_of_log;
+use crate::units::escape_word;
 use crate::wait::{WaitStatus, poll_until};
 
 /// The file in the data directory that gets the output of `start`.
@@ -53,6 +54,8 @@ const PASS_SETTINGS: &str = "make the start command pass the ETCD_… environmen
                              corresponding flags, because etcd rejects a flag whose variable is also set; or set \
                              `env_file` or `config_file` in the profile to the file that contains etcd's settings. \
                              docs/guides/hosts.md has a complete example script";
+const CORRECT_NAME: &str =
+    "correct --name or ETCD_NAME on that host, or `hosts` in the profile if that host runs a different member";
 
 type Variables<'v> = [(&'v str, String)];
 
@@ -62,6 +65,8 @@ pub(super) struct CommandDriver {
     pub(super) commands: MemberCommands,
     /// The ports of the profile's endpoints.
     pub(super) client_ports: Vec<u16>,
+    /// The names of all hosts in the profile.
+    pub(super) member_names: Vec<String>,
 }
 
 #[async_trait(?Send)]
@@ -214,6 +219,10 @@ impl HostDriver for CommandDriver {
         let (settings, script) = (self.read_settings(ctx).await?, self.read_start_script(ctx).await?);
         let problem = settings.find_start_problem(&self.site.member);
         let problem = problem.or_else(|| Some((find_script_problem(&script, &self.commands)?, PASS_SETTINGS)));
+        let problem = problem.or_else(|| {
+            let name = find_other_name(&script, &self.site.member, &self.member_names)?;
+            Some((format!("etcd is started with the name {name}, so it would act as that member"), CORRECT_NAME))
+        });
         problem.map_or(Ok(()), |(why, help)| Err(self.site.ignored_error(why, help)))
     }
 
@@ -378,8 +387,8 @@ impl CommandDriver {
         Ok(text + &sourced)
     }
 
-    /// Starts a member that must join. One that would bootstrap a cluster is killed at once, and what it has written is
-    /// archived.
+    /// Starts a member that must join. One that would bootstrap a cluster, or take the ID of another member, is killed at
+    /// once, and what it has written is archived.
     async fn start_without_data(
         &self,
         ctx: &CallContext<'_>,
@@ -396,35 +405,29 @@ impl CommandDriver {
             _ => environment = &passed,
         }
         self.remove_join_guard(ctx).await?;
-        let mut bootstrapping_pid = None;
+        let mut harmful_pid = None;
+        let own_name = variables.iter().find(|(name, _)| *name == "ETCD_NAME").map(|(_, name)| name.as_str());
         let find_problem = |process: &EtcdProcess| {
-            let state = process.settings.get(CLUSTER_STATE);
-            if state == Some("existing") || (state.is_none() && process.settings.hides_variables) {
-                return None;
-            }
-            bootstrapping_pid = Some(process.pid.clone());
-            let why = format!(
-                "etcd was started with --{CLUSTER_STATE}={}, which may bootstrap a new cluster, so the process was killed",
-                state.unwrap_or("new")
-            );
-            Some(self.site.ignored_error(why, PASS_SETTINGS))
+            let (why, help) = find_join_problem(&process.settings, own_name)?;
+            harmful_pid = Some(process.pid.clone());
+            Some(self.site.ignored_error(format!("{why}, so the process was killed"), help))
         };
         // Ctrl-C must not leave a process whose settings were never checked.
         let ctx = &ctx.without_cancellation();
         let Err(error) = self.run_start(ctx, environment, &passed, timeout, find_problem).await else {
             return self.warn_of_hidden_settings(ctx).await;
         };
-        if let Some(pid) = &bootstrapping_pid {
+        if let Some(pid) = &harmful_pid {
             // It may have ended by itself. If it keeps running, the stop fails.
             let _ = machine.run_action(&["env", "sh", "-c", r#"kill -s KILL "$0""#, pid]).await;
             self.stop(ctx, timeout).await?;
         }
-        if bootstrapping_pid.is_some() || !matches!(self.read_owner(ctx).await, Ok(DataOwner::Member { .. })) {
+        if harmful_pid.is_some() || !matches!(self.read_owner(ctx).await, Ok(DataOwner::Member { .. })) {
             // This sets the guard again. The first error is the one that matters.
             let _ = self.archive_data(ctx, None).await;
         }
         Err(match error.code() {
-            codes::HOST_MEMBER_ENDED if bootstrapping_pid.is_none() => error.with_help(PASS_SETTINGS),
+            codes::HOST_MEMBER_ENDED if harmful_pid.is_none() => error.with_help(PASS_SETTINGS),
             _ => error,
         })
     }
@@ -531,6 +534,18 @@ fn prefix_words<'w>(prefix: &[&'w str], words: &'w [String]) -> Vec<&'w str> {
     prefix.iter().copied().chain(words.iter().map(String::as_str)).collect()
 }
 
+/// Returns why a process without data would not join as the member of this name, and a help text.
+fn find_join_problem(settings: &EtcdSettings, own_name: Option<&str>) -> Option<(String, &'static str)> {
+    let state = settings.get(CLUSTER_STATE);
+    if state != Some("existing") && (state.is_some() || !settings.hides_variables) {
+        let state = state.unwrap_or("new");
+        let why = format!("etcd was started with --{CLUSTER_STATE}={state}, which may bootstrap a new cluster");
+        return Some((why, PASS_SETTINGS));
+    }
+    let name = settings.get("name").filter(|name| own_name.is_some_and(|own| own != *name))?;
+    Some((format!("etcd was started with the name {}, and may act as another member", escape_word(name)), CORRECT_NAME))
+}
+
 // A script can do anything, so these functions find only the usual mistakes. The settings of the process show the others.
 
 /// Returns why the start settings would not reach etcd.
@@ -564,6 +579,18 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
         }
     }
     launcher.filter(|_| !knows_settings && commands.env_file.is_none() && !commands.start.has_field("start"))
+}
+
+/// Finds the name of another member that a script gives to etcd. A script that has several names may choose among them.
+fn find_other_name<'n>(script: &str, member: &str, names: &'n [String]) -> Option<&'n String> {
+    let words = split_words(script);
+    let find_name = |at| {
+        let rest = words.get(at..words.len().min(at + 2))?;
+        let value = find_flag(rest, "name").or_else(|| Some(rest.first()?.strip_prefix("ETCD_NAME=")?.to_owned()))?;
+        Some(value.trim_matches(['"', '\'']).to_owned()).filter(|value| !value.is_empty())
+    };
+    let given: Vec<String> = (0..words.len()).filter_map(find_name).collect();
+    names.iter().find(|name| *name != member && !given.is_empty() && given.iter().all(|given| given == *name))
 }
 
 /// Describes the program in a script that does not pass on environment variables, if any.
@@ -627,5 +654,19 @@ mod tests {
             (Some(problem), Some(expected)) => assert!(problem.contains(expected), "{problem}"),
             (problem, _) => assert_eq!(problem.as_deref(), expected),
         }
+    }
+
+    #[rstest]
+    #[case("exec etcd --name b --data-dir /d", Some("b"))]
+    #[case("etcd \\\n --name='b'", Some("b"))]
+    #[case("export ETCD_NAME=\"b\"\netcd", Some("b"))]
+    #[case("etcd --name a", None)]
+    #[case("ETCD_NAME=b\netcd --name $1", None)]
+    #[case("case $1 in b) etcd --name b;; a) etcd --name a;; esac", None)]
+    #[case("start-stop-daemon --name etcd --start", None)]
+    #[case("# etcd --name b\netcd", None)]
+    fn name_of_another_member_is_found(#[case] script: &str, #[case] expected: Option<&str>) {
+        let names = ["a", "b"].map(str::to_owned);
+        assert_eq!(find_other_name(script, "a", &names).map(String::as_str), expected);
     }
 }

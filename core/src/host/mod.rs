@@ -309,12 +309,12 @@ impl MemberDriver {
     /// # Errors
     /// The profile names a sandbox that does not exist.
     pub fn find_in_profile(profile: &Profile, dirs: &CallerDirs, member: &str) -> Result<Option<MemberDriver>> {
-        let host = match &profile.hosts {
-            None => None,
+        let (host, member_names) = match &profile.hosts {
+            None => return Ok(None),
             Some(HostsConfig::Sandbox { name }) => {
                 return Ok(Some(MemberDriver(Arc::new(sandbox::SandboxDriver::new(dirs, name, member)?))));
             }
-            Some(HostsConfig::Members(members)) => members.get(member),
+            Some(HostsConfig::Members(members)) => (members.get(member), members.keys().cloned().collect()),
         };
         let Some(host) = host.cloned() else { return Ok(None) };
         let mut machine = HostMachine::new(dirs, host.host.as_deref());
@@ -339,7 +339,7 @@ impl MemberDriver {
             ProcessManager::Commands(commands) => {
                 let site = site(format!("the command {}", commands.start.program()));
                 let client_ports = profile.endpoints.iter().map(|endpoint| endpoint.port()).collect();
-                Arc::new(command::CommandDriver { site, commands, client_ports })
+                Arc::new(command::CommandDriver { site, commands, client_ports, member_names })
             }
         })))
     }

@@ -220,7 +220,8 @@ async fn choose_source(
     etcd: Option<&str>,
 ) -> Result<StepEffect> {
     let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
-    let gathered = gather_evidence(ctx, (request.source.as_deref(), &request.lost), request.pinned).await?;
+    let gathered =
+        gather_evidence(ctx, (request.source.as_deref(), &request.lost), request.pinned, &request.joining).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {

@@ -738,7 +738,10 @@ pub(crate) fn advise_on_member(
                 .to_owned()
         }
         MemberState::Unstarted => {
-            format!("start it with the settings that `member add` printed, or remove it with `member remove {name}`")
+            format!(
+                "if `change list` shows an unfinished replacement, continue it with `change resume`. Otherwise start the member with the \
+                 settings that `member add` printed, or remove it with `member remove {name}`"
+            )
         }
         _ if needs_steps_by_hand(diagnosis, member) => {
             format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))

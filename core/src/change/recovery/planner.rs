@@ -14,6 +14,7 @@ use crate::change::{ChangeAction, PlanStep};
 use crate::host::DataOwner;
 use crate::id::{ClusterId, MemberId, Revision};
 use crate::observe::refusal::StepRefusal;
+use crate::observe::state::cluster_choice::JoiningMember;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
 use crate::observe::state::rebuilds::{LostMembers, Successor};
@@ -73,13 +74,6 @@ pub(crate) struct LoneMember {
     pub(crate) other_endpoints: Vec<String>,
     /// True if a rebuild or a restore has created it.
     pub(crate) is_rebuilt: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JoiningMember {
-    pub(crate) name: String,
-    pub(crate) peer_urls: Vec<String>,
-    pub(crate) is_voter: bool,
 }
 
 /// A snapshot that could be restored.

@@ -19,8 +19,17 @@ use crate::observe::unreachable_cluster::build_member_view;
 use crate::observe::view::{ClusterView, HostObservation, MemberView};
 use crate::restore::NewCluster;
 
+/// A member that an interrupted recovery has begun to replace.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct JoiningMember {
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) is_voter: bool,
+}
+
 /// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of `source`, if it is given.
-/// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost.
+/// `pinned` is the `cluster_id` that the operator has set, and `lost` are the members that were declared lost. A member has no name until
+/// it has started, so the `joining` members tell the peer URLs that the profile lacks.
 ///
 /// # Errors
 /// No member responds and the profile has no hosts, the user may not compare the members, a member fails at each comparison, or the
@@ -29,10 +38,11 @@ pub(crate) async fn gather_evidence(
     ctx: &CallContext<'_>,
     choice: (Option<&str>, &[String]),
     pinned: Option<ClusterId>,
+    joining: &[JoiningMember],
 ) -> Result<GatheredEvidence> {
     let mut failed = Vec::new();
     loop {
-        let gathered = Box::pin(gather_once(ctx, choice, pinned)).await?;
+        let gathered = Box::pin(gather_once(ctx, choice, pinned, joining)).await?;
         let Some((name, error)) = ctx.run_cancellable(find_failed_voter(&gathered)).await? else { return Ok(gathered) };
         if failed.contains(&name) {
             return Err(error.with_help(&format!(
@@ -52,8 +62,12 @@ async fn gather_once(
     ctx: &CallContext<'_>,
     (source, lost): (Option<&str>, &[String]),
     pinned: Option<ClusterId>,
+    joining: &[JoiningMember],
 ) -> Result<GatheredEvidence> {
-    let (profile, hosts) = (ctx.require_cluster()?.profile(), inspect_hosts(ctx, &[]).await?);
+    let (profile, mut hosts) = (ctx.require_cluster()?.profile(), inspect_hosts(ctx, &[]).await?);
+    for host in hosts.iter_mut().filter(|host| host.peer_urls.is_none()) {
+        host.peer_urls = joining.iter().find(|it| it.name == host.view.name).map(|it| it.peer_urls.clone());
+    }
     let claim = |host: &HostObservation| {
         let (name, cluster) = (host.view.name.clone(), find_owner(host)?.cluster);
         Some(ClusterClaim { name, cluster, holds_data: true, members: hosts.len() })

@@ -28,7 +28,7 @@ use crate::codes;
 use crate::context::ResumeState;
 use crate::observe::refusal::RefusalCode;
 use crate::observe::revision_samples::descends_from;
-use crate::observe::state::cluster_choice::gather_evidence;
+use crate::observe::state::cluster_choice::{JoiningMember, gather_evidence};
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::observe::state::gather::GatheredEvidence;
 use crate::observe::state::rebuilds::{
@@ -111,6 +111,7 @@ impl Operation for ClusterRecover {
             built: None,
             advice: Vec::new(),
             plans: Vec::new(),
+            joining: Vec::new(),
         };
         loop {
             let round = Box::pin(run.run_round(ctx)).await;
@@ -135,6 +136,8 @@ struct RecoveryRun {
     advice: Vec<String>,
     /// The steps that each round has planned, and its error.
     plans: Vec<(Vec<String>, Option<Error>)>,
+    /// Those that the last diagnosis has had to match with their hosts.
+    joining: Vec<JoiningMember>,
 }
 
 impl RecoveryRun {
@@ -142,12 +145,13 @@ impl RecoveryRun {
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
         let (source, lost) = (self.args.source.as_deref(), &self.args.lost[..]);
-        let gathered = match gather_evidence(outer, (source, lost), pinned).await.map_err(Error::mark_not_sent) {
-            Err(error) if is_no_response(&error) => {
-                return report_silence(outer, error, self).map(Some);
-            }
-            gathered => gathered?,
-        };
+        let gathered =
+            match gather_evidence(outer, (source, lost), pinned, &self.joining).await.map_err(Error::mark_not_sent) {
+                Err(error) if is_no_response(&error) => {
+                    return report_silence(outer, error, self).map(Some);
+                }
+                gathered => gathered?,
+            };
         // A repeated or resumed command must not undo what its source was chosen for.
         if let Some(name) = source
             && let Some(built) = find_built_from(outer.caller_dirs(), &gathered.evidence, name)
@@ -165,6 +169,12 @@ impl RecoveryRun {
             .as_ref()
             .map(|run| connected.with_resume_state(ResumeState::load(&outer.caller_dirs().state, run)));
         let ctx = resumed.as_ref().unwrap_or(&connected);
+        // `change resume` knows them also after another change, such as the removal of the new member.
+        let joining = ctx.resume_state().or(outer.resume_state()).map(interrupted::list_joining).unwrap_or_default();
+        if joining != self.joining && gathered.evidence.members.iter().any(|it| it.is_unstarted() && !it.has_host) {
+            self.joining = joining;
+            return Ok(None);
+        }
         let unfinished = find_unfinished_rebuild(ctx.caller_dirs(), view);
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.as_ref(), unfinished.as_ref())?;
@@ -174,8 +184,6 @@ impl RecoveryRun {
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
         let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
-        // `change resume` knows them also after another change, such as the removal of the new member.
-        let joining = ctx.resume_state().or(outer.resume_state()).map(interrupted::list_joining).unwrap_or_default();
         let request = RecoveryRequest { pinned, left_out, lone, joining, ..request };
         let refusal = endpoints::refuse_other_servers(ctx, &gathered, &request).await;
         let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();

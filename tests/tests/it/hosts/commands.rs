@@ -43,6 +43,11 @@ fn start_cluster(version: &str, kind: HostKind) -> HostedCluster {
     fleet
 }
 
+#[track_caller]
+fn check_error(error: Error, code: &str, cause: &str) {
+    assert!(error.code() == code && format!("{error:?}").contains(cause), "{code}, {cause}: {error:?}");
+}
+
 fn read_environment(fleet: &HostedCluster, name: &str) -> String {
     std::fs::read_to_string(format!("/proc/{}/environ", fleet.process_id(name).unwrap())).unwrap()
 }
@@ -85,6 +90,32 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
     assert_eq!(fleet.cluster.run_etcdctl(&["get", "kept", "--print-value-only"]), "before\n");
 }
 
+/// etcd takes the ID of the member whose name it has.
+#[test]
+fn wiped_host_with_the_name_of_another_member_does_not_act_as_that() {
+    let fleet = start_cluster("3.6", HostKind::Script);
+    let (old, path) = (fleet.member_ids(), fleet.script("infra3"));
+    let (valid, inner) = (std::fs::read_to_string(&path).unwrap(), path.with_file_name("inner"));
+    let launch = valid.lines().find(|line| line.ends_with('&')).unwrap();
+    let misnamed = format!("ETCD_NAME=infra1 {}", launch.trim_start());
+    let recover = || fleet.call("cluster recover", json!({}));
+    let code = "host_start_configuration";
+    fleet.kill("infra3");
+    std::fs::remove_dir_all(fleet.data_dir("infra3").join("member")).unwrap();
+    write_program(&path, &valid.replace(launch, &misnamed));
+    check_error(recover().unwrap_err(), code, "the name infra1, so it would act");
+    assert_eq!(fleet.member_ids(), old);
+
+    write_program(&inner, &format!("#!/bin/sh\nETCD_NAME=infra1 exec {}\n", launch.trim_end_matches('&')));
+    write_program(&path, &valid.replace(launch, &format!("'{}' &", inner.display())));
+    check_error(recover().unwrap_err(), code, "killed");
+    assert_eq!(fleet.process_id("infra3"), None);
+    write_program(&path, &valid);
+    let report = recover().unwrap();
+    assert_eq!(report["ok"], true, "{report:#}");
+    check_replaced_member(&fleet, "infra3", &old);
+}
+
 #[test]
 #[ignore = "takes minutes"]
 fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
@@ -105,9 +136,6 @@ fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
         });
     };
     let replace = || fleet.call("member replace", json!({ "member": "infra2", "allow": ["member_healthy"] }));
-    let check_error = |error: Error, code: &str, cause: &str| {
-        assert!(error.code() == code && format!("{error:?}").contains(cause), "{code}, {cause}: {error:?}");
-    };
 
     write_profile(&|settings| settings.replace("*ü", "typo"));
     check_error(replace().unwrap_err(), "host_data_dir", "*ü");
