@@ -83,7 +83,7 @@ pub enum HostError {
     #[info(code = "host_state", member)]
     #[help("stop the member first")]
     ProcessRunning { member: String, by: String, consequence: &'static str },
-    #[error("{by} would ignore the initial cluster settings that etcdsh provides for {member}: {why}")]
+    #[error("{by} would ignore the start settings that etcdsh provides for {member}: {why}")]
     #[info(code = "host_start_configuration", member)]
     #[help(help.clone())]
     StartConfigIgnored { member: String, by: String, why: String, help: String },

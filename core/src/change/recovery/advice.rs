@@ -281,6 +281,14 @@ pub(super) fn refuse_unknown(
             remedy
         }
         None if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
+        None if let Some(member) = silent.iter().find(|it| it.is_unstarted() && !it.has_host) => format!(
+            "{} has no name, so only its peer URLs can tell its host. Set `peer_urls = {:?}` for that host under `hosts` in the \
+             profile, and run the command again. If it has no host any more, run {}; those members must then never start on their \
+             old data",
+            member.name,
+            member.peer_urls,
+            format_lost(diagnosis, request, &silent)
+        ),
         None => format!(
             "make the hosts readable{}, and run the command again. If they are gone for good, run {}; those members must then never \
              start on their old data",
@@ -356,7 +364,8 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
     let message = format!("no disk has a valid database{except}, and no backup is known ({})", reasons.join("; "));
     let empty = blank.map(|it| format!(". For a cluster without any data, run {}", format_source(request, it)));
     let remedy = format!(
-        "pass a backup location or a snapshot with `cluster recover --backup LOCATION`. Without any backup, `snapshot verify DATA_DIR` \
+        "pass a backup location or a snapshot with `cluster recover --backup LOCATION`; earlier changes may have saved one in \
+         `snapshots` of the state directory. Without any backup, `snapshot verify DATA_DIR` \
          shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 and shows no snapshot above index 0, etcd \
          can recreate the database from the WAL: move `member/snap/db` away, start that member by hand, and repeat the command{}",
         empty.unwrap_or_default()

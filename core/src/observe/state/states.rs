@@ -290,7 +290,8 @@ fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState
     let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
     match (member.process, &member.disk, &member.exit) {
         (ProcessFact::Unknown, ..) if !member.has_host && member.is_unstarted() && !responds => {
-            (MemberState::Unstarted, "it was added, but has never started".to_owned())
+            let start = if all.view.confirmed { "has never started" } else { "is not known to have started" };
+            (MemberState::Unstarted, format!("it was added, but {start}"))
         }
         (ProcessFact::Unknown, ..) if !member.has_host && responds => {
             (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())

@@ -50,12 +50,14 @@ pub(super) fn list_joining(run: &ResumeState) -> Vec<JoiningMember> {
         }
         _ => None,
     };
-    actions.iter().filter_map(describe).collect()
+    // A rebuild has no steps for them.
+    let of_rebuild = find_source(&run.planned).into_iter().flat_map(|(request, _)| request.joining);
+    actions.iter().filter_map(describe).chain(of_rebuild).collect()
 }
 
 /// Finds the request and the snapshot with which a run has planned a new cluster.
-fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
-    run.planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
+fn find_source(planned: &[serde_json::Value]) -> Option<(RecoveryRequest, PathBuf)> {
+    planned.iter().find_map(|step| match RecoveryStep::deserialize(step) {
         Ok(RecoveryStep::ChooseSource { request, file, .. }) => Some((*request, file)),
         _ => None,
     })
@@ -63,7 +65,7 @@ fn find_source(run: &RunRecord) -> Option<(RecoveryRequest, PathBuf)> {
 
 /// Finds the request with which a run has planned a new cluster.
 pub(super) fn find_request(run: &RunRecord) -> Option<RecoveryRequest> {
-    find_source(run).map(|(request, _)| request)
+    find_source(&run.planned).map(|(request, _)| request)
 }
 
 fn find_install(run: &RunRecord) -> Option<&StepRecord> {
@@ -78,7 +80,7 @@ fn has_installed(run: &RunRecord) -> bool {
 
 /// Finds the snapshot that a run has begun to install. The disk that it came from may be archived by now.
 pub(super) fn find_installed(run: &RunRecord) -> Option<(PathBuf, ReplacedData)> {
-    let (install, (request, file)) = (find_install(run), find_source(run).filter(|_| !has_installed(run))?);
+    let (install, (request, file)) = (find_install(run), find_source(&run.planned).filter(|_| !has_installed(run))?);
     let own = run
         .steps
         .iter()

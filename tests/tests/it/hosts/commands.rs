@@ -4,7 +4,7 @@ use std::path::Path;
 
 use etcdsh_core::error::Error;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{get_row, wait_until};
+use etcdsh_tests::{CrashOutcome, get_row, wait_until};
 use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
@@ -114,6 +114,35 @@ fn wiped_host_with_the_name_of_another_member_does_not_act_as_that() {
     let report = recover().unwrap();
     assert_eq!(report["ok"], true, "{report:#}");
     check_replaced_member(&fleet, "infra3", &old);
+}
+
+/// The profile has no peer URLs, and the settings of a stopped member cannot be read.
+#[test]
+fn rebuild_keeps_the_member_whose_replacement_has_failed() {
+    let fleet = start_cluster("3.6", HostKind::Script);
+    let wipe = |name: &str| {
+        fleet.kill(name);
+        std::fs::remove_dir_all(fleet.data_dir(name).join("member")).unwrap();
+    };
+    let path = fleet.script("infra3");
+    let valid = std::fs::read_to_string(&path).unwrap();
+    wipe("infra3");
+    write_program(&path, &valid.replace("set -a", "exit 9"));
+    fleet.call("cluster recover", json!({})).unwrap_err();
+    write_program(&path, &valid);
+    wipe("infra2");
+
+    let (state, aside) = (&fleet.cluster.caller.dirs.state, fleet.cluster.home().join("journals"));
+    std::fs::rename(state.join("changes"), &aside).unwrap();
+    let refusal = fleet.call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.help().unwrap().contains("Set `peer_urls = [\"http://127."), "{refusal:?}");
+    std::fs::rename(&aside, state.join("changes")).unwrap();
+
+    let outcome = fleet.cluster.run_until_crash("prod", &["intent"], Some(2), "cluster recover", &json!({}));
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    let report = fleet.call("cluster recover", json!({})).unwrap();
+    assert_eq!(report["after"]["healthy_voters"], 3, "{report:#}");
+    assert_eq!(fleet.cluster.run_etcdctl_on("infra3", &["get", "kept", "--print-value-only"]), "before\n");
 }
 
 #[test]

@@ -137,7 +137,9 @@ fn check_health(
         let vote = if member.member.is_learner { "" } else { ", and still counts toward the quorum size" };
         let message = format!("the member was added but has never started{vote}");
         let remedy = if facts.view.accepts_writes() {
-            format!("start the member, or remove it with `member remove {name}`")
+            format!(
+                "if its replacement is unfinished, run `change resume`; otherwise start the member, or remove it with `member remove {name}`"
+            )
         } else {
             format!(
                 "start the member; `member add NAME --peer-urls {}` returns its start settings",
