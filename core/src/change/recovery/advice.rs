@@ -375,7 +375,7 @@ pub(super) fn refuse_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
 
 pub(super) fn refuse_serving(
     data: &NewData,
-    best: Option<&DiagnosedMember<'_>>,
+    diagnosis: &ClusterDiagnosis<'_>,
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let (what, option) = match data {
@@ -387,18 +387,22 @@ pub(super) fn refuse_serving(
     };
     let message = format!("enough members are running for a quorum, and {what} would replace what they serve");
     let command = format_command(request, &format!("{option}--allow cluster_serves"));
-    if let Some(empty) = best.filter(|best| best.copy.is_some_and(|copy| copy.holds_nothing())) {
+    if let Some(empty) = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| copy.holds_nothing()))
+    {
         let remedy = format!(
             "if they have lost their data, run {command}. To keep the cluster empty, run {}",
             format_source(&RecoveryRequest { paths: Vec::new(), ..request.clone() }, empty)
         );
         return refusal(RefusalCode::ClusterServes, format!("{message}, which is no data at all"), remedy);
     }
-    refusal(
-        RefusalCode::ClusterServes,
-        message,
-        format!("if their clients can do without their latest writes, run {command}"),
-    )
+    let remedy = match diagnosis.evidence.view.members.iter().all(|it| it.known_status().is_none()) {
+        true => format!(
+            "none of them responds here, so first check the endpoints of the profile: with the right ones, less may be needed. If \
+             their clients can do without their latest writes, run {command}"
+        ),
+        false => format!("if their clients can do without their latest writes, run {command}"),
+    };
+    refusal(RefusalCode::ClusterServes, message, remedy)
 }
 
 pub(super) fn refuse_dropped_log(data: &NewData, request: &RecoveryRequest) -> Option<StepRefusal> {
@@ -748,7 +752,7 @@ pub(crate) fn advise_on_member(
         }
         MemberState::Unstarted => {
             format!(
-                "if `change list` shows an unfinished replacement, continue it with `change resume`. Otherwise start the member with the \
+                "if `change list` shows an unfinished replacement, resume that. Otherwise start the member with the \
                  settings that `member add` printed, or remove it with `member remove {name}`"
             )
         }

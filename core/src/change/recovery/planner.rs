@@ -374,7 +374,7 @@ impl<'d> Planner<'d> {
         let is_chosen = self.request.allows_serving || is_resumed || !is_backup && self.request.source.is_some();
         let refusal = match () {
             () if self.count_voters(runs) >= self.quorum && !is_chosen => {
-                Some(advice::refuse_serving(&data, self.diagnosis.get(self.diagnosis.best), self.request))
+                Some(advice::refuse_serving(&data, self.diagnosis, self.request))
             }
             () if !blocked.is_empty() => Some(advice::refuse_blocked(self.diagnosis, &blocked, self.request)),
             // A member list from an outdated disk lacks the hosts that have joined later.

@@ -129,9 +129,8 @@ pub(super) async fn gather_for(
         // Only a quorum checks a password.
         Err(error) if error.code() == codes::UNAUTHENTICATED && may_serve => return Err(error),
         Err(error)
-            if may_serve
-                && !is_no_response(&error)
-                && let Some(error) = find_tls_error(&cluster).await =>
+            if (may_serve && !is_no_response(&error) || error.code() == codes::GRPC_PROXY)
+                && let Some(error) = find_endpoint_error(&cluster, may_serve).await =>
         {
             return Err(error);
         }
@@ -155,10 +154,15 @@ fn list_seen_members(cluster: &Cluster, view: &ClusterView) -> impl Iterator<Ite
     list.into_iter().flat_map(|list| list.members)
 }
 
-/// Finds an endpoint at which TLS fails. The error of all endpoints together has only one of their codes.
-async fn find_tls_error(cluster: &Cluster) -> Option<Error> {
-    let answers = ask_endpoints(cluster, std::iter::empty()).await.into_iter();
-    answers.filter_map(|(_, answer)| answer.err()).find(|error| is_tls_failure(error.code()))
+/// Finds an error of the endpoints that would hide a quorum: TLS fails at one, or none is a voter. A gRPC proxy also hides the quorum that
+/// a recovery brings back. The error of all endpoints together has only one of their codes.
+async fn find_endpoint_error(cluster: &Cluster, may_serve: bool) -> Option<Error> {
+    let answers = ask_endpoints(cluster, std::iter::empty()).await;
+    let is_no_voter =
+        |code| code == codes::GRPC_PROXY || may_serve && [codes::NOT_ETCD, codes::NOT_FOR_LEARNERS].contains(&code);
+    let has_no_voter = answers.iter().all(|(_, answer)| answer.as_ref().is_err_and(|error| is_no_voter(error.code())));
+    let mut errors = answers.into_iter().filter_map(|(_, answer)| answer.err());
+    errors.find(|error| has_no_voter || may_serve && is_tls_failure(error.code()))
 }
 
 /// Asks each endpoint of the profile for its cluster, except those of some members.

@@ -265,7 +265,12 @@ impl RecoveryRun {
                 let is_left_out = |it: &MemberView| {
                     new.as_ref().is_some_and(|new| new.peer_urls().all(|url| !it.member.peer_urls.contains(url)))
                 };
-                let learners = view.join_names(|it| it.member.is_learner && is_left_out(it));
+                let learners = gathered
+                    .evidence
+                    .members
+                    .iter()
+                    .filter(|it| it.view.as_ref().is_some_and(|own| own.member.is_learner && is_left_out(own)));
+                let learners = learners.map(|it| escape_word(&it.name)).collect::<Vec<_>>().join(", ");
                 self.advice.extend(
                     (!learners.is_empty())
                         .then(|| format!("the new cluster lacks the learners {learners}; see `member add`")),

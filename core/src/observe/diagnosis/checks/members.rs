@@ -138,7 +138,7 @@ fn check_health(
         let message = format!("the member was added but has never started{vote}");
         let remedy = if facts.view.accepts_writes() {
             format!(
-                "if its replacement is unfinished, run `change resume`; otherwise start the member, or remove it with `member remove {name}`"
+                "if `change list` shows an unfinished replacement, resume that; otherwise start the member, or remove it with `member remove {name}`"
             )
         } else {
             format!(
