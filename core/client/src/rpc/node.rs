@@ -230,6 +230,7 @@ impl Node {
     /// Returns the local member list of a server of any cluster, without selecting that cluster.
     pub async fn list_unchecked_members(&self, deadline: Instant) -> Result<ClusterMembership> {
         let answer = self.request_members(false, deadline).await?;
+        self.check_not_proxy(answer.header.as_ref(), &answer.members)?;
         let Some(header) = answer.header.filter(|_| answer.members.len() <= MAX_MEMBERS) else {
             return Err(self.invalid_response("the member list did not come from an etcd member").into());
         };
@@ -262,16 +263,21 @@ impl Node {
         Ok(*self.lists_linearizably.get_or_init(|| !is_old))
     }
 
+    /// A gRPC proxy returns the proxies instead of the members, without a header and without IDs.
+    fn check_not_proxy(&self, header: Option<&PbResponseHeader>, members: &[PbMember]) -> Result<(), RpcError> {
+        if header.is_none() && !members.is_empty() && members.iter().all(|member| member.id == 0) {
+            return Err(RpcError::new(self.endpoint(), SendState::Answered, RpcFailure::GrpcProxy));
+        }
+        Ok(())
+    }
+
     pub(super) fn read_membership(
         &self,
         header: Option<PbResponseHeader>,
         members: Vec<PbMember>,
         linearizable: bool,
     ) -> Result<ClusterMembership, RpcError> {
-        // A gRPC proxy returns the proxies instead of the members, without a header and without IDs.
-        if header.is_none() && !members.is_empty() && members.iter().all(|member| member.id == 0) {
-            return Err(RpcError::new(self.endpoint(), SendState::Answered, RpcFailure::GrpcProxy));
-        }
+        self.check_not_proxy(header.as_ref(), &members)?;
         let header = self.check_header(header)?;
         if members.is_empty() || members.len() > MAX_MEMBERS {
             return Err(self.invalid_response(format!("the member list has {} members", members.len())));

@@ -196,6 +196,24 @@ pub(crate) fn warn_of_empty_disks(diagnosis: &ClusterDiagnosis<'_>, plan: &Recov
     ))
 }
 
+/// Names the hosts without a member that a new cluster leaves out. The replacement of their member may have been interrupted.
+pub(crate) fn warn_of_unused_hosts(
+    diagnosis: &ClusterDiagnosis<'_>,
+    members: &[usize],
+    request: &RecoveryRequest,
+) -> Option<String> {
+    let is_unused = |it: &&DiagnosedMember<'_>| it.has_host && it.view.is_none() && !it.has_own_quorum;
+    let is_left_out = |it: &&DiagnosedMember<'_>| !members.contains(&it.at) && !request.left_out.contains_key(&it.name);
+    let names: Vec<_> = diagnosis.members.iter().filter(is_unused).filter(is_left_out).map(|it| &*it.name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "these hosts of the profile had no member, so the new cluster lacks them: {}. To archive the data of one and let it \
+             join, run `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`",
+            names.join(", ")
+        )
+    })
+}
+
 fn has_database(member: &DiagnosedMember<'_>) -> bool {
     member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok())
 }

@@ -106,7 +106,32 @@ pub(super) async fn gather_for(
     // Other commands cache the member list under the profile as it is, without this ID.
     let of_profile = ctx.require_cluster()?;
     let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..of_profile.profile().clone() })?);
-    let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
+    let ctx = &ctx.with_cluster(Arc::clone(&cluster));
+    let gathered = Box::pin(observe_and_read(ctx, of_profile, hosts, source)).await?;
+    let ClusterEvidence { view, members, .. } = &gathered.evidence;
+    if !cluster.known_members().is_empty() {
+        return Ok(gathered);
+    }
+    // No endpoint has responded for this cluster. They may all be those of members that need new data, so the disks name the others.
+    let stored: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
+    cluster.assume_members(&stored);
+    let has_stray = members.iter().any(|it| it.may_run() && it.find_other_cluster(view.cluster_id).is_some());
+    if has_stray
+        && ctx.run_cancellable(async { Ok(cluster.reach_through(view.cluster_id, &stored).await) }).await?.is_some()
+    {
+        return Box::pin(observe_and_read(ctx, of_profile, hosts, source)).await;
+    }
+    Ok(gathered)
+}
+
+async fn observe_and_read(
+    ctx: &CallContext<'_>,
+    of_profile: &Cluster,
+    hosts: &[HostObservation],
+    source: Option<&str>,
+) -> Result<GatheredEvidence> {
+    let (cluster, start) = (Arc::clone(ctx.require_cluster()?), Instant::now());
+    let id = cluster.profile().cluster_id;
     ctx.run_cancellable(find_other_members(ctx)).await?;
     let has_data = |host: &&HostObservation| find_owner(host).map(|owner| owner.cluster) == id;
     let running = hosts.iter().filter(has_data).filter(|host| host.view.process == HostProcessState::Running).count();

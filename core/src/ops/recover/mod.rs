@@ -20,7 +20,7 @@ use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::recovery::{
     suggest_for_corrupt_copy, suggest_for_unread_disk, warn_of_dropped_tail, warn_of_empty_disks,
-    warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts,
+    warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts, warn_of_unused_hosts,
 };
 use crate::change::refusals::add_refusals;
 use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
@@ -278,6 +278,7 @@ impl RecoveryRun {
                 self.built = new.as_ref().map(|new| new.cluster_id).or(self.built);
                 // A source that was left out still has the old cluster, which the next round must not choose over the new one.
                 if let Some((_, members)) = &recovery.new_cluster {
+                    self.advice.extend(warn_of_unused_hosts(&diagnosis, members, &request));
                     let is_member =
                         |name: &String| gathered.evidence.find(name).is_some_and(|at| members.contains(&at));
                     self.args.source = self.args.source.take().filter(is_member);

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record};
 use rstest::rstest;
@@ -873,4 +874,15 @@ fn lease_change_that_the_quorum_lacks_is_a_write(#[values("grant", "revoke")] ch
     }
     cluster.run_etcdctl_on("infra2", &["get", "/key"]);
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "writes_missing");
+}
+
+#[rstest]
+#[case::own_cluster([OwnCluster, Nothing, Nothing])]
+#[case::wiped([Wiped, Killed, Killed])]
+fn broken_member_is_enough_as_the_only_endpoint(#[case] faults: [Fault; 3]) {
+    let broken = break_cluster("3.6", &faults);
+    let profile = Profile { hosts: broken.cluster.profile().hosts, ..broken.cluster.profile_of_members(&["infra1"]) };
+    let report = broken.cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap();
+    assert!(report["ok"] == true && !list_steps(&report).contains(&"choose_source"), "{report:#}");
+    broken.check_recovered();
 }
