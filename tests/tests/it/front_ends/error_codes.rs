@@ -24,6 +24,8 @@ struct FailingCall {
     files: Vec<(&'static str, PathBuf)>,
     user: &'static str,
     saves: bool,
+    /// The time limit for connecting and for silence. That of the call is twice as long.
+    seconds: u32,
     /// A server or port that is open as long as the case exists.
     _keep: Box<dyn Any>,
 }
@@ -31,7 +33,7 @@ struct FailingCall {
 impl FailingCall {
     fn new(name: &'static str, endpoints: &[&str]) -> Self {
         let endpoints = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
-        FailingCall { name, endpoints, files: Vec::new(), user: "root", saves: false, _keep: Box::new(()) }
+        FailingCall { name, endpoints, files: Vec::new(), user: "root", saves: false, seconds: 10, _keep: Box::new(()) }
     }
 
     fn with_port(name: &'static str, scheme: &str, port: u16) -> Self {
@@ -51,6 +53,14 @@ impl FailingCall {
         FailingCall { saves: true, ..self }
     }
 
+    fn timing_out(self) -> Self {
+        FailingCall { seconds: 1, ..self }
+    }
+
+    fn format_timeouts(&self, unit: &str) -> [String; 2] {
+        [self.seconds, 2 * self.seconds].map(|seconds| format!("{seconds}{unit}"))
+    }
+
     fn keeping_alive(self, keep: impl Any) -> Self {
         FailingCall { _keep: Box::new(keep), ..self }
     }
@@ -63,12 +73,13 @@ impl FailingCall {
     /// Calls core, and returns the code and the message.
     fn call_core(&self, caller: &TestCaller) -> (String, String) {
         let (endpoints, user) = (self.endpoints.join(","), format!("{}:{CANARY}", self.user));
+        let [short, long] = self.format_timeouts("s");
         let mut flags =
-            vec![("endpoints", endpoints.as_str()), ("user", &user), ("timeout", "2s"), ("connect_timeout", "1s")];
+            vec![("endpoints", endpoints.as_str()), ("user", &user), ("timeout", &long), ("connect_timeout", &short)];
         flags.extend(self.files.iter().map(|(name, path)| (*name, path.to_str().unwrap())));
         let profile = caller.profile(&flags).unwrap();
         let (name, args) = match self.saves {
-            true => ("snapshot save", json!({"path": "backup.db", "idle": "1s"})),
+            true => ("snapshot save", json!({"path": "backup.db", "idle": short})),
             false => ("member list", json!({})),
         };
         let error = expect_error(caller, &profile, name, args, TIMEOUT * 2);
@@ -77,10 +88,11 @@ impl FailingCall {
 
     /// Calls `etcdsh`, and returns the code and the message.
     fn call_rhai(&self, caller: &TestCaller) -> (String, String) {
-        let call =
-            if self.saves { "etcd.snapshot_save(\"backup.db\", #{ idle: \"1s\" })" } else { "etcd.member_list()" };
+        let [short, long] = self.format_timeouts("s");
+        let save = format!("etcd.snapshot_save(\"backup.db\", #{{ idle: \"{short}\" }})");
+        let call = if self.saves { &save } else { "etcd.member_list()" };
         let mut command = caller.test_home().command(find_program("etcdsh"));
-        command.args(["--endpoints", &self.endpoints.join(","), "--timeout", "2s", "--connect-timeout", "1s"]);
+        command.args(["--endpoints", &self.endpoints.join(","), "--timeout", &long, "--connect-timeout", &short]);
         command.args(self.list_flags()).args(["eval", "-o", "json"]);
         command.arg(format!("let seen = (); try {{ {call}; }} catch (e) {{ seen = [e.code, e.message]; }} seen"));
         self.read_error(caller, command)
@@ -88,11 +100,13 @@ impl FailingCall {
 
     /// Calls Nushell, and returns the code and the message.
     fn call_nushell(&self, caller: &TestCaller) -> (String, String) {
-        let call = if self.saves { "etcd snapshot save backup.db --idle 1sec" } else { "etcd member list" };
+        let [short, long] = self.format_timeouts("sec");
+        let save = format!("etcd snapshot save backup.db --idle {short}");
+        let call = if self.saves { &save } else { "etcd member list" };
         let flags = self.list_flags().join(" ");
         let endpoints = self.endpoints.join(" ");
         let script = format!(
-            "try {{ {call} --endpoints [{endpoints}] --timeout 2sec --connect-timeout 1sec {flags} | ignore }} \
+            "try {{ {call} --endpoints [{endpoints}] --timeout {long} --connect-timeout {short} {flags} | ignore }} \
              catch {{|e| [$e.details.code $e.msg] | to json --raw }}"
         );
         let (code, message) = self.read_error(caller, caller.test_home().nu_command("nu_plugin_etcd", &script));
@@ -145,9 +159,9 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
         secure_with("foreign client key", &ca, &cert, &foreign.key),
         FailingCall::with_port("http to a TLS port", "http", secure_port),
         FailingCall::with_port("TLS to a plain port", "https", plain_port),
-        FailingCall::with_port("silent port", "http", unresponsive.port).keeping_alive(unresponsive),
-        FailingCall::with_port("black hole", "http", hole.port).keeping_alive(hole),
-        FailingCall::new("dead DNS name", &["https://name.invalid:2379"]),
+        FailingCall::with_port("silent port", "http", unresponsive.port).timing_out().keeping_alive(unresponsive),
+        FailingCall::with_port("black hole", "http", hole.port).timing_out().keeping_alive(hole),
+        FailingCall::new("dead DNS name", &["https://name.invalid:2379"]).timing_out(),
         secure_with("wrong password", &ca, &cert, &key),
         secure_with("permission denied", &ca, &cert, &key).with_user("guest").saving_snapshot(),
         FailingCall::new(
@@ -156,7 +170,10 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
         )
         .keeping_alive(fake),
         FailingCall::with_port("cut snapshot", "http", plain.proxy.port).saving_snapshot(),
-        FailingCall::with_port("stalled snapshot", "http", stalled.port).saving_snapshot().keeping_alive(stalled),
+        FailingCall::with_port("stalled snapshot", "http", stalled.port)
+            .saving_snapshot()
+            .timing_out()
+            .keeping_alive(stalled),
         FailingCall::with_port("full disk", "http", full.port).saving_snapshot().keeping_alive(full),
     ]
 }
