@@ -394,8 +394,11 @@ impl MemberDriver {
 
     /// Returns the peer URLs that the member's process has, or will start with, if they are known.
     pub(crate) async fn read_peer_urls(&self, ctx: &CallContext<'_>) -> Option<Vec<String>> {
-        let settings = self.read_settings(ctx).await.ok()?;
-        Some(settings.literal_value("initial-advertise-peer-urls")?.split(',').map(str::to_owned).collect())
+        self.read_urls(ctx, "initial-advertise-peer-urls").await
+    }
+
+    pub(crate) async fn read_urls(&self, ctx: &CallContext<'_>, flag: &str) -> Option<Vec<String>> {
+        Some(self.read_settings(ctx).await.ok()?.literal_value(flag)?.split(',').map(str::to_owned).collect())
     }
 
     /// Returns the last lines of the member's log, up to the one that names why it exited.

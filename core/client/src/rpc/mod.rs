@@ -210,13 +210,8 @@ impl Cluster {
         read_cache(self.context.cache.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
     }
 
-    /// Makes calls try these members after the endpoints in the profile, until a server has listed its own.
-    pub fn assume_members(&self, members: &[Member]) {
-        members.clone_into(&mut self.context.members.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-
     fn accept_members(&self, list: &ClusterMembership) {
-        self.assume_members(&list.members);
+        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&list.members);
         if let Some(path) = &*self.context.cache.lock().unwrap_or_else(PoisonError::into_inner) {
             update_cache(path, self.profile(), list);
         }

@@ -10,6 +10,7 @@ use futures_util::future::{join, join_all};
 use super::compare::{compare_all, drop_replaced_entries, mark_other_histories};
 use super::data_copy::{DataCopy, DatabaseFacts};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
+use super::host_endpoints::complete_profile;
 use super::member_lists::{choose_member_list, infer_other_owners, list_members_of};
 use super::read_copy::{read_copy, read_log};
 use super::rebuilds::{find_revision_at_creation, find_successor};
@@ -105,33 +106,8 @@ pub(super) async fn gather_for(
 ) -> Result<GatheredEvidence> {
     // Other commands cache the member list under the profile as it is, without this ID.
     let of_profile = ctx.require_cluster()?;
-    let cluster = Arc::new(Cluster::new(Profile { cluster_id: id, ..of_profile.profile().clone() })?);
-    let ctx = &ctx.with_cluster(Arc::clone(&cluster));
-    let gathered = Box::pin(observe_and_read(ctx, of_profile, hosts, source)).await?;
-    let ClusterEvidence { view, members, .. } = &gathered.evidence;
-    if !cluster.known_members().is_empty() {
-        return Ok(gathered);
-    }
-    // No endpoint has responded for this cluster. They may all be those of members that need new data, so the disks name the others.
-    let stored: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
-    cluster.assume_members(&stored);
-    let has_stray = members.iter().any(|it| it.may_run() && it.find_other_cluster(view.cluster_id).is_some());
-    if has_stray
-        && ctx.run_cancellable(async { Ok(cluster.reach_through(view.cluster_id, &stored).await) }).await?.is_some()
-    {
-        return Box::pin(observe_and_read(ctx, of_profile, hosts, source)).await;
-    }
-    Ok(gathered)
-}
-
-async fn observe_and_read(
-    ctx: &CallContext<'_>,
-    of_profile: &Cluster,
-    hosts: &[HostObservation],
-    source: Option<&str>,
-) -> Result<GatheredEvidence> {
-    let (cluster, start) = (Arc::clone(ctx.require_cluster()?), Instant::now());
-    let id = cluster.profile().cluster_id;
+    let cluster = Arc::new(Cluster::new(ctx.run_cancellable(Box::pin(complete_profile(ctx, id, hosts))).await?)?);
+    let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
     ctx.run_cancellable(find_other_members(ctx)).await?;
     let has_data = |host: &&HostObservation| find_owner(host).map(|owner| owner.cluster) == id;
     let running = hosts.iter().filter(has_data).filter(|host| host.view.process == HostProcessState::Running).count();

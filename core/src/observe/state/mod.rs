@@ -6,6 +6,7 @@ mod compare;
 pub(crate) mod data_copy;
 pub(crate) mod evidence;
 pub(crate) mod gather;
+mod host_endpoints;
 mod member_lists;
 pub(crate) mod read_copy;
 pub(crate) mod rebuilds;

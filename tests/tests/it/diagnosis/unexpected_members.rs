@@ -231,8 +231,8 @@ fn grpc_proxy_as_endpoint_supports_some_operations() {
             let error = call(name, args).unwrap_err();
             assert_eq!(error.code(), "grpc_proxy", "{name}: {}", error_text(&error));
         }
-        let error = cluster.call_with_profile(&proxy.profile, "cluster recover", json!({})).unwrap_err();
-        assert_eq!(error.code(), "grpc_proxy", "{}", error_text(&error));
+        let report = cluster.call_with_profile(&proxy.profile, "cluster recover", json!({})).unwrap();
+        assert!(report["ok"] == true && report["plan"] == json!([]), "the hosts lead to the members: {report:#}");
     });
 }
 

@@ -877,12 +877,14 @@ fn lease_change_that_the_quorum_lacks_is_a_write(#[values("grant", "revoke")] ch
 }
 
 #[rstest]
-#[case::own_cluster([OwnCluster, Nothing, Nothing])]
-#[case::wiped([Wiped, Killed, Killed])]
-fn broken_member_is_enough_as_the_only_endpoint(#[case] faults: [Fault; 3]) {
-    let broken = break_cluster("3.6", &faults);
-    let profile = Profile { hosts: broken.cluster.profile().hosts, ..broken.cluster.profile_of_members(&["infra1"]) };
-    let report = broken.cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap();
-    assert!(report["ok"] == true && !list_steps(&report).contains(&"choose_source"), "{report:#}");
-    broken.check_recovered();
+#[case::own_cluster([OwnCluster, Nothing, Nothing], &[])]
+#[case::wiped([Wiped, Killed, Killed], &[])]
+#[case::lost([Killed, Wiped, Killed], &["infra1"])]
+fn broken_member_is_enough_as_the_only_endpoint(#[case] faults: [Fault; 3], #[case] lost: &[&str]) {
+    let BrokenCluster { cluster, .. } = break_cluster("3.6", &faults);
+    let profile = Profile { hosts: cluster.profile().hosts, ..cluster.profile_of_members(&["infra1"]) };
+    let report = cluster.call_with_profile(&profile, "cluster recover", json!({ "lost": lost })).unwrap();
+    assert!(report["ok"] == true && report["after"]["healthy_voters"] == 3 - lost.len(), "{report:#}");
+    assert_eq!(list_steps(&report).contains(&"choose_source"), !lost.is_empty(), "{report:#}");
+    assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key/early"]), "/key/early\nv\n");
 }
