@@ -115,8 +115,7 @@ async fn gather_once(
     .await
 }
 
-/// Returns true if the cluster has only a few of the hosts and endpoints of the profile, and no other host was ever a part of it or
-/// it holds nothing.
+/// Returns true if the cluster has only a few of the hosts of the profile, and no other host was ever a part of it or it holds nothing.
 pub(crate) fn is_bootstrapped_alone(
     ctx: &CallContext<'_>,
     evidence: &ClusterEvidence,
@@ -146,7 +145,10 @@ pub(crate) fn is_bootstrapped_alone(
     let mut own = evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == view.cluster_id));
     let is_unused = own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
     let started = if is_unused { members.iter().filter(|it| it.has_started()).count() } else { members.len() };
-    started * 2 < hosts.min(endpoints)
+    // A cluster that is in use may have spare hosts, which are empty and have no endpoints.
+    let is_spare = |it: &MemberEvidence| it.view.is_some() || matches!(it.disk, Ok(None));
+    let size = if !is_unused && evidence.members.iter().all(is_spare) { hosts.min(endpoints) } else { hosts };
+    started * 2 < size
         && (is_unused || !had_others)
         && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
         && pinned != Some(view.cluster_id)

@@ -888,3 +888,12 @@ fn broken_member_is_enough_as_the_only_endpoint(#[case] faults: [Fault; 3], #[ca
     assert_eq!(list_steps(&report).contains(&"choose_source"), !lost.is_empty(), "{report:#}");
     assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key/early"]), "/key/early\nv\n");
 }
+
+#[test]
+fn empty_cluster_at_the_only_endpoint_is_not_taken_for_the_real_one() {
+    let BrokenCluster { cluster, backups, .. } = break_cluster("3.6", &[OwnCluster, Wiped, Wiped]);
+    let profile = Profile { hosts: cluster.profile().hosts, ..cluster.profile_of_members(&["infra1"]) };
+    assert_eq!(cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap_err().code(), "no_copy");
+    let report = cluster.call_with_profile(&profile, "cluster recover", json!({ "backup": backups })).unwrap();
+    assert_eq!(report["after"]["healthy_voters"], 3, "{report:#}");
+}
