@@ -189,7 +189,12 @@ impl TestCluster {
         // On a busy machine, an election may take longer than the default timeouts: 5 s, and 2 s for the login.
         let mut etcdctl = self.etcdctl_for_profile(profile);
         etcdctl.args(["--command-timeout=30s", "--dial-timeout=30s"]).args(args);
-        run_command(&mut etcdctl, "").unwrap_or_else(|error| panic!("etcdctl {args:?}: {error}"))
+        // A member drops a put that it has forwarded to a leader which has just died.
+        let is_dropped =
+            |error: &String| args.first() == Some(&"put") && error.contains("etcdserver: request timed out");
+        run_command(&mut etcdctl, "")
+            .or_else(|error| if is_dropped(&error) { run_command(&mut etcdctl, "") } else { Err(error) })
+            .unwrap_or_else(|error| panic!("etcdctl {args:?}: {error}"))
     }
 
     /// Runs etcdctl with this text on its standard input, and with its default timeouts.
