@@ -25,7 +25,7 @@ use crate::observe::refusal::RefusalCode;
 use crate::observe::state::cluster_choice::gather_evidence;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
-use crate::observe::state::gather::{GatheredEvidence, read_disk};
+use crate::observe::state::gather::{GatheredEvidence, UNKNOWN_CLUSTER, read_disk};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::rebuilds::{record_lost, record_outside_sources};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
@@ -228,9 +228,11 @@ async fn choose_source(
         return Err(PlanRefused { operation: step.plan().operation, refusals: plan.refusals }.into());
     }
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
+    // A database without a WAL has no cluster ID. It is counted to an empty cluster once that is stopped.
+    let is_same_cluster = [gathered.evidence.view.cluster_id, UNKNOWN_CLUSTER].contains(&step.plan().cluster_id);
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
-        Some((data, _)) if !is_backup && gathered.evidence.view.cluster_id == step.plan().cluster_id => {
+        Some((data, _)) if !is_backup && is_same_cluster => {
             let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
             if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())

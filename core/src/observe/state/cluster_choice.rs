@@ -116,6 +116,7 @@ async fn gather_once(
 }
 
 /// Returns true if the cluster has only a few of the hosts of the profile, and no other host was ever a part of it or it holds nothing.
+/// One that holds nothing may have most of the hosts, if another one may have data.
 pub(crate) fn is_bootstrapped_alone(
     ctx: &CallContext<'_>,
     evidence: &ClusterEvidence,
@@ -148,7 +149,10 @@ pub(crate) fn is_bootstrapped_alone(
     // A cluster that is in use may have spare hosts, which are empty and have no endpoints.
     let is_spare = |it: &MemberEvidence| it.view.is_some() || matches!(it.disk, Ok(None));
     let size = if !is_unused && evidence.members.iter().all(is_spare) { hosts.min(endpoints) } else { hosts };
-    started * 2 < size
+    let may_hold_data = |it: &MemberEvidence| {
+        it.has_host && it.view.is_none() && (it.disk.is_err() || it.copy().is_some_and(|copy| !copy.holds_nothing()))
+    };
+    (started * 2 < size || is_unused && evidence.members.iter().any(may_hold_data))
         && (is_unused || !had_others)
         && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
         && pinned != Some(view.cluster_id)

@@ -264,3 +264,18 @@ fn own_cluster_without_a_quorum_does_not_hide_the_real_quorum() {
     let quorum = broken.cluster.call("quorum", json!({})).unwrap();
     assert_eq!(quorum["healthy_voters"], 2, "{quorum:#}");
 }
+
+#[test]
+fn empty_cluster_on_one_of_two_hosts_does_not_hide_the_other() {
+    let broken = break_cluster("3.6", &[OwnCluster, Killed]);
+    let (data, aside) =
+        (broken.cluster.member("infra2").data_dir().join("member"), broken.cluster.home().join("aside"));
+    std::fs::rename(&data, &aside).unwrap();
+    std::os::unix::fs::symlink("volume/member", &data).unwrap();
+    assert_eq!(broken.cluster.call("cluster recover", json!({})).unwrap_err().code(), "member_unknown");
+    std::fs::remove_file(&data).and_then(|()| std::fs::rename(&aside, &data)).unwrap();
+    std::fs::remove_dir_all(data.join("wal")).unwrap();
+    let report = broken.cluster.call("cluster recover", json!({})).unwrap();
+    assert_eq!(report["after"]["healthy_voters"], 2, "{report:#}");
+    assert_eq!(broken.cluster.run_etcdctl_on("infra1", &["get", "/key/early"]), "/key/early\nv\n");
+}
