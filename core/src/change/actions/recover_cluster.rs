@@ -229,7 +229,10 @@ async fn choose_source(
     }
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
     // A database without a WAL has no cluster ID. It is counted to an empty cluster once that is stopped.
-    let is_same_cluster = [gathered.evidence.view.cluster_id, UNKNOWN_CLUSTER].contains(&step.plan().cluster_id);
+    let (found, planned) = (gathered.evidence.view.cluster_id, step.plan().cluster_id);
+    let mut own = gathered.evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == found));
+    let is_same_cluster =
+        found == planned || planned == UNKNOWN_CLUSTER && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
         Some((data, _)) if !is_backup && is_same_cluster => {

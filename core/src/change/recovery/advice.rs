@@ -4,6 +4,7 @@ use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, need
 use super::misplaced;
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
 use crate::error::Error;
+use crate::id::ClusterId;
 use crate::observe::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
@@ -163,17 +164,32 @@ fn refuse_only_other_cluster(
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
 
-/// Names the unreadable hosts that a member list from a disk lacks.
+/// Names the unreadable hosts that the member list lacks.
 pub(crate) fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
     let unread =
         diagnosis.members.iter().filter(|it| it.is_unread_outsider() && !request.left_out.contains_key(&it.name));
     let names = unread.map(|member| &*member.name).collect::<Vec<_>>().join(" and ");
-    (!names.is_empty() && !diagnosis.evidence.view.has_quorum()).then(|| {
-        format!(
+    (!names.is_empty()).then(|| match diagnosis.evidence.view.has_quorum() {
+        true => format!(
+            "the member list lacks {names}, which cannot be read, so any data there were not compared with those of the cluster. Repair \
+             the access, or correct `hosts` in the profile"
+        ),
+        false => format!(
             "the member list on the disks lacks {names}, which cannot be read. If these disks are older copies, newer data may be there; \
              otherwise correct `hosts` in the profile"
-        )
+        ),
     })
+}
+
+/// Adds the way out for a cluster that is small or empty on purpose to the refusals for unreadable hosts.
+pub(crate) fn suggest_pinning(doubted: ClusterId, refusals: &mut [StepRefusal]) {
+    for refused in refusals.iter_mut().filter(|it| it.code == RefusalCode::MemberUnknown) {
+        refused.remedy = format!(
+            "{}. Cluster {doubted} is empty or has few of the hosts, so it may have been started by mistake. Only if it is the real one, \
+             and the other hosts are spare, set `cluster_id = \"{doubted}\"` in the profile instead",
+            refused.remedy
+        );
+    }
 }
 
 /// Names the voters whose data or WAL are gone. An empty mount point looks the same, also after etcd has bootstrapped a cluster there.

@@ -79,9 +79,8 @@ async fn gather_once(
         let members = stored.map_or(hosts.len(), |database| database.members.len());
         let members = if member.is_serving { gathered.evidence.view.members.len() } else { members };
         let holds_data = member.copy().is_none_or(|copy| !copy.holds_nothing());
-        // A database without an owner was not shown to be of another cluster.
-        let own = stored.and(Some(gathered.evidence.view.cluster_id)).filter(|id| *id != UNKNOWN_CLUSTER);
-        let cluster = member.owner.map(|owner| owner.cluster).or(own)?;
+        let by_list = || match_member_list(&gathered.evidence, &stored?.members);
+        let cluster = member.owner.map(|owner| owner.cluster).or_else(by_list)?;
         Some(ClusterClaim { name: member.name.clone(), cluster, holds_data, members })
     };
     let chosen = choose_cluster(
@@ -105,14 +104,24 @@ async fn gather_once(
             host.peer_urls.clone().or(of_settings.await).unwrap_or(std::mem::take(&mut member.peer_urls));
     }
     let id = if source.is_some() { found } else { UNKNOWN_CLUSTER };
-    read_evidence(
-        &ctx.with_cluster(gathered.cluster),
-        list_hosts_as_members(id, &gathered.evidence, source),
-        hosts,
-        EvidenceDepth::Full,
-        source,
-    )
-    .await
+    let view = list_hosts_as_members(id, &gathered.evidence, source);
+    let all = read_evidence(&ctx.with_cluster(gathered.cluster), view, hosts, EvidenceDepth::Full, source).await?;
+    Ok(all.with_doubted(found))
+}
+
+/// Returns the cluster that a database without a WAL, and thus without a cluster ID, most likely is of. A member that bootstraps alone
+/// keeps its ID, so one common member proves nothing.
+fn match_member_list(evidence: &ClusterEvidence, list: &[Member]) -> Option<ClusterId> {
+    let count = |others: &[Member]| others.iter().filter(|it| list.iter().any(|own| own.id == it.id)).count();
+    let on_disks = evidence.members.iter().filter_map(|member| {
+        let stored = member.copy().and_then(|copy| copy.database.as_ref().ok());
+        Some((member.owner?.cluster, stored.map_or(0, |database| count(&database.members))))
+    });
+    let listed: Vec<_> = evidence.view.members.iter().map(|it| it.member.clone()).collect();
+    let diagnosed = Some((evidence.view.cluster_id, count(&listed))).filter(|(id, _)| *id != UNKNOWN_CLUSTER);
+    // The last of equal ones wins.
+    let best = on_disks.chain(diagnosed).max_by_key(|(id, common)| (*id == NewCluster::compute_id(list), *common));
+    best.map(|(id, _)| id)
 }
 
 /// Returns true if the cluster has only a few of the hosts of the profile, and no other host was ever a part of it or it holds nothing.
@@ -145,15 +154,17 @@ pub(crate) fn is_bootstrapped_alone(
     // A join script may have added members to a cluster that no client has used.
     let mut own = evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == view.cluster_id));
     let is_unused = own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
-    let started = if is_unused { members.iter().filter(|it| it.has_started()).count() } else { members.len() };
-    // A cluster that is in use may have spare hosts, which are empty and have no endpoints.
-    let is_spare = |it: &MemberEvidence| it.view.is_some() || matches!(it.disk, Ok(None));
-    let size = if !is_unused && evidence.members.iter().all(is_spare) { hosts.min(endpoints) } else { hosts };
-    let may_hold_data = |it: &MemberEvidence| {
-        it.has_host && it.view.is_none() && (it.disk.is_err() || it.copy().is_some_and(|copy| !copy.holds_nothing()))
+    let mut others = evidence.members.iter().filter(|it| it.view.is_none());
+    let is_doubtful = if is_unused {
+        let may_hold_data = |it: &MemberEvidence| it.disk.is_err() || it.copy().is_some_and(|it| !it.holds_nothing());
+        members.iter().filter(|it| it.has_started()).count() * 2 < hosts
+            || others.any(|it| it.has_host && may_hold_data(it))
+    } else {
+        // A cluster that is in use may have spare hosts, which are empty and have no endpoints.
+        let size = if others.all(|it| matches!(it.disk, Ok(None))) { hosts.min(endpoints) } else { hosts };
+        !had_others && members.len() * 2 < size
     };
-    (started * 2 < size || is_unused && evidence.members.iter().any(may_hold_data))
-        && (is_unused || !had_others)
+    is_doubtful
         && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
         && pinned != Some(view.cluster_id)
         && !is_rebuilt(ctx.caller_dirs(), view.cluster_id)

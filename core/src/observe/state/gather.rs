@@ -69,7 +69,15 @@ pub(crate) struct GatheredEvidence {
     pub(crate) cluster: Arc<Cluster>,
     /// For each member.
     pub(crate) files: Vec<DiskCopy>,
+    /// A cluster that may have been bootstrapped by mistake, so that all hosts count as members.
+    pub(crate) doubted: Option<ClusterId>,
     _staging: Option<StagingDir>,
+}
+
+impl GatheredEvidence {
+    pub(super) fn with_doubted(self, cluster: ClusterId) -> Self {
+        Self { doubted: Some(cluster), ..self }
+    }
 }
 
 pub(super) fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
@@ -332,7 +340,13 @@ pub(super) async fn read_evidence(
     drop_replaced_entries(ctx, &mut evidence, &files).await;
     evidence.mark_restored_histories();
     ctx.check_cancelled()?;
-    Ok(GatheredEvidence { evidence, cluster: Arc::clone(ctx.require_cluster()?), files, _staging: staging })
+    Ok(GatheredEvidence {
+        evidence,
+        cluster: Arc::clone(ctx.require_cluster()?),
+        files,
+        doubted: None,
+        _staging: staging,
+    })
 }
 
 /// Reads the peer URLs of a host from its settings, if its name does not tell them.

@@ -243,7 +243,8 @@ fn judge_copy(
         _ if member.has_own_quorum => (
             MemberState::StaleData,
             format!(
-                "it has an outdated member list, or ran with --force-new-cluster, so it can elect a second leader ({})",
+                "it has an outdated member list, ran with --force-new-cluster or was bootstrapped without the other hosts, so it can \
+                 elect a second leader ({})",
                 copy.describe()
             ),
         ),

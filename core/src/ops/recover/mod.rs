@@ -19,7 +19,7 @@ use crate::change::recovery::by_hand::suggest_for_stopped_source;
 use crate::change::recovery::endpoints;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use crate::change::recovery::{
-    suggest_for_corrupt_copy, suggest_for_unread_disk, warn_of_dropped_tail, warn_of_empty_disks,
+    suggest_for_corrupt_copy, suggest_for_unread_disk, suggest_pinning, warn_of_dropped_tail, warn_of_empty_disks,
     warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts, warn_of_unused_hosts,
 };
 use crate::change::refusals::add_refusals;
@@ -203,7 +203,8 @@ impl RecoveryRun {
                     view.cluster_id
                 ));
             }
-            let refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
+            let mut refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
+            gathered.doubted.filter(|_| pinned.is_none()).inspect(|id| suggest_pinning(*id, &mut refused.refusals));
             return if self.options.dry_run {
                 Ok(Some(report_refusal(plan, (&diagnosis, &request), refused, may_start_by_hand)))
             } else {
@@ -325,7 +326,11 @@ impl RecoveryRun {
         };
         let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).collect();
         let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
-        match self.plans.iter_mut().rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
+        // Disks that have changed can need the same steps.
+        let stale =
+            self.plans.iter().position(|(_, error)| error.as_ref().is_some_and(|it| it.code() == codes::STALE_PLAN));
+        let mut tried = self.plans.iter_mut().enumerate().filter(|(at, _)| Some(*at) != stale).map(|(_, plan)| plan);
+        match tried.rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
             Some((planned, error)) => {
                 let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
                 Err(suggest_for_corrupt_copy(evidence, &error).iter().fold(error, |error, help| error.with_help(help)))

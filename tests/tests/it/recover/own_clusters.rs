@@ -279,3 +279,48 @@ fn empty_cluster_on_one_of_two_hosts_does_not_hide_the_other() {
     assert_eq!(report["after"]["healthy_voters"], 2, "{report:#}");
     assert_eq!(broken.cluster.run_etcdctl_on("infra1", &["get", "/key/early"]), "/key/early\nv\n");
 }
+
+#[test]
+fn small_cluster_beside_unreadable_spare_hosts_is_kept_once_it_is_pinned() {
+    let cluster = start_with_own_cluster();
+    cluster.run_etcdctl_on("infra3", &["put", "/own", "v"]);
+    cluster.kill(&["infra1", "infra2"]);
+    make_unreadable(&cluster, &["infra1", "infra2"]);
+    let help = cluster.call("cluster recover", json!({})).unwrap_err().help().unwrap();
+    let id = help.split_once("cluster_id = \"").unwrap().1.split('"').next().unwrap();
+    let mut profile = cluster.profile();
+    profile.cluster_id = Some(id.parse().unwrap());
+    let report = cluster.call_for_value(&profile, "cluster recover", json_to_record(json!({}))).unwrap();
+    let report = value_to_json(&report);
+    assert_eq!(list_steps(&report), [""; 0]);
+    assert!(report["summary"].to_string().contains("lacks infra1 and infra2, which cannot be read"), "{report:#}");
+}
+
+#[test]
+fn volume_that_is_mounted_after_the_diagnosis_keeps_its_writes() {
+    let broken = break_cluster("3.6", &[OwnCluster, Killed, Killed]);
+    let (cluster, aside) = (&broken.cluster, broken.cluster.home().join("aside"));
+    let data = |name| cluster.member(name).data_dir().join("member");
+    std::fs::rename(data("infra2"), &aside).unwrap();
+    std::fs::remove_dir_all(data("infra3").join("wal")).unwrap();
+    let mount = |event: &OperationEvent| {
+        if matches!(event, OperationEvent::Intent { step, .. } if step == "choose_source") && aside.exists() {
+            std::fs::rename(&aside, data("infra2")).unwrap();
+        }
+    };
+    let args = json_to_record(json!({}));
+    cluster.caller.call_for_value_with_events(&cluster.profile(), "cluster recover", args, &mount).unwrap();
+    assert!(!aside.exists());
+    broken.check_recovered();
+}
+
+#[rstest]
+fn database_without_a_wal_is_not_counted_to_an_empty_cluster(#[values(false, true)] is_stopped: bool) {
+    let broken = break_cluster("3.5", &[OwnCluster, Killed, Killed]);
+    std::fs::remove_dir_all(broken.cluster.member("infra3").data_dir().join("member/wal")).unwrap();
+    if is_stopped {
+        broken.cluster.kill(&["infra1"]);
+    }
+    broken.cluster.call("cluster recover", json!({})).unwrap();
+    broken.check_recovered();
+}
