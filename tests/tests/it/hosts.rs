@@ -134,6 +134,7 @@ fn check_exit_without_data(host: &BlockingHost) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sandbox_member_is_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
         check_sandbox_host(&TestCluster::start(setup.version, setup.options).unwrap())
@@ -179,6 +180,7 @@ fn a_systemd_unit_is_replaced() {
 
 /// etcd with a configuration file ignores variables and other flags. Guides for Patroni set it up like this.
 #[test]
+#[ignore = "slow"]
 fn a_unit_with_a_configuration_file_is_replaced() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let unit = SystemdUnit::new(&cluster, &[]);
@@ -207,6 +209,7 @@ fn a_static_pod_is_replaced() {
 #[rstest]
 #[case::on_the_machine("data")]
 #[case::in_the_container("inside")]
+#[ignore = "slow"]
 fn a_static_pod_with_another_data_dir_in_the_container_is_replaced(#[case] directory: &str) {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
@@ -223,6 +226,7 @@ const ODD: &str = "a 'b' \"c\" $HOME `d` *;é\\";
 #[rstest]
 #[case::unit("systemd")]
 #[case::pod("static_pod")]
+#[ignore = "slow"]
 fn a_member_on_another_machine_is_replaced(#[case] kind: &str) {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         check_remote_host(&start_plain_cluster(setup.version).unwrap(), kind)
@@ -276,6 +280,7 @@ fn special_characters_in_paths_reach_another_machine() {
 
 /// A crash between the two moves of a manifest leaves it in the parking directory. If it was recreated meanwhile, it is in both directories.
 #[test]
+#[ignore = "slow"]
 fn a_parked_manifest_is_found() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
@@ -300,6 +305,7 @@ fn a_parked_manifest_is_found() {
 
 /// RKE2 sets the flags in a configuration file. The data directory is read from there, and a start configuration is written there.
 #[test]
+#[ignore = "slow"]
 fn a_static_pod_with_a_configuration_file_is_replaced() {
     let cluster = start_plain_cluster("3.6").unwrap();
     let kubelet = KubeletHost::new(&cluster);
@@ -323,6 +329,7 @@ fn a_static_pod_with_a_configuration_file_is_replaced() {
 
 /// From 3.6 on, a new member that has received a snapshot serves only after the next write.
 #[test]
+#[ignore = "slow"]
 fn a_member_of_an_idle_cluster_is_replaced() {
     let cluster = start_plain_cluster("3.7").unwrap();
     // The leader keeps 5,000 entries, so it has to send a snapshot.
@@ -358,6 +365,7 @@ fn file_names_in(directory: &std::path::Path) -> Vec<String> {
 #[case("3.4", "stale-data", "tocommit(")]
 #[case("3.7", "stale-data", "tocommit(")]
 #[case("3.5", "wiped", "has already been bootstrapped")]
+#[ignore = "slow"]
 fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #[case] why: &str) {
     let Some(cluster) = TestCluster::start_three(version) else { return };
     cluster.call("sandbox break", json!({ "member": "infra2", "how": how })).unwrap();

@@ -86,6 +86,7 @@ fn list_whole_backups(setup: &BucketSetup, address: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     let setup = BucketSetup::start();
     let (server, key) = (&setup.server, setup.create_key("key.txt"));
@@ -206,7 +207,7 @@ fn put_small_keys(setup: &BucketSetup, transactions: std::ops::Range<usize>) {
 }
 
 #[test]
-#[ignore = "writes many keys"]
+#[ignore = "slow"]
 fn saving_to_a_slow_or_fast_bucket_needs_bounded_memory() {
     let setup = start_with_many_keys();
     let encrypt = format!(" --encrypt-to {}", setup.create_key("key.txt"));
@@ -220,7 +221,7 @@ fn saving_to_a_slow_or_fast_bucket_needs_bounded_memory() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn continuous_backup_of_many_keys_needs_bounded_memory_by_the_clock() {
     let setup = start_with_many_keys();
     setup.cluster.run_etcdctl(&["compact", "500"]);

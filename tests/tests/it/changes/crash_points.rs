@@ -133,6 +133,7 @@ fn crashed_procedure_is_completed(#[case] procedures: &[Procedure]) {
 /// See etcd issues 10254, 20269 and 21178. A member that lost its data panics if it is started with its old ID. It has to be removed and
 /// added again, also if it has just been replaced.
 #[test]
+#[ignore = "slow"]
 fn replaced_member_that_loses_its_data_gets_a_new_id() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         check_replacement_that_loses_its_data(setup.version)
@@ -156,6 +157,7 @@ fn check_replacement_that_loses_its_data(version: &str) {
 
 /// A run crashes after it has started a member that does not serve yet. A new run without the journal has to wait for that member.
 #[test]
+#[ignore = "slow"]
 fn new_run_waits_for_a_member_that_is_starting() {
     let directory = tempfile::tempdir().unwrap();
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup: VersionSetup| {

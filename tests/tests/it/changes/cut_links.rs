@@ -92,6 +92,7 @@ fn changes_end_or_stop_cleanly_when_a_member_receives_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_stop_when_another_member_is_partitioned() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let proxied = ProxiedPeers::start(setup);
@@ -106,6 +107,7 @@ fn changes_stop_when_another_member_is_partitioned() {
 
 /// The profile names only the partitioned member, whose data is out of date.
 #[test]
+#[ignore = "slow"]
 fn a_partitioned_member_does_not_delay_operations() {
     // With authentication, such a member issues no tokens.
     run_on_versions(select_versions("3.4", &["3.4", "3.6"]), |setup| {

@@ -67,6 +67,7 @@ impl Drop for JoiningMember {
 
 /// A second voter was added and never started, which cost the quorum. Starting it restores the quorum.
 #[test]
+#[ignore = "slow"]
 fn member_add_without_quorum_returns_start_settings_again() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let cluster =

@@ -147,7 +147,7 @@ fn kill_leader_after_each_step(
 
 /// The versions share the steps, so that each step is tested on one version.
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn replace_completes_when_the_leader_dies_after_any_step() {
     let boundaries = AtomicUsize::new(0);
     run_on_versions(ETCD_VERSIONS, |setup| {
@@ -213,8 +213,8 @@ fn leave_free_space(cluster: &TestCluster) {
 
 #[rstest]
 #[case("defrag", json!({ "wait": "30s" }), 4)]
-#[ignore = "takes minutes"]
 #[case("space recover", json!({ "wait": "30s", "quota": "2GiB" }), 7)]
+#[ignore = "slow"]
 fn space_procedures_complete_when_the_leader_dies_after_any_step(
     #[case] operation: &str,
     #[case] args: Json,
@@ -245,6 +245,7 @@ fn space_procedures_complete_when_the_leader_dies_after_any_step(
 }
 
 #[test]
+#[ignore = "slow"]
 fn frozen_member_stops_or_delays_rolling_restart() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         freeze_members(&start_cluster(setup.version, setup.options))

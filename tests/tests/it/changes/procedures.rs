@@ -73,6 +73,7 @@ fn replace_recovers_a_member_with_stale_data_in_one_call(#[values("nu", "rhai")]
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first")] front_end: &str) {
     let cluster = TestCluster::start_three("3.6").unwrap();
     wait_until_healthy(&cluster, 3);
@@ -104,6 +105,7 @@ fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first"
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn failing_closure_stops_the_run(#[values("nu", "rhai")] front_end: &str) {
     let cluster = TestCluster::start_three("3.6").unwrap();
     wait_until_healthy(&cluster, 3);
@@ -272,6 +274,7 @@ fn replace_moves_a_member_to_another_address(#[values("3.4", "3.7")] version: &s
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn procedures_work_with_mixed_versions(
     #[values(("3.4", "3.5"), ("3.5", "3.6"), ("3.6", "3.7"))] versions: (&str, &str),
 ) {
@@ -293,6 +296,7 @@ fn procedures_work_with_mixed_versions(
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn every_version_can_be_restarted_and_defragmented(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let Some(cluster) = TestCluster::start(version, SandboxOptions { auth: true, ..SandboxOptions::default() }) else {
         return;

@@ -51,6 +51,7 @@ fn two_of_three_stopped_members_are_started() {
 
 /// One of five runs. The first started member cannot serve until others run too.
 #[test]
+#[ignore = "slow"]
 fn four_of_five_stopped_members_are_started() {
     let cluster = start_without_tls(5);
     wait_until_healthy(&cluster, 5);

@@ -137,6 +137,7 @@ fn kill_member(cluster: &TestCluster, member: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn answers_to_three_members_are_predicted() {
     run_on_versions(ETCD_VERSIONS, |setup: VersionSetup| check_three_members(setup.version));
 }

@@ -41,6 +41,7 @@ fn write_slow_etcd(directory: &Path, etcd: &Path, call: &str, delay: Duration) -
 }
 
 #[test]
+#[ignore = "slow"]
 fn procedures_wait_for_a_slow_disk() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), check_procedures);
 }
@@ -86,6 +87,7 @@ fn check_procedures(setup: VersionSetup) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_finds_a_slow_disk() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let directory = tempfile::tempdir().unwrap();
@@ -132,6 +134,7 @@ fn write_pages(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn defragmentation_completes_when_the_leader_dies() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), defragment_without_leader);
 }

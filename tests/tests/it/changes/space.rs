@@ -235,6 +235,7 @@ fn check_defrag_rule(version: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn defrag_skips_members_without_free_space() {
     run_on_versions(select_versions("3.7", &["3.4", "3.6", "3.7"]), |setup| {
         check_defrag_of_members_without_free_space(setup.version)
@@ -281,6 +282,7 @@ fn wait_for_span(span: Duration) {
 
 /// With small keys and values, most of the database is metadata.
 #[test]
+#[ignore = "slow"]
 fn space_recover_is_refused_when_small_keys_fill_the_quota() {
     let flags = vec![format!("--quota-backend-bytes={}", 3 << 20)];
     let cluster =
@@ -313,6 +315,7 @@ fn space_recover_is_refused_when_small_keys_fill_the_quota() {
 /// The servers compact slowly, and one of them is paused for a while. A member that is defragmented before its compaction has ended frees
 /// less space.
 #[test]
+#[ignore = "slow"]
 fn physical_compaction_waits_for_every_member() {
     run_on_versions(select_versions("3.6", &["3.6", "3.7"]), |setup| check_physical_compaction(setup.version));
 }

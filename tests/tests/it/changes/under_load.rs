@@ -138,11 +138,11 @@ fn find_member_id(cluster: &TestCluster, name: &str) -> String {
 /// runs has all of them.
 #[rstest]
 #[case(3, "3.5", "3.6")]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 #[case(3, "3.4", "3.5")]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 #[case(5, "3.6", "3.7")]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 #[case(3, "3.6", "3.7")]
 fn procedures_lose_no_acknowledged_write(#[case] members: usize, #[case] version: &str, #[case] next: &str) {
     let _alone = lock_load();
@@ -203,7 +203,7 @@ fn run_with_load(title: &str, members: usize, work: impl Fn(&TestCluster, &Loade
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "slow"]
 fn replacement_of_a_killed_member_loses_no_acknowledged_write() {
     let _alone = lock_load();
     let replace = |cluster: &TestCluster, load: &LoadedCluster<'_>| {

@@ -57,6 +57,7 @@ fn check_same_history<const N: usize>(cluster: &TestCluster, name: &str, keys: [
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_has_all_changes_of_a_key() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let cluster = start_member(setup.version, setup.options);
@@ -149,6 +150,7 @@ fn check_large_values(cluster: &TestCluster) {
 
 /// A user needs read permission for the key only. etcd 3.4 needs more for a deleted key.
 #[test]
+#[ignore = "slow"]
 fn users_read_the_history_of_permitted_keys() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let cluster = start_member(setup.version, SandboxOptions { auth: true, ..setup.options });

@@ -75,6 +75,7 @@ fn grant_lease(cluster: &TestCluster) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn own_keys_are_enough_for_every_operation_on_them() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let proxy = DenyingProxy::start();
@@ -135,6 +136,7 @@ fn check_own_keys(app: &CliUser<'_>, directory: &str) {
 
 /// A server sends a thousand revisions at once, and an old one does not say which are the last.
 #[test]
+#[ignore = "slow"]
 fn long_history_of_own_keys_is_complete() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
@@ -183,6 +185,7 @@ fn denial_names_the_grant_that_ends_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn user_without_a_password_gets_none() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
@@ -267,6 +270,7 @@ fn lost_root_password_costs_no_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lists_and_values_follow_the_limits_of_the_server() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let options = build_options(&["--max-txn-ops=100", "--max-request-bytes=2500000"]);

@@ -15,6 +15,7 @@ fn change_verdict(cluster: &TestCluster, profile: &Profile, action: &str, member
 }
 
 #[test]
+#[ignore = "slow"]
 fn can_knows_each_kind_of_member() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| check_each_kind_of_member(setup.version));
 }

@@ -78,6 +78,7 @@ fn member_that_hangs_does_not_slow_it_down_by_the_clock() {
 #[case("3.4")]
 #[case("3.5")]
 #[case("3.6")]
+#[ignore = "slow"]
 fn members_with_different_data_are_found(#[case] version: &str) {
     let cluster = start_cluster(version, SandboxOptions::default());
     let revision = cluster.observe().unwrap().newest_revision().unwrap().0;
@@ -115,6 +116,7 @@ pub(crate) fn replace_certificate(directory: &Path, member: &str, days: i64, nam
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_that_end_or_have_another_name_are_found() {
     run_on_versions(ETCD_VERSIONS, |VersionSetup { version, .. }| {
         let cluster = start_cluster(version, SandboxOptions::default());
@@ -184,6 +186,7 @@ fn dangerous_flags_are_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn space_and_alarms_are_found() {
     const QUOTA: &str = "--quota-backend-bytes=33554432";
     run_on_versions(ETCD_VERSIONS, |VersionSetup { version, .. }| {
@@ -227,6 +230,7 @@ fn backups_and_ignored_codes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn defragmentation_at_a_restart_frees_space() {
     run_on_versions(&["3.5", "3.6", "3.7"], |VersionSetup { version, .. }| {
         let cluster = start_cluster(version, SandboxOptions::default());

@@ -50,6 +50,7 @@ fn has(rows: &[Json], code: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_of_settings_and_clients_are_found() {
     let flags = ["--heartbeat-interval=200", "--election-timeout=2000", "--max-request-bytes=20971520"];
     let flags = flags.map(str::to_owned).to_vec();
@@ -74,6 +75,7 @@ fn faults_of_settings_and_clients_are_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_of_the_member_list_are_found() {
     let cluster = start_cluster("3.5", SandboxOptions::default());
     let old = list_member_ids(&cluster)["infra2"].clone();
@@ -104,6 +106,7 @@ fn different_versions_are_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn free_space_in_a_database_is_found_and_released() {
     let cluster = start_cluster("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let value = "x".repeat(1_400_000);
@@ -124,6 +127,7 @@ fn free_space_in_a_database_is_found_and_released() {
 
 /// Without a quorum, each write fails when its time is over.
 #[test]
+#[ignore = "slow"]
 fn failing_writes_are_found() {
     let cluster = start_cluster("3.7", SandboxOptions::default());
     cluster.pause("infra2");

@@ -210,6 +210,7 @@ fn keys_that_differ_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
 
 /// `health` and `quorum` do not compare data, so `member replace` does.
 #[test]
+#[ignore = "slow"]
 fn a_member_with_different_data_can_be_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
         let cluster = start_plain_cluster(setup.version, 3).unwrap();
@@ -243,6 +244,7 @@ fn profile_of_restored(source: &TestCluster, configs: &[MemberConfig]) -> etcdsh
 
 /// One member lacks the newest writes. At the newest revision that all members have, their data is the same.
 #[test]
+#[ignore = "slow"]
 fn members_from_different_backups_are_divergent() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let source = start_plain_cluster(setup.version, 1).unwrap();
@@ -308,6 +310,7 @@ fn check_minority_is_known(caller: &TestCluster, profile: &Profile, minority: &s
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lagging_member_is_consistent() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let cluster = start_plain_cluster(setup.version, 3).unwrap();
@@ -344,6 +347,7 @@ fn members_without_a_hash_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] versi
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspended_leader_has_an_error_instead_of_a_hash() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let cluster = TestCluster::start(setup.version, setup.options).unwrap();

@@ -154,6 +154,7 @@ fn stopped_member_is_started_or_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_member_waits_while_the_others_are_started() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let cluster = start_plain(setup.version);
@@ -220,6 +221,7 @@ fn learners_and_peer_schemes_are_diagnosed_alike() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_member_gets_space_an_address_and_its_data_back() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let flags = vec!["--quota-backend-bytes=16777216".to_owned()];
@@ -264,6 +266,7 @@ fn only_member_gets_space_an_address_and_its_data_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_peer_certificate_refuses_restarts_and_replacements() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
         let cluster = start_cluster(setup.version, SandboxOptions::default());

@@ -37,6 +37,7 @@ fn restore_alone(cluster: &TestCluster, name: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_restored_alone_is_degraded_and_can_be_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
         let cluster = start_cluster(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
@@ -197,6 +198,7 @@ fn learner_as_endpoint_supports_some_operations() {
 
 /// etcd's gRPC proxy lists itself instead of the members.
 #[test]
+#[ignore = "slow"]
 fn grpc_proxy_as_endpoint_supports_some_operations() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let cluster = start_cluster(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
@@ -269,6 +271,7 @@ impl Drop for GrpcProxy {
 
 /// A member without a quota always has free space.
 #[test]
+#[ignore = "slow"]
 fn disabled_quota_needs_no_space_recovery() {
     run_on_versions(&["3.6", "3.7"], |setup| {
         let flags = vec!["--quota-backend-bytes=-1".to_owned()];

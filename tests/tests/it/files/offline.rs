@@ -298,6 +298,7 @@ fn verify_recognizes_a_snapshot_of_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wal_entries_that_the_database_lacks_are_reported() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         // The member writes its database only when it stops in order.

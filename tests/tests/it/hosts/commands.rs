@@ -53,6 +53,7 @@ fn read_environment(fleet: &HostedCluster, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_of_the_manual_gets_everything_that_a_unit_has() {
     let fleet = start_cluster("3.6", HostKind::Script);
     check_rolling_restart(&fleet);
@@ -118,6 +119,7 @@ fn wiped_host_with_the_name_of_another_member_does_not_act_as_that() {
 
 /// The profile has no peer URLs, and the settings of a stopped member cannot be read.
 #[test]
+#[ignore = "slow"]
 fn rebuild_keeps_the_member_whose_replacement_has_failed() {
     let fleet = start_cluster("3.6", HostKind::Script);
     let wipe = |name: &str| {
@@ -146,7 +148,7 @@ fn rebuild_keeps_the_member_whose_replacement_has_failed() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
     let fleet = start_cluster("3.5", HostKind::RemoteScript);
     fleet.member_names().for_each(|name| write_program(&fleet.machine_dir(name).join("sudo"), SUDO));

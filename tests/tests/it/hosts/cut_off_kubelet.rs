@@ -17,6 +17,7 @@ fn start_cut_off() -> HostedCluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changed_manifests_start() {
     let fleet = start_cut_off();
     let old = fleet.member_ids();
@@ -32,6 +33,7 @@ fn changed_manifests_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_without_a_quorum_is_restored() {
     let fleet = start_cut_off();
     let file = fleet.cluster.home().join("backup.db");
@@ -43,6 +45,7 @@ fn a_cluster_without_a_quorum_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn parked_manifests_and_crash_loops_are_named() {
     let fleet = start_cut_off();
     // A restart that is killed leaves this.

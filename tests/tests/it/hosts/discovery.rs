@@ -112,6 +112,7 @@ impl EtcdNodes {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machine_with_units_needs_no_configuration() {
     let Some(nodes) = EtcdNodes::boot() else { return };
     check_workstation(&nodes.0);
@@ -180,6 +181,7 @@ fn check_limits(nodes: &EtcdNodes) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machine_with_static_pods_needs_no_configuration() {
     let Some(nodes) = EtcdNodes::boot() else { return };
     for machine in MACHINES {

@@ -34,6 +34,7 @@ const CASES: [(&str, RemainingState); 8] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn a_crashed_replacement_is_completed() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup: VersionSetup| {
         let fleet = HostedCluster::start_for_version(&setup, 2);
@@ -47,6 +48,7 @@ fn a_crashed_replacement_is_completed() {
 
 /// A crash between stop and start leaves a member down. A new restart stops no other member, and a resumed one starts this member first.
 #[test]
+#[ignore = "slow"]
 fn a_crashed_restart_is_resumed() {
     run_on_versions(select_versions("3.7", &["3.4", "3.7"]), |setup| {
         let fleet = HostedCluster::start_for_version(&setup, 1);
@@ -72,6 +74,7 @@ fn a_crashed_restart_is_resumed() {
 
 /// If the host of a new member cannot be checked, the member is not started. With its old manifest it could start a cluster of its own.
 #[test]
+#[ignore = "slow"]
 fn a_new_member_is_not_started_without_a_start_configuration() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);

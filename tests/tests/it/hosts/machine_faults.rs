@@ -40,7 +40,7 @@ fn find_command<'t>(text: &'t Json, word: &str) -> &'t str {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn talk_of_sudo_and_login_scripts_changes_nothing() {
     let Some(machines) = RealMachines::boot("3.5") else { return };
     machines.remove_initial_cluster();
@@ -62,6 +62,7 @@ fn talk_of_sudo_and_login_scripts_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_are_tried_before_anything_is_stopped() {
     let Some(machines) = RealMachines::boot("3.6") else { return };
     find_refusal(&machines, "can replace infra3", "host_start_configuration");
@@ -114,7 +115,7 @@ members.infra3 = { host = "ops@10.99.0.3", sudo = true, start = "/start-etcd", s
 "#;
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn custom_commands_bootstrap_no_cluster_after_a_power_cut() {
     let Some(machines) = RealMachines::boot("3.6") else { return };
     machines.remove_initial_cluster();
@@ -145,6 +146,7 @@ fn custom_commands_bootstrap_no_cluster_after_a_power_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_disks_are_refused_and_explained() {
     let Some(machines) = RealMachines::boot("3.7") else { return };
     let fill = "cd /var/lib/etcd; mkdir member.aside-1; fallocate -l $(($(df -B1 --output=avail . | tail -1) - 17000000)) member.aside-1/a";
@@ -163,6 +165,7 @@ fn full_disks_are_refused_and_explained() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_do_not_run_are_explained() {
     let Some(machines) = RealMachines::boot("3.6") else { return };
     machines.remove_initial_cluster();
@@ -206,7 +209,7 @@ fn members_that_do_not_run_are_explained() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
     let Some(machines) = RealMachines::boot("3.5") else { return };
     machines.remove_initial_cluster();

@@ -159,7 +159,7 @@ fn remove_old_data(machines: &RealMachines, machine: usize) {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn interrupted_replacements_finish() {
     let Some(machines) = boot_machines("3.6") else { return };
     let chosen = [(PowerCut, 3, "acted set_data_aside", 1), (Reboot, 2, "acted add_member", 1)];
@@ -187,6 +187,7 @@ fn interrupted_replacements_finish() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_restarts_finish() {
     let Some(machines) = boot_machines("3.7") else { return };
     run_cases(
@@ -203,7 +204,7 @@ fn interrupted_restarts_finish() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn interrupted_restores_finish() {
     let Some(machines) = boot_machines("3.5") else { return };
     let restore = |case: FaultCase<'_>, before_resume: &dyn Fn()| {

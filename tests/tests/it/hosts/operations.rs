@@ -20,6 +20,7 @@ use crate::changes::procedure_faults::run_on_other_thread;
 const PROCEDURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
 #[test]
+#[ignore = "slow"]
 fn members_are_restarted_and_a_broken_one_is_replaced() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let fleet = HostedCluster::start_for_version(&setup, 0);
@@ -118,6 +119,7 @@ fn check_replacement(fleet: &HostedCluster, setup: &VersionSetup, why: &str) {
 
 /// Replaces the leader with a member on another machine. The old data directory stays in place.
 #[test]
+#[ignore = "slow"]
 fn a_member_moves_to_another_machine() {
     run_on_versions(select_versions("3.5", &["3.5", "3.6"]), |setup| {
         let kind = if setup.index == 0 { HostKind::RemotePod } else { HostKind::Unit };

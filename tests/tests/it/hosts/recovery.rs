@@ -11,10 +11,11 @@ use super::hosted_cluster::{HostKind, HostedCluster};
 
 #[rstest]
 #[case::pods("3.6", HostKind::Pod)]
+#[ignore = "slow"]
 #[case::remote_pods("3.5", HostKind::RemotePod)]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 #[case::remote_units("3.7", HostKind::RemoteUnit)]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 #[case::remote_scripts("3.4", HostKind::RemoteScript)]
 fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case] kind: HostKind) {
     let fleet = HostedCluster::start(version, SandboxOptions::default(), kind);

@@ -13,6 +13,7 @@ use crate::files::offline::write_test_data;
 use etcdsh_tests::failures::find_value;
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_is_restored_on_its_machines() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         // Half of the clusters have separate WAL directories.
@@ -134,6 +135,7 @@ fn a_separate_wal_dir_is_found_in_variables_and_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_on_one_machine_prevents_the_restore() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemoteUnit);
@@ -217,6 +219,7 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
 
 /// `10min` means another second at each call, so a resumed restore takes its second from the journal.
 #[test]
+#[ignore = "slow"]
 fn a_point_in_time_restore_is_resumed_with_the_same_target() {
     let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Unit);
     let user = crate::backup::point_in_time::PastUser { cluster: &fleet.cluster, variables: Vec::new() };

@@ -18,6 +18,7 @@ fn stop_all_members(fleet: &HostedCluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopped_members_are_started_and_not_replaced_by_an_older_snapshot() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let fleet = HostedCluster::start_for_version(&setup, 1);

@@ -65,6 +65,7 @@ fn start_hosted_cluster(setup: &VersionSetup) -> HostedCluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_member_is_replaced_with_swapped_hosts() {
     run_on_versions(select_versions("3.6", &["3.5", "3.6"]), |setup| {
         let fleet = start_hosted_cluster(&setup);
@@ -122,6 +123,7 @@ fn no_member_is_restarted_with_swapped_hosts() {
 
 /// A kubelet that has not noticed the removal of a manifest restarts its pod repeatedly.
 #[test]
+#[ignore = "slow"]
 fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
@@ -210,6 +212,7 @@ fn an_etcd_in_another_container_is_not_the_member() {
 
 /// Without its WAL, a data directory does not show its member. A WAL directory with those of other members must not be moved.
 #[test]
+#[ignore = "slow"]
 fn a_separate_wal_dir_must_be_in_the_profile() {
     run_on_versions(select_versions("3.5", &["3.5", "3.6"]), |setup| {
         let kind = if setup.index == 0 { HostKind::Unit } else { HostKind::RemotePod };
@@ -264,6 +267,7 @@ fn a_separate_wal_dir_must_be_in_the_profile() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_are_restarted_although_another_host_is_unreachable() {
     let mut fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemoteUnit);

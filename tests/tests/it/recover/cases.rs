@@ -70,7 +70,7 @@ fn health_doctor_and_the_dry_run_show_one_diagnosis() {
 #[case::start_and_replace("3.5", &[Killed, Frozen, Wiped])]
 #[case::replace_own_cluster("3.7", &[Nothing, Nothing, OwnCluster])]
 #[case::rebuild("3.4", &[Killed, CorruptWal, Wiped])]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 #[case::restore("3.6", &[Wiped, CorruptDatabase, Wiped])]
 fn recovery_is_killed_again_and_again(#[case] version: &str, #[case] faults: &[Fault]) {
     let broken = break_cluster(version, faults);
@@ -88,7 +88,7 @@ const EVENTS: [&str; 3] = ["intent", "acted", "outcome"];
 #[case::start_and_replace("3.6", &[Killed, Frozen, Wiped])]
 #[case::replace_diverged("3.5", &[ChangedValue, Nothing, Nothing])]
 #[case::rebuild("3.7", &[Killed, CorruptWal, Wiped])]
-#[ignore = "takes ten minutes"]
+#[ignore = "slow"]
 fn recovery_is_resumed_after_each_event(#[case] version: &str, #[case] faults: &[Fault]) {
     for at in 1.. {
         let broken = break_cluster(version, faults);
@@ -105,6 +105,7 @@ fn recovery_is_resumed_after_each_event(#[case] version: &str, #[case] faults: &
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn rebuild_keeps_tls_and_users(#[values("3.4", "3.7")] version: &str) {
     let options = SandboxOptions { tls: true, auth: true, ..SandboxOptions::default() };
     let broken = BrokenCluster::start_with(version, options, 0, &[Killed, Wiped, Wiped].map(Into::into)).unwrap();
@@ -115,6 +116,7 @@ fn rebuild_keeps_tls_and_users(#[values("3.4", "3.7")] version: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebuild_says_how_to_update_a_pinned_cluster_id() {
     let broken = break_cluster("3.6", &[Nothing, Wiped, Wiped]);
     let old = broken.cluster.observe().unwrap().cluster_id;
@@ -158,6 +160,7 @@ fn full_quota_leads_into_space_recover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_without_a_host_must_be_declared_lost() {
     let broken = break_cluster("3.5", &[Restarted, Killed, Killed]);
     let cluster = &broken.cluster;
@@ -254,6 +257,7 @@ fn restore_refuses_to_drop_newer_users() {
 
 /// The wiped members form a quorum with the old IDs, pass the old revision, and compact what could be compared.
 #[test]
+#[ignore = "slow"]
 fn quorum_with_the_same_ids_does_not_replace_the_only_copy() {
     let restarted = MemberFault { kind: Wiped, is_started: true };
     let broken = BrokenCluster::start("3.6", 0, &[Killed.into(), restarted, restarted]).unwrap();
@@ -269,6 +273,7 @@ fn quorum_with_the_same_ids_does_not_replace_the_only_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wal_of_a_restored_cluster_is_dropped_only_with_the_override() {
     let broken = break_cluster("3.6", &[Wiped]);
     broken.recover(json!({})).unwrap();
@@ -312,6 +317,7 @@ fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
 #[case("3.6", false)]
 #[case("3.5", true)]
 #[case("3.7", true)]
+#[ignore = "slow"]
 fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] version: &str, #[case] auth: bool) {
     let options = SandboxOptions { auth, ..SandboxOptions::default() };
     let broken = BrokenCluster::start_with(version, options, 0, &[Killed.into(); 3]).unwrap();
@@ -366,6 +372,7 @@ fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4"
 
 /// etcd 3.4 keeps the term that the restore has stored in its database.
 #[test]
+#[ignore = "slow"]
 fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
     let Some(broken) = BrokenCluster::start_restored("3.4", 1, &[CorruptWal, Killed, Wiped].map(Into::into)) else {
         return;
@@ -533,6 +540,7 @@ fn backup_of_another_cluster_in_the_profile_is_not_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_rebuild_does_not_replace_lost_members_that_have_come_back() {
     let broken = break_cluster("3.6", &[Stale, Killed, Killed]);
     let args = json!({ "lost": ["infra2", "infra3"] });
@@ -562,6 +570,7 @@ fn restore_refuses_to_replace_a_newer_database_without_its_wal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_each_run_alone_are_joined_on_the_chosen_data() {
     let own = MemberFault { kind: OwnCluster, is_started: true };
     let broken = BrokenCluster::start("3.6", 0, &[own; 3]).unwrap();
@@ -746,6 +755,7 @@ fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
 
 /// The members then repeat the hash of the compaction, which is from before the change.
 #[rstest]
+#[ignore = "slow"]
 fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(#[values("3.4", "3.6")] version: &str) {
     let cluster = TestCluster::start_three(version).unwrap();
     cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
@@ -775,6 +785,7 @@ fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(
 
 /// etcd 3.4 returns no hash then, and the alarm prevents the write that would end this state.
 #[test]
+#[ignore = "slow"]
 fn member_is_replaced_under_an_alarm_after_a_compaction_to_the_newest_revision() {
     let flags = vec!["--quota-backend-bytes=2000000".to_owned()];
     let cluster = TestCluster::start("3.4", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
@@ -832,6 +843,7 @@ fn denied_write_before_a_crash_is_no_failed_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_certificates_are_named_instead_of_a_lost_quorum() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let expire = |name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1");

@@ -20,6 +20,7 @@ fn set_flags(cluster: &TestCluster, at: usize, flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_misses_the_first_election_of_a_rebuild_keeps_its_data() {
     let broken = break_cluster("3.5", &[Killed, Wiped, Wiped]);
     set_flags(&broken.cluster, 2, &[MISSING_KEYS]);
@@ -43,6 +44,7 @@ fn member_with_a_compressed_database_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_was_wiped_and_started_again_is_no_copy() {
     let broken = break_cluster("3.7", &[Wiped; 3]);
     let cluster = &broken.cluster;
@@ -57,6 +59,7 @@ fn member_that_was_wiped_and_started_again_is_no_copy() {
 
 /// Large values make etcd begin a second WAL file, and it deletes the first one at its next start.
 #[test]
+#[ignore = "slow"]
 fn member_without_its_raft_snapshots_is_replaced() {
     let flags = ["--snapshot-count=5", "--max-wals=1"].map(str::to_owned).to_vec();
     let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
@@ -73,6 +76,7 @@ fn member_without_its_raft_snapshots_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
     let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
     cluster.run_etcdctl(&["put", "/key", "v"]);
@@ -90,6 +94,7 @@ fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frozen_process_with_the_last_copy_is_not_killed() {
     let cluster = TestCluster::start_three("3.4").unwrap();
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
@@ -111,6 +116,7 @@ fn frozen_process_with_the_last_copy_is_not_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_whose_database_has_lost_a_member_is_replaced() {
     let broken = break_cluster("3.6", &[Nothing, Nothing, Killed]);
     let members = broken.cluster.call("member list", json!({})).unwrap();
@@ -125,6 +131,7 @@ fn member_whose_database_has_lost_a_member_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn learner_of_an_interrupted_recovery_is_promoted_after_a_run_that_left_it_alone() {
     let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
     let (cluster, args) = (&broken.cluster, json!({}));
@@ -171,6 +178,7 @@ fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
 
 /// The last write is on infra2 and in the WAL of infra3, until infra2 goes back to an older disk.
 #[test]
+#[ignore = "slow"]
 fn last_write_that_only_a_wal_beside_a_corrupt_database_has_is_named() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let (data, old) = (|name: &str| cluster.member(name).data_dir().join("member"), cluster.home().join("old"));
@@ -219,6 +227,7 @@ fn members_that_do_not_reach_each_other_are_not_told_to_repair_each_other() {
 
 /// Each round would archive a data directory, and save a snapshot.
 #[test]
+#[ignore = "slow"]
 fn member_that_exits_after_each_replacement_ends_the_recovery() {
     let broken = break_cluster("3.5", &[Nothing, Nothing, Wiped]);
     set_flags(&broken.cluster, 2, &[MISSING_KEYS]);

@@ -42,6 +42,7 @@ fn list_running(cluster: &TestCluster) -> Vec<bool> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_members_are_known_until_a_recovery_has_reported_them() {
     let cluster = interrupt_rebuild(7);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "restarted" })).unwrap();
@@ -63,6 +64,7 @@ fn lost_members_are_known_until_a_recovery_has_reported_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeated_rebuild_checks_the_names_and_kills_frozen_members() {
     let cluster = interrupt_and_return(7);
     LOST.iter().for_each(|name| cluster.pause(name));
@@ -89,6 +91,7 @@ fn member_that_waits_for_a_quorum_is_not_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn resumed_rebuild_starts_no_cluster_beside_members_that_have_come_back() {
     let cluster = interrupt_and_return(7);
     let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
@@ -150,6 +153,7 @@ fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frozen_members_are_killed_if_they_are_lost() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     cluster.run_etcdctl_on("infra3", &["put", "/key", "v"]);
@@ -169,6 +173,7 @@ fn rebuild_alone(version: &str) -> TestCluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaced_cluster_is_started_only_on_request() {
     let cluster = rebuild_alone("3.5");
     cluster.kill(&["infra3"]);
@@ -199,6 +204,7 @@ fn replaced_cluster_is_started_only_on_request() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_of_a_rebuilt_cluster_replaces_the_old_data() {
     let cluster = rebuild_alone("3.6");
     let backup = cluster.sandbox.directory().join("backup.db");
@@ -223,6 +229,7 @@ fn no_quorum_is_started_beside_a_cluster_that_the_hosts_do_not_show() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebuilt_member_without_its_wal_is_not_replaced_by_the_old_cluster() {
     let cluster = rebuild_alone("3.6");
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
@@ -235,6 +242,7 @@ fn rebuilt_member_without_its_wal_is_not_replaced_by_the_old_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_database_without_its_wal_is_no_copy_of_the_rebuilt_cluster() {
     let cluster = rebuild_alone("3.5");
     cluster.kill(&["infra3"]);
@@ -248,6 +256,7 @@ fn old_database_without_its_wal_is_no_copy_of_the_rebuilt_cluster() {
 #[rstest]
 #[case("infra1", "")]
 #[case("infra3", "/new\nv\n")]
+#[ignore = "slow"]
 fn source_decides_between_two_clusters_without_wals(#[case] source: &str, #[case] expected: &str) {
     let cluster = rebuild_alone("3.6");
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
@@ -262,6 +271,7 @@ fn source_decides_between_two_clusters_without_wals(#[case] source: &str, #[case
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebuilt_member_with_a_corrupt_database_keeps_the_writes_of_its_wal() {
     let cluster = rebuild_alone("3.6");
     let backup = cluster.sandbox.directory().join("backup.db");
@@ -297,6 +307,7 @@ fn advice_without_hosts_starts_no_lost_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     let cluster = TestCluster::start_three("3.5").unwrap();
     let (directory, backup) = (cluster.sandbox.directory(), cluster.sandbox.directory().join("backup.db"));

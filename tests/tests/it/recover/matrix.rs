@@ -118,7 +118,7 @@ fn dozen_combinations_of_faults_are_recovered() {
 
 /// `ETCDSH_RECOVER_MEMBERS` sets another number of members, and `ETCDSH_RECOVER_CASES` selects combinations by their numbers.
 #[test]
-#[ignore = "takes half an hour"]
+#[ignore = "slow"]
 fn all_combinations_of_faults_are_recovered() {
     let members = read_variable("ETCDSH_RECOVER_MEMBERS").map_or(3, |number| number.parse().unwrap());
     let cases = read_variable("ETCDSH_RECOVER_CASES")

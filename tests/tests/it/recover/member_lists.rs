@@ -74,6 +74,7 @@ fn forget_last_host(cluster: &TestCluster) {
 #[case::start_beside_an_unreadable_host(2, true)]
 #[case::start_without_the_host(2, false)]
 #[case::rebuild_without_the_host(1, false)]
+#[ignore = "slow"]
 fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
     #[case] copies: usize,
     #[case] has_host: bool,
@@ -124,6 +125,7 @@ fn member_that_was_removed_unseen_is_no_reason_to_refuse() {
 #[rstest]
 #[case::unused("3.6", false)]
 #[case::written("3.7", true)]
+#[ignore = "slow"]
 fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_written: bool) {
     let Some(cluster) = grow_and_revert(version) else { return };
     // In a partition, infra1 elects itself before it hears of the other leader.
@@ -209,6 +211,7 @@ fn steps_by_hand_do_not_restart_a_forced_member_beside_the_quorum() {
 #[rstest]
 #[case::old_side_beside_the_serving_one("infra2", ["infra1", "infra2", "infra3"], "/key/old", &[])]
 #[case::new_side("infra4", ["infra1", "infra4", "infra5"], "/key/new", &["infra1", "infra4", "infra5"])]
+#[ignore = "slow"]
 fn source_chooses_between_two_lists(
     #[case] source: &str,
     #[case] members: [&str; 3],
@@ -260,6 +263,7 @@ fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'stati
 
 /// The disks of infra2 and infra3 show that there were two sides, but the deposed leader is on that of its peers.
 #[test]
+#[ignore = "slow"]
 fn write_that_its_own_side_has_dropped_is_no_reason_to_refuse() {
     let (cluster, names) = (force_beside_later_write(None), ["infra1", "infra4", "infra5"]);
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
@@ -287,6 +291,7 @@ fn deposed_leader_that_was_removed_is_no_reason_to_refuse() {
 #[case("3.4", false)]
 #[case("3.4", true)]
 #[case("3.6", false)]
+#[ignore = "slow"]
 fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
     #[case] version: &str,
     #[case] is_log_alone: bool,
@@ -306,6 +311,7 @@ fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
 
 /// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.
 #[rstest]
+#[ignore = "slow"]
 fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: bool) {
     let cluster = force_beside_later_write(Some("/key/2"));
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
@@ -341,6 +347,7 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_of_one_data_directory_are_explained() {
     let cluster = TestCluster::start_three("3.5").unwrap();
     let data = |name: &str| cluster.member(name).data_dir().join("member");
@@ -359,6 +366,7 @@ fn copies_of_one_data_directory_are_explained() {
 
 /// The process on infra1 gives its name to the member infra3, so the list has no name for that host.
 #[test]
+#[ignore = "slow"]
 fn swapped_data_directories_are_explained() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let data = |name: &str| cluster.member(name).data_dir().join("member");
@@ -388,6 +396,7 @@ fn swapped_data_directories_are_explained() {
 
 /// Afterwards the only list with the last write has two members named infra1, and no quorum could correct that.
 #[test]
+#[ignore = "slow"]
 fn copied_data_directory_with_the_last_write_can_be_the_source() {
     let cluster = TestCluster::start_three("3.5").unwrap();
     let data = |name: &str| cluster.member(name).data_dir().join("member");
@@ -406,6 +415,7 @@ fn copied_data_directory_with_the_last_write_can_be_the_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebuild_takes_the_peer_urls_of_the_profile() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     list_with_dead_peer_url(&cluster, "infra3");

@@ -37,6 +37,7 @@ fn refusal_names_every_member_whose_writes_are_at_stake(#[case] kind: Fault, #[c
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn writes_that_a_serving_source_gives_up_do_not_return(#[values(false, true)] is_interrupted: bool) {
     let broken = serve_older_data(Nothing.into());
     let (cluster, args) = (&broken.cluster, json!({ "source": "infra1" }));

@@ -70,6 +70,7 @@ fn rebuild_warns_of_a_missing_wal_and_of_a_cluster_on_an_empty_mount_point() {
 #[rstest]
 #[case("3.4", 100_000)]
 #[case("3.5", 1)]
+#[ignore = "slow"]
 fn keys_of_the_v2_api_are_not_dropped_without_an_override(#[case] version: &str, #[case] count: u32) {
     let flags = vec!["--enable-v2".to_owned(), format!("--snapshot-count={count}")];
     let options = SandboxOptions { flags, tls: false, ..SandboxOptions::default() };
@@ -170,6 +171,7 @@ fn no_quorum_is_started_beside_the_cluster_of_a_former_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_cluster_on_a_former_host_is_offered_as_the_source() {
     let cluster = start_with_former_host();
     for is_running in [true, false] {
@@ -184,6 +186,7 @@ fn other_cluster_on_a_former_host_is_offered_as_the_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn advice_keeps_the_backup_if_only_another_cluster_has_a_database() {
     let broken = break_cluster("3.6", &[OwnCluster, CorruptDatabase, CorruptDatabase]);
     broken.cluster.run_etcdctl_on("infra1", &["put", "/own", "v"]);
@@ -209,6 +212,7 @@ fn own_cluster_is_no_choice_while_the_other_disks_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_that_has_shrunk_to_one_member_is_no_cluster_of_its_own() {
     let cluster = TestCluster::start_three("3.5").unwrap();
     cluster.run_etcdctl(&["put", "/key", "v"]);
@@ -227,6 +231,7 @@ fn cluster_that_has_shrunk_to_one_member_is_no_cluster_of_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_cluster_with_an_added_member_does_not_hide_unreadable_hosts() {
     let broken = break_cluster("3.6", &[OwnCluster, Killed, Killed]);
     let cluster = &broken.cluster;
@@ -237,6 +242,7 @@ fn empty_cluster_with_an_added_member_does_not_hide_unreadable_hosts() {
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn no_cluster_is_built_while_a_host_that_is_no_member_cannot_be_read(#[values(1, 2)] corrupt: usize) {
     let broken = break_cluster("3.5", &[Nothing, Nothing, Killed]);
     let (cluster, profile) = (&broken.cluster, broken.cluster.profile());

@@ -42,6 +42,7 @@ fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_that_sends_a_corrupt_database_is_named() {
     // Without the start of the log, a new member receives the leader's file.
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();

@@ -189,6 +189,7 @@ fn check_etcd_starts(home: &Path, source: &Path, revision: i64, case: &RestoreCa
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn every_version_starts_with_restored_data(#[values("3.4", "3.5", "3.6", "3.7")] version: &'static str) {
     let Some((cluster, revision)) = start_with_revisions(version) else { return };
     cluster.wait_for_storage_version();

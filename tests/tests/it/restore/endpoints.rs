@@ -29,6 +29,7 @@ fn profile_with_the_old_cluster_id_is_to_be_corrected() {
 
 /// Only one of three members is reachable, as through a tunnel.
 #[test]
+#[ignore = "slow"]
 fn restore_succeeds_with_one_reachable_member() {
     let away =
         MemberOptions { advertise_client_url: Some("http://127.0.0.1:1".to_owned()), ..MemberOptions::default() };

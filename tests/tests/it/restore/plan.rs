@@ -124,7 +124,7 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
 
 /// The restore is killed after each event in turn, and resumed.
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow"]
 fn killed_restore_on_hosts_can_be_resumed() {
     let cluster = start_without_tls(3);
     write_test_data(&cluster);

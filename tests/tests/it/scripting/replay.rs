@@ -54,6 +54,7 @@ fn compare_replay(cluster: &TestCluster, lines: &[String]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replayed_doctor_and_dry_runs_equal_the_real_ones() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let mut options = setup.options;

@@ -102,6 +102,7 @@ fn health_script_prints_a_line_for_each_member(#[values("health.nu", "health.rha
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn recover_member_script_replaces_a_member_with_stale_data(
     #[values("recover-member.nu", "recover-member.rhai")] name: &str,
 ) {
@@ -171,6 +172,7 @@ fn check_rolling_restart_script(version: &str, name: &str) {
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn failing_reboot_command_stops_the_script(#[values("rolling-restart.nu", "rolling-restart.rhai")] name: &str) {
     run_on_versions(select_versions("3.6", &["3.5", "3.6"]), |setup| check_failing_reboot_command(setup.version, name));
 }

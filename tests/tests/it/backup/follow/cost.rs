@@ -25,7 +25,7 @@ fn add_files_of_a_week(directory: &Path) {
 }
 
 #[test]
-#[ignore = "writes for a minute"]
+#[ignore = "slow"]
 fn busy_continuous_backup_needs_bounded_memory_and_survives_a_kill_under_load() {
     let (cluster, server) = (start_without_tls(3), S3Server::start());
     let setup =

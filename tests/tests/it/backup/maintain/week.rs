@@ -174,6 +174,7 @@ fn list_news(report: &Json) -> Vec<String> {
 
 /// Runs each hour with `cargo xtask test --full`, and else only in those that are listed.
 #[test]
+#[ignore = "slow"]
 fn week_reports_each_problem_once_and_loses_no_backup() {
     let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
     let Some(machine) = SmallMachine::start(&cluster) else {

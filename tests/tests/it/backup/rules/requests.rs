@@ -80,6 +80,7 @@ fn count_pass_requests() -> u128 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn month_in_a_bucket_stays_within_the_request_bounds() {
     let ((steady, idle), passes) = std::thread::scope(|scope| {
         let passes = scope.spawn(count_pass_requests);

@@ -13,6 +13,7 @@ const IS_STANDBY: &str = "is a standby";
 const AS_ROOT: &str = "--user root:password";
 
 #[test]
+#[ignore = "slow"]
 fn woken_writer_changes_no_time_of_its_standby_and_takes_over_again() {
     let (member, server) = (SingleMember::start(), S3Server::start());
     let [host, second_host, reader] = [(); 3].map(|()| BackupHost::for_bucket(&member, &server));

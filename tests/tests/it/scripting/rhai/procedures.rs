@@ -128,6 +128,7 @@ fn read_page_blocks(language: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn example_of_the_manual_works_step_by_step() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     let (home, scripts, commands) = (cluster.home(), read_page_blocks("rhai"), read_page_blocks("sh"));

@@ -106,6 +106,7 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
 #[rstest]
 #[case("nu", "3.6")]
 #[case("rhai", "3.4")]
+#[ignore = "slow"]
 fn restore_cluster_script_restores_a_lost_cluster(#[case] language: &str, #[case] usual: &str) {
     run_on_versions(select_versions(usual, ETCD_VERSIONS), |setup| restore_lost_cluster(setup.version, language));
 }
@@ -181,6 +182,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn restore_cluster_script_skips_corrupt_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
@@ -283,6 +285,7 @@ fn scripts_read_the_change_log_up_to_a_time(#[values("nu", "rhai")] language: &s
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai")] language: &str) {
     let (cluster, revision, _) = record_change_log();
     let [restore, drill, object] = ["restore-cluster", "drill", "restore-object"].map(|it| format!("{it}.{language}"));
@@ -298,6 +301,7 @@ fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai"
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn restore_object_finds_the_last_version_and_refuses_two_clusters(#[values("nu", "rhai")] language: &str) {
     let (cluster, _, _) = record_change_log();
     let (user, name) = (PastUser { cluster: &cluster, variables: Vec::new() }, format!("restore-object.{language}"));

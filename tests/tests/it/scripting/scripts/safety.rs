@@ -34,6 +34,7 @@ fn check_runbook_tests(cluster: &TestCluster, args: &[&str], edits: &[(&str, &st
 }
 
 #[test]
+#[ignore = "slow"]
 fn tests_on_a_recording_notice_a_broken_step() {
     let cluster = TestCluster::start_three("3.6").unwrap();
     cluster.call("record", json!({ "path": "three.json" })).unwrap();
