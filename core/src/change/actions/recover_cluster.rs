@@ -25,7 +25,7 @@ use crate::observe::refusal::RefusalCode;
 use crate::observe::state::cluster_choice::gather_evidence;
 use crate::observe::state::data_copy::DataCopy;
 use crate::observe::state::evidence::ProcessFact;
-use crate::observe::state::gather::{GatheredEvidence, UNKNOWN_CLUSTER, read_disk};
+use crate::observe::state::gather::{GatheredEvidence, read_disk};
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::rebuilds::{record_lost, record_outside_sources};
 use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
@@ -228,14 +228,9 @@ async fn choose_source(
         return Err(PlanRefused { operation: step.plan().operation, refusals: plan.refusals }.into());
     }
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
-    // A database without a WAL has no cluster ID. It is counted to an empty cluster once that is stopped.
-    let (found, planned) = (gathered.evidence.view.cluster_id, step.plan().cluster_id);
-    let mut own = gathered.evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == found));
-    let is_same_cluster =
-        found == planned || planned == UNKNOWN_CLUSTER && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
-        Some((data, _)) if !is_backup && is_same_cluster => {
+        Some((data, _)) if !is_backup && gathered.evidence.fits_plan_for(step.plan().cluster_id) => {
             let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
             if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())

@@ -201,7 +201,7 @@ pub(crate) fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &Recovery
             return RecoveryPlan::refused(advice::refuse_later_writes(&later, backup, request));
         }
     }
-    if let Some(plan) = planner.plan_stop_for_other_side() {
+    if let Some(plan) = planner.plan_stop_for_other_side(|source| source.has_own_quorum) {
         return plan;
     }
     // No quorum is brought up beside another cluster that is running, or that may be the real one.
@@ -387,6 +387,10 @@ impl<'d> Planner<'d> {
         if let Some(refusal) = refusal {
             return RecoveryPlan::refused(refusal);
         }
+        // Without a WAL, it may be of another cluster, which only has some of the same member IDs.
+        if let Some(plan) = self.plan_stop_for_other_side(|source| source.owner.is_none()) {
+            return plan;
+        }
         // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
         let is_joining = |name: &String| self.request.joining.iter().any(|it| it.name == *name && it.is_voter);
         let mut stopped = self.select(|it| {
@@ -403,11 +407,11 @@ impl<'d> Planner<'d> {
         RecoveryPlan { new_cluster: Some((data, members.iter().map(|member| member.at).collect())), ..plan }
     }
 
-    /// Stops the cluster if the operator has chosen a former member that has a quorum of its own. The next round takes its member list.
-    fn plan_stop_for_other_side(&self) -> Option<RecoveryPlan> {
+    /// Stops the cluster if the operator has chosen a host that is no member, and `is_apart`. The next round takes its member list.
+    fn plan_stop_for_other_side(&self, is_apart: fn(&DiagnosedMember<'_>) -> bool) -> Option<RecoveryPlan> {
         let source = self.diagnosis.get(self.diagnosis.evidence.find(self.request.source.as_ref()?))?;
         let running = self.select(|it| it.view.is_some() && it.may_run());
-        if !source.has_own_quorum || source.view.is_some() || running.is_empty() {
+        if !is_apart(source) || source.view.is_some() || running.is_empty() {
             return None;
         }
         let mut plan = RecoveryPlan::default();

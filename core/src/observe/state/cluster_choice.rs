@@ -1,7 +1,6 @@
 //! Decides which cluster a recovery is about, if the hosts have data of several.
 
 use super::compare::find_failed_voter;
-use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::gather::{
     EvidenceDepth, GatheredEvidence, RAISED_REVISION, UNKNOWN_CLUSTER, find_owner, gather_for, inspect_hosts,
@@ -151,11 +150,9 @@ pub(crate) fn is_bootstrapped_alone(
     let members: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
     // etcd derives the ID of a cluster from its first members.
     let had_others = NewCluster::compute_id(&members) != view.cluster_id || evidence.members.iter().any(has_shrunk);
-    // A join script may have added members to a cluster that no client has used.
-    let mut own = evidence.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == view.cluster_id));
-    let is_unused = own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing));
     let mut others = evidence.members.iter().filter(|it| it.view.is_none());
-    let is_doubtful = if is_unused {
+    let is_doubtful = if evidence.is_unused() {
+        // A join script may have added members to it.
         let may_hold_data = |it: &MemberEvidence| it.disk.is_err() || it.copy().is_some_and(|it| !it.holds_nothing());
         members.iter().filter(|it| it.has_started()).count() * 2 < hosts
             || others.any(|it| it.has_host && may_hold_data(it))

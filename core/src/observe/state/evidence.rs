@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::data_copy::DataCopy;
 use super::gather::RAISED_REVISION;
+use super::gather::UNKNOWN_CLUSTER;
 use crate::codes;
 use crate::format::wal::WalMetadata;
 use crate::host::ExitCause;
@@ -135,6 +136,18 @@ pub(crate) struct ClusterEvidence {
 }
 
 impl ClusterEvidence {
+    /// Returns true if hosts have data of this cluster, and no client has written to any of them.
+    pub(crate) fn is_unused(&self) -> bool {
+        let mut own = self.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == self.view.cluster_id));
+        own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing))
+    }
+
+    /// Returns true if a plan for the cluster `planned` is about this one. A database without a WAL has no cluster ID, and is counted to an
+    /// unused cluster once that is stopped.
+    pub(crate) fn fits_plan_for(&self, planned: ClusterId) -> bool {
+        planned == self.view.cluster_id || planned == UNKNOWN_CLUSTER && self.is_unused()
+    }
+
     /// Returns whether two members have the same data; none if they were not compared.
     pub(crate) fn is_same(&self, a: usize, b: usize) -> Option<bool> {
         if a == b { Some(true) } else { self.comparisons.get(&(a.min(b), a.max(b))).copied() }

@@ -24,8 +24,10 @@ pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Res
     let (runs, found) = (list_runs(&ctx.caller_dirs().state), evidence.view.cluster_id);
     let is_own = |id: ClusterId| descends_from(ctx.caller_dirs(), found, id);
     // Between the archive and the new data, no disk may tell the cluster.
-    if let Some(planned) =
-        ctx.resume_state().map(|state| state.cluster_id).filter(|id| !is_own(*id) && found != UNKNOWN_CLUSTER)
+    if let Some(planned) = ctx
+        .resume_state()
+        .map(|state| state.cluster_id)
+        .filter(|id| !is_own(*id) && !evidence.fits_plan_for(*id) && found != UNKNOWN_CLUSTER)
     {
         return Err(ClusterChanged { planned, found }.into());
     }

@@ -6,12 +6,14 @@ use crate::change::actions::save_snapshot::new_snapshot_path;
 use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
 use crate::format::bolt::BoltFile;
 use crate::observe::hosts::find_driver;
+use crate::observe::state::evidence::MemberEvidence;
 use crate::observe::state::gather::GatheredEvidence;
 use crate::observe::state::read_copy::read_database;
 use crate::observe::state::states::ClusterDiagnosis;
 use crate::observe::view::same_urls;
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
+use crate::restore::NewCluster;
 
 /// Adds the steps that build a new cluster, if the recovery has one. `etcd` is the binary that the operator has named.
 pub(super) async fn add_steps(
@@ -87,8 +89,14 @@ pub(super) async fn add_steps(
         initial_cluster.extend(peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
     }
     let earlier = request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| it.clusters.clone());
-    let owners = diagnosis.members.iter().filter_map(|member| Some(member.owner?.cluster));
-    let replaces: std::collections::BTreeSet<_> = owners.chain(earlier).chain([view.cluster_id]).collect();
+    // A database without a WAL that stays outside gets this ID once the other members have new ones.
+    let by_list = |it: &MemberEvidence| {
+        Some(NewCluster::compute_id(&it.copy().filter(|_| it.view.is_none())?.database.as_ref().ok()?.members))
+    };
+    let owners = gathered.evidence.members.iter().filter_map(|it| it.owner.map(|owner| owner.cluster).or(by_list(it)));
+    let resumed = ctx.resume_state().map(|run| run.cluster_id);
+    let replaces: std::collections::BTreeSet<_> =
+        owners.chain(earlier).chain(resumed).chain([view.cluster_id]).collect();
     let data = RecoveredData {
         file: &file,
         revision,

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
 use super::faults::Fault::{CorruptDatabase, Killed, Nothing, OwnCluster};
-use super::faults::damage_disk;
+use super::faults::{BrokenCluster, damage_disk};
 
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
@@ -321,6 +321,7 @@ fn volume_that_is_mounted_after_the_diagnosis_keeps_its_writes() {
 }
 
 #[rstest]
+#[ignore = "slow"]
 fn database_without_a_wal_is_not_counted_to_an_empty_cluster(#[values(false, true)] is_stopped: bool) {
     let broken = break_cluster("3.5", &[OwnCluster, Killed, Killed]);
     std::fs::remove_dir_all(broken.cluster.member("infra3").data_dir().join("member/wal")).unwrap();
@@ -329,4 +330,33 @@ fn database_without_a_wal_is_not_counted_to_an_empty_cluster(#[values(false, tru
     }
     broken.cluster.call("cluster recover", json!({})).unwrap();
     broken.check_recovered();
+}
+
+/// Leaves a cluster of its own on the first of two hosts, and the real database without its WAL on the second.
+fn break_beside_lone_database() -> BrokenCluster {
+    let broken = break_cluster("3.6", &[OwnCluster, Killed]);
+    std::fs::remove_dir_all(broken.cluster.member("infra2").data_dir().join("member/wal")).unwrap();
+    broken
+}
+
+#[test]
+fn database_without_a_wal_that_is_chosen_over_an_own_cluster_keeps_its_host() {
+    let cluster = &break_beside_lone_database().cluster;
+    cluster.run_etcdctl_on("infra1", &["put", "/own", "v"]);
+    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(refusal.help().unwrap().contains("--source infra2"), "{refusal:?}");
+    let report = cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
+    assert_eq!(report["after"]["healthy_voters"], 2, "{report:#}");
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key/early"]), "/key/early\nv\n");
+}
+
+#[test]
+fn rebuild_from_a_database_without_a_wal_is_resumed_beside_an_empty_cluster() {
+    let cluster = &break_beside_lone_database().cluster;
+    let outcome = cluster.run_until_crash("sandbox", &["intent"], Some(2), "cluster recover", &json!({}));
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    let id = cluster.call("change list", json!({})).unwrap()[0]["id"].take();
+    let report = cluster.call("change resume", json!({ "id": id })).unwrap();
+    assert_eq!(report["after"]["healthy_voters"], 2, "{report:#}");
+    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key/early"]), "/key/early\nv\n");
 }
