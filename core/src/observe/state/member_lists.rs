@@ -96,16 +96,16 @@ fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l
     lists.iter().filter(is_apart).collect()
 }
 
-/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `source`, the member that the operator has
-/// chosen, and then the longest.
+/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `name`, the member that the operator has
+/// chosen as the source, and then the longest.
 pub(super) fn choose_member_list(
     members: &[MemberEvidence],
     cluster: ClusterId,
-    source: Option<&str>,
+    name: Option<&str>,
 ) -> Option<Vec<Member>> {
     let lists = read_lists(members, cluster);
     let newest = lists.iter().max_by_key(|list| (!list.copy.holds_nothing(), list.copy.position().1))?;
-    let source = lists.iter().find(|list| members.get(list.at).map(|member| &*member.name) == source);
+    let source = lists.iter().find(|list| members.get(list.at).map(|member| &*member.name) == name);
     let rank = |list: &&StoredList<'_>| {
         let voters = list_voters(&list.members);
         let has_source = source.and_then(|source| source.owner).is_some_and(|id| voters.contains(&id));
@@ -113,7 +113,12 @@ pub(super) fn choose_member_list(
         (has_source, !list.copy.holds_nothing(), voters.len(), is_of_source, list.copy.position().1)
     };
     let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
-    Some(chosen.members.clone()).filter(|members| !members.is_empty())
+    // A database without a WAL may be of another cluster, whose indexes cannot be compared with these.
+    let is_left_out = |source: &&StoredList<'_>| {
+        let own = source.members.iter().find(|it| Some(&*it.name) == name);
+        source.owner.is_none() && own.is_some_and(|own| chosen.members.iter().all(|it| it.id != own.id))
+    };
+    Some(source.filter(is_left_out).unwrap_or(chosen).members.clone()).filter(|members| !members.is_empty())
 }
 
 /// Returns true if `--force-new-cluster` has removed a member in one log, where the other log has another entry.

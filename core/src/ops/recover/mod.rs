@@ -324,7 +324,8 @@ impl RecoveryRun {
             ChangeAction::RemoveMember(_) => action.word().to_owned(),
             _ => format!("{} {}", action.word(), action.target_label(&evidence.view)).trim_end().to_owned(),
         };
-        let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).collect();
+        let rebuild = recovery.new_cluster.as_ref().map(|_| "a new cluster".to_owned());
+        let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).chain(rebuild).collect();
         let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
         // Disks that have changed can need the same steps.
         let stale =

@@ -256,7 +256,11 @@ pub(super) fn describe_new_cluster(
     let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
     let origin = match &recovery.new_cluster {
         Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
-            format!("the cluster was restored from {file}, and lacks all writes after its revision {}", backup.revision)
+            format!(
+                "the cluster was restored from {file}, and lacks all writes after its revision {}, including changes of users and \
+                 `auth enable`",
+                backup.revision
+            )
         }
         _ => format!(
             "the cluster was rebuilt from a single copy, which may lack later writes; that copy is saved in {file}"
@@ -269,8 +273,9 @@ pub(super) fn describe_new_cluster(
 
 fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
     let revision = revision.map_or("a raised revision".to_owned(), |revision| format!("revision {revision}"));
-    let mut lines =
-        vec![format!("it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data")];
+    let mut lines = vec![format!(
+        "it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data or have logged in"
+    )];
     lines.extend(pinned.filter(|old| *old != id).map(|old| {
         format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
     }));

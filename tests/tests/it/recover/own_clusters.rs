@@ -339,10 +339,11 @@ fn break_beside_lone_database() -> BrokenCluster {
     broken
 }
 
-#[test]
-fn database_without_a_wal_that_is_chosen_over_an_own_cluster_keeps_its_host() {
+/// With many writes, the own cluster has the higher index.
+#[rstest]
+fn database_without_a_wal_that_is_chosen_over_an_own_cluster_keeps_its_host(#[values(1, 30)] writes: usize) {
     let cluster = &break_beside_lone_database().cluster;
-    cluster.run_etcdctl_on("infra1", &["put", "/own", "v"]);
+    (0..writes).for_each(|_| drop(cluster.run_etcdctl_on("infra1", &["put", "/own", "v"])));
     let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
     assert!(refusal.help().unwrap().contains("--source infra2"), "{refusal:?}");
     let report = cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
