@@ -26,8 +26,10 @@ fn hide_free_space(plan: &str) -> String {
 /// Records the cluster, and compares the replay of commands with their real results.
 fn compare_replay(cluster: &TestCluster, lines: &[String]) {
     let version = &cluster.tools.version;
+    // A member is `unknown` if its host is not inspected within the timeout.
+    let live = "--profile sandbox --timeout 15s";
     let recorded =
-        run_cli(cluster, "record r.json --sample 500ms --backups backups --profile sandbox -o json").parse_json();
+        run_cli(cluster, &format!("record r.json --sample 500ms --backups backups {live} -o json")).parse_json();
     assert_eq!(
         run_cli(cluster, "doctor --all --replay r.json -o json --fail-on never").parse_json(),
         recorded["findings"],
@@ -38,11 +40,11 @@ fn compare_replay(cluster: &TestCluster, lines: &[String]) {
         rows.as_array().unwrap().iter().filter(is_stable).cloned().collect()
     };
     let real =
-        run_cli(cluster, "doctor --all --sample 500ms --backups backups --profile sandbox -o json --fail-on never");
+        run_cli(cluster, &format!("doctor --all --sample 500ms --backups backups {live} -o json --fail-on never"));
     assert_eq!(list_stable(real.parse_json()), list_stable(recorded["findings"].clone()), "{version}");
     for line in lines {
-        let [real, replayed] = ["--profile sandbox", "--replay r.json"]
-            .map(|source| run_cli(cluster, &format!("{line} {source} -o json")));
+        let [real, replayed] =
+            [live, "--replay r.json"].map(|source| run_cli(cluster, &format!("{line} {source} -o json")));
         assert!(real.stdout.starts_with(['{', '[']), "{version} {line}: {}", real.stderr);
         assert_eq!(
             (real.status.code(), hide_free_space(&real.stdout)),
