@@ -1,6 +1,7 @@
 //! Decides which cluster a recovery is about, if the hosts have data of several.
 
 use super::compare::find_failed_voter;
+use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::gather::{
     EvidenceDepth, GatheredEvidence, RAISED_REVISION, UNKNOWN_CLUSTER, find_owner, gather_for, inspect_hosts,
@@ -9,7 +10,6 @@ use super::gather::{
 use super::rebuilds::{find_successor, is_rebuilt};
 use crate::context::CallContext;
 use crate::error::Result;
-use crate::format::wal::ConfChangeKind;
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 use crate::observe::hosts::find_driver;
@@ -141,12 +141,7 @@ pub(crate) fn is_bootstrapped_alone(
             copy.database.as_ref().map_or(copy.log.is_restored, |it| it.revision.0 > RAISED_REVISION)
         })
     };
-    let has_shrunk = |it: &MemberEvidence| {
-        it.copy().filter(|_| it.view.is_some()).is_some_and(|copy| {
-            copy.database.as_ref().is_ok_and(|database| database.has_removed)
-                || copy.log.changes.iter().any(|(_, change)| change.kind == ConfChangeKind::Remove)
-        })
-    };
+    let has_shrunk = |it: &MemberEvidence| it.view.is_some() && it.copy().is_some_and(DataCopy::has_removed_member);
     let members: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
     // etcd derives the ID of a cluster from its first members.
     let had_others = NewCluster::compute_id(&members) != view.cluster_id || evidence.members.iter().any(has_shrunk);

@@ -1,6 +1,6 @@
 //! The data of one member, and how the data of two members relate. Everything here is pure.
 
-use crate::format::wal::RaftLog;
+use crate::format::wal::{ConfChangeKind, RaftLog};
 use crate::id::Revision;
 use crate::member::Member;
 use crate::version::Version;
@@ -47,6 +47,12 @@ pub(crate) struct DataCopy {
 }
 
 impl DataCopy {
+    /// Returns true if this copy shows that its cluster has removed a member.
+    pub(crate) fn has_removed_member(&self) -> bool {
+        self.database.as_ref().is_ok_and(|database| database.has_removed)
+            || self.log.changes.iter().any(|(_, change)| change.kind == ConfChangeKind::Remove)
+    }
+
     pub(crate) fn new(database: Result<DatabaseFacts, String>, log: RaftLog) -> Self {
         let is_outdated = database.as_ref().is_ok_and(|database| database.applied < log.start);
         let later_log = is_outdated.then(|| Box::new(Self::new(Err("it is outdated".to_owned()), log.clone())));

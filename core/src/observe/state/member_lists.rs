@@ -113,10 +113,12 @@ pub(super) fn choose_member_list(
         (has_source, !list.copy.holds_nothing(), voters.len(), is_of_source, list.copy.position().1)
     };
     let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
-    // A database without a WAL may be of another cluster, whose indexes cannot be compared with these.
+    // Unless it was removed, a source without a WAL may be of another cluster, whose indexes cannot be compared with these.
     let is_left_out = |source: &&StoredList<'_>| {
         let own = source.members.iter().find(|it| Some(&*it.name) == name);
-        source.owner.is_none() && own.is_some_and(|own| chosen.members.iter().all(|it| it.id != own.id))
+        source.owner.is_none()
+            && !chosen.copy.has_removed_member()
+            && own.is_some_and(|own| chosen.members.iter().all(|it| it.id != own.id))
     };
     Some(source.filter(is_left_out).unwrap_or(chosen).members.clone()).filter(|members| !members.is_empty())
 }

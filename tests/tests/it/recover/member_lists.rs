@@ -4,10 +4,11 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column, run_command, wait_until};
+use etcdsh_tests::{TestCluster, get_column, json_to_record, run_command, value_to_json, wait_until};
 use rstest::rstest;
 use serde_json::json;
 
+use super::cases::list_steps;
 use super::faults::wait_until_stored;
 use super::own_clusters::make_unreadable;
 
@@ -425,4 +426,21 @@ fn rebuild_takes_the_peer_urls_of_the_profile() {
     cluster.call("cluster recover", json!({})).unwrap();
     check_voters_have(&cluster, NAMES, &["/key/1"]);
     assert!(cluster.run_etcdctl(&["member", "list"]).contains(cluster.member("infra3").peer_url()));
+}
+
+#[test]
+fn removed_source_without_a_wal_does_not_bring_back_its_member_list() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    cluster.run_etcdctl(&["put", "/key/1", "v"]);
+    wait_until_stored(&cluster, &["infra3"], "/key/1");
+    let (profile, id) = (cluster.profile(), cluster.call("member list", json!({})).unwrap()[2]["member_id"].take());
+    cluster.kill(&["infra3"]);
+    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member/wal")).unwrap();
+    wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
+    cluster.run_etcdctl_on("infra1", &["put", "/key/2", "v"]);
+    wait_until_stored(&cluster, &["infra1", "infra2"], "/key/2");
+    cluster.kill(&["infra1", "infra2"]);
+    let report = cluster.call_for_value(&profile, "cluster recover", json_to_record(json!({ "source": "infra3" })));
+    assert_eq!(list_steps(&value_to_json(&report.unwrap())), ["start_with_data"]);
+    assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key/2"]), "/key/2\nv\n");
 }
