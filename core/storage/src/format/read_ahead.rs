@@ -1,11 +1,11 @@
 //! Reads a file from front to back on its own thread, while another thread walks the tree.
 //!
 //! The pages of an old database lie in any order. A disk that reads them one by one takes many times as long as for the whole
-//! file in order. So one thread reads the whole file in order, and computes its SHA-256. The thread that walks the tree waits
-//! for each page that is not in the system's page cache until it was read, and then finds it there.
+//! file in order. So one thread reads the whole file in order, and another computes its SHA-256. The thread that walks the tree
+//! waits for each page that is not in the system's page cache until it was read, and then finds it there.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError, mpsc};
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 
@@ -13,10 +13,13 @@ use super::bolt::BoltFile;
 use super::storage_error::{Result, StorageError, StorageFileError};
 use super::trailer;
 
-/// The bytes read at a time. They fit the cache of one core, so that hashing does not fetch them from memory again.
+/// The bytes that a thread reads at a time for itself. They fit the cache of one core.
 const READ_SIZE: usize = 64 << 10;
 /// The number of bytes after which waiting threads are notified.
 const NOTIFY_INTERVAL: u64 = 1 << 20;
+/// The size and the number of the buffers that a thread fills for another one. Each costs a context switch.
+const SHARED_BUFFER_SIZE: usize = 512 << 10;
+const SHARED_BUFFERS: usize = 4;
 
 /// Progress and cancellation of reading a file. Any thread may read and set it.
 #[derive(Debug, Default)]
@@ -211,6 +214,7 @@ pub(super) fn run_with_hash_check<T>(
 }
 
 /// Reads the first bytes of a file in order. The system reads ahead by itself; asking it to do so took a third longer.
+#[derive(Clone, Copy)]
 struct SequentialReader<'i> {
     image: &'i BoltFile,
     length: u64,
@@ -229,6 +233,45 @@ impl<'i> SequentialReader<'i> {
             take(piece);
             if self.offset.is_multiple_of(NOTIFY_INTERVAL) {
                 gate.mark_read(self.offset);
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`read_remaining`](Self::read_remaining), with the reads on another thread, for a `take` that is slower than the disk.
+    fn read_concurrently(self, gate: &ReadGate, mut take: impl FnMut(&[u8])) -> Result<()> {
+        if self.length.saturating_sub(self.offset) <= SHARED_BUFFER_SIZE as u64 {
+            return self.read_remaining(gate, take);
+        }
+        std::thread::scope(|scope| {
+            let (send_filled, filled) = mpsc::channel();
+            let (send_used, used) = mpsc::channel();
+            let buffers = std::iter::repeat_n(vec![0; SHARED_BUFFER_SIZE], SHARED_BUFFERS).chain(used);
+            let fill = move || self.fill_buffers(gate, buffers, &send_filled);
+            let Ok(reader) = std::thread::Builder::new().name("read".to_owned()).spawn_scoped(scope, fill) else {
+                return self.read_remaining(gate, take);
+            };
+            for buffer in filled {
+                take(&buffer);
+                // The reader may have reached the end.
+                let _ = send_used.send(buffer);
+            }
+            reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    fn fill_buffers(
+        mut self,
+        gate: &ReadGate,
+        buffers: impl Iterator<Item = Vec<u8>>,
+        filled: &mpsc::Sender<Vec<u8>>,
+    ) -> Result<()> {
+        for mut buffer in buffers {
+            let length = self.read_next(&mut buffer)?.len();
+            buffer.truncate(length);
+            gate.mark_read(self.offset);
+            if length == 0 || filled.send(buffer).is_err() {
+                break;
             }
         }
         Ok(())
@@ -265,5 +308,45 @@ pub(super) fn hash_to_end(image: &BoltFile, sum: Digest, offset: u64) -> Result<
 }
 
 fn digest_remaining(mut sum: Digest, reader: SequentialReader<'_>, gate: &ReadGate) -> Result<Digest> {
-    reader.read_remaining(gate, |piece| sum.update(piece)).map(|()| sum)
+    reader.read_concurrently(gate, |piece| sum.update(piece)).map(|()| sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ErrorInfo;
+    use crate::fixtures::write_temp_database;
+    use crate::format::bolt::fixture;
+
+    /// Returns a database that fills each shared buffer more than once.
+    fn build_large_file() -> Vec<u8> {
+        let rows = (0..5000_u32).map(|n| (n.to_be_bytes().to_vec(), n.to_le_bytes().repeat(250))).collect();
+        let bytes = fixture::database_file(&[("key", rows)]);
+        assert!(bytes.len() > 2 * SHARED_BUFFERS * SHARED_BUFFER_SIZE);
+        bytes
+    }
+
+    #[test]
+    fn hash_covers_each_byte_once_whatever_the_length() {
+        let bytes = build_large_file();
+        let file = write_temp_database(&bytes);
+        let image = BoltFile::open(&file.path).unwrap();
+        let boundaries = [1, SHARED_BUFFERS, 2 * SHARED_BUFFERS].map(|count| count * SHARED_BUFFER_SIZE);
+        for length in boundaries.into_iter().flat_map(|at| at - 1..=at + 1) {
+            let (sum, ()) = hash_during(&image, length as u64, |gate| gate.wait_until_read(length as u64));
+            assert_eq!(sum.unwrap(), aws_lc_rs::digest::digest(&SHA256, &bytes[..length]).as_ref(), "{length}");
+        }
+    }
+
+    #[test]
+    fn stop_and_truncation_during_the_read_are_errors() {
+        let file = write_temp_database(&build_large_file());
+        let read_with = |disturb: &dyn Fn(&BoltFile)| {
+            let image = BoltFile::open(&file.path).unwrap();
+            let reader = SequentialReader::new(&image, image.file_length());
+            reader.read_concurrently(&ReadGate::default(), |_| disturb(&image)).unwrap_err().code()
+        };
+        assert_eq!(read_with(&|image| image.read_control().stop_reading()), "interrupted");
+        assert_eq!(read_with(&|image| std::fs::write(image.path(), []).unwrap()), "file_changed");
+    }
 }
