@@ -210,9 +210,6 @@ fn not_etcd_failure(head: &[u8]) -> RpcFailure {
     RpcFailure::NotEtcd { answered: text.lines().next().unwrap_or_default().to_owned() }
 }
 
-/// Short timeout, because the result only improves the error message.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// HTTP/2 client preface with empty SETTINGS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
@@ -260,6 +257,8 @@ async fn connect_socket(endpoint: &Endpoint) -> io::Result<SocketStream> {
     }
 }
 
+/// Waits for half of the remaining time, because the result only improves the error message.
 async fn probe_within<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
-    timeout_at(deadline.min(Instant::now() + PROBE_TIMEOUT), work).await.ok()
+    let now = Instant::now();
+    timeout_at(now + deadline.saturating_duration_since(now) / 2, work).await.ok()
 }
