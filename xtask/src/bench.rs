@@ -5,6 +5,7 @@ mod calls;
 mod changes;
 mod files;
 mod follow;
+mod interleave;
 mod keys;
 mod measure;
 mod report;
@@ -47,14 +48,16 @@ struct BenchSize {
     keys: u32,
     /// The runs of a command that takes seconds.
     runs: usize,
+    /// The runs of such a command if its target is close to the noise of a shared host.
+    close_runs: usize,
     /// The runs of a command that takes milliseconds.
     short_runs: usize,
     /// The duration of a steady load.
     seconds: f64,
 }
 
-const FULL: BenchSize = BenchSize { keys: 1_000_000, runs: 3, short_runs: 41, seconds: 10.0 };
-const QUICK: BenchSize = BenchSize { keys: 2_000, runs: 1, short_runs: 3, seconds: 2.0 };
+const FULL: BenchSize = BenchSize { keys: 1_000_000, runs: 3, close_runs: 7, short_runs: 41, seconds: 10.0 };
+const QUICK: BenchSize = BenchSize { keys: 2_000, runs: 1, close_runs: 1, short_runs: 3, seconds: 2.0 };
 
 #[derive(Debug, Default)]
 struct BenchOptions<'a> {
@@ -83,8 +86,10 @@ fn parse_options<'a>(words: &[&'a str]) -> Result<BenchOptions<'a>> {
             }
         }
     }
-    if options.writes_page && (options.is_quick || !options.subjects.is_empty()) {
-        return Err(Error::usage_error("the page shows one full run; use --write without --quick and subjects"));
+    if options.writes_page && (options.is_quick || options.programs.is_some() || !options.subjects.is_empty()) {
+        return Err(Error::usage_error(
+            "the page shows one full run of the packaged binaries; use --write without --quick, --programs and subjects",
+        ));
     }
     if options.subjects.is_empty() {
         options.subjects = SUBJECTS.into();
@@ -100,9 +105,6 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
     }
     let programs = options.programs.map_or_else(|| package::build_programs(settings), BuiltPrograms::find_in)?;
     let is_debug = is_debug_build(&programs.etcdsh)? || is_debug_build(&programs.plugin)?;
-    if is_debug && options.writes_page {
-        return Err(Error::usage_error("the page shows no figures of a debug build; use --write without --programs"));
-    }
     setup::run(settings, SetupScope::Test)?;
     let bench = BenchRun::prepare(settings, programs, if options.is_quick { QUICK } else { FULL })?;
     let mut text = describe_method(&bench, is_debug)?;
@@ -179,9 +181,15 @@ mod tests {
 
     #[test]
     fn only_a_full_run_writes_the_page() {
-        assert_eq!(parse_options(&["--write", "--programs", "calls"]).unwrap().subjects.len(), SUBJECTS.len());
+        assert_eq!(parse_options(&["--programs", "calls"]).unwrap().subjects.len(), SUBJECTS.len());
         assert_eq!(parse_options(&["--quick", "calls"]).unwrap().subjects.len(), 1);
-        for words in [&["--write", "--quick"][..], &["--write", "calls"], &["cals"], &["--programs"]] {
+        for words in [
+            &["--write", "--quick"][..],
+            &["--write", "calls"],
+            &["--write", "--programs", "a"],
+            &["cals"],
+            &["--programs"],
+        ] {
             assert_eq!(parse_options(words).unwrap_err().code, 2, "{words:?}");
         }
     }

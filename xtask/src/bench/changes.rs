@@ -10,13 +10,15 @@ use crate::error::{Error, Result};
 
 const RATE: u32 = 400;
 const RESTART: &str = "etcdsh rolling-restart --settle 2s";
+/// Without a rule, members with little free space would be skipped.
+const DEFRAG: &str = "etcdsh defrag --rule db_size>0";
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let setup = format!(
         "etcd's Go client sends {RATE} writes per second to all members, whose databases have nothing else. Each change runs once.\n\
          A cell shows the longest pause between two acknowledged writes, and in parentheses the duration of the change and the rate of\n\
          acknowledged writes. The replaced member is a \
-         killed follower, and restarts use `--settle 2s`."
+         killed follower, each restart is followed by a pause of 2 s, and all members are defragmented."
     );
     let columns = ["", "`member replace`", "`rolling-restart`", "`defrag`", "upgrade", "downgrade"];
     let mut table = BenchTable::with_columns("Changes under load", &setup, &columns);
@@ -27,7 +29,7 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
             format!("{members} members, {old} to {new}"),
             measure_pause(cluster, || cluster.run(&format!("etcdsh member replace {}", kill_follower(cluster)?)))?,
             measure_pause(cluster, || cluster.run(RESTART))?,
-            measure_pause(cluster, || cluster.run("etcdsh defrag"))?,
+            measure_pause(cluster, || cluster.run(DEFRAG))?,
             measure_pause(cluster, || change_version(cluster, new))?,
             if has_downgrade { measure_pause(cluster, || downgrade(cluster, old))? } else { String::new() },
         ]);
@@ -35,7 +37,8 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let cluster = &BenchCluster::start(bench, "3.6", 3)?;
     let restart = |number| {
         cluster.run(&format!("etcdsh sandbox restart infra{number}"))?;
-        bench.wait_until(|| cluster.run("etcdctl endpoint health").map(drop))
+        bench.wait_until(|| cluster.run("etcdctl endpoint health"))?;
+        bench.pause(2.0)
     };
     table.add_row(&[
         "3 members of 3.6, the same steps with etcdctl",

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::BenchSize;
 use super::keys::{MINORS, start_large_member};
 use super::report::{BenchTable, compute_memory_target, format_count};
 use super::run::BenchRun;
@@ -10,6 +11,7 @@ use crate::error::Result;
 use crate::setup::etcd::built_version;
 
 const VERIFY: &str = "snapshot verify FILE";
+const OPENSSL: &str = "openssl dgst -sha256 FILE";
 const STATUS: &str = "snapshot status FILE";
 const RESTORE: &str = "snapshot restore FILE --data-dir restored";
 
@@ -19,10 +21,10 @@ const WARM: [&str; 2] = ["warm", "cat FILE"];
 
 const COMPARISONS: [([&str; 2], &str, &str, f64); 9] = [
     (COLD, VERIFY, "cat FILE", 1.5),
-    (COLD, VERIFY, "openssl dgst -sha256 FILE", 1.15),
+    (COLD, VERIFY, OPENSSL, 1.15),
     (COLD, "usage --depth 1 --db FILE", "cat FILE", 2.0),
     (COLD, STATUS, "etcdutl snapshot status FILE", 1.0),
-    (WARM, VERIFY, "openssl dgst -sha256 FILE", 1.15),
+    (WARM, VERIFY, OPENSSL, 1.15),
     (WARM, VERIFY, "etcdutl snapshot status FILE", 1.0),
     (WARM, STATUS, "etcdutl snapshot status FILE", 1.0),
     (WARM, RESTORE, "dd bs=1M conv=fsync if=FILE of=restored", 1.3),
@@ -30,9 +32,10 @@ const COMPARISONS: [([&str; 2], &str, &str, f64); 9] = [
 ];
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
-    let (keys, runs) = (bench.size.keys, bench.size.runs);
+    let BenchSize { keys, runs, close_runs, .. } = bench.size;
     let setup = format!(
-        "The snapshots have {} keys with 500-byte values. \"Cold\" means that the file is not in the page cache.",
+        "The snapshots have {} keys with 500-byte values. \"Cold\" means that the file is not in the page cache.\n\
+         The comparisons with openssl run {close_runs} times.",
         format_count(keys)
     );
     let mut table = BenchTable::new("Reading from files", &setup);
@@ -49,6 +52,7 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
         let mut memory = 0.0_f64;
         for ([state, prepare], line, other, target) in COMPARISONS {
             let lines = [prepare, &format!("etcdsh {line}"), "rm -rf restored", prepare, other, "rm -rf restored"];
+            let runs = if other == OPENSSL { close_runs } else { runs };
             let [_, ours, _, _, theirs, _] = bench.measure(runs, lines.map(create))?;
             let what = format!("{version}: {}, {state}", quote(line));
             table.add_comparison(&what, &quote(other), [&ours, &theirs], Some(target));

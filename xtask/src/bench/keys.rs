@@ -1,5 +1,6 @@
 //! Reads and writes of many keys in a cluster.
 
+use super::BenchSize;
 use super::measure::time_first_output;
 use super::report::{BenchTable, compute_memory_target, format_count, format_memory};
 use super::run::{BenchRun, read_megabytes, write_file};
@@ -19,8 +20,11 @@ pub(super) fn start_large_member<'a>(bench: &'a BenchRun, minor: &'a str) -> Res
 }
 
 pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
-    let (keys, runs) = (bench.size.keys, bench.size.runs);
-    let setup = format!("One member has {} keys with 500-byte values. Nushell runs once.", format_count(keys));
+    let BenchSize { keys, runs, close_runs, .. } = bench.size;
+    let setup = format!(
+        "One member has {} keys with 500-byte values. Snapshots and backups run {close_runs} times, and Nushell once.",
+        format_count(keys)
+    );
     let mut table = BenchTable::new("Reading from a cluster", &setup);
     for minor in MINORS {
         let version = built_version(minor)?;
@@ -45,7 +49,7 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
             "etcdsh backup run saved",
             "rm -r ours.db theirs.db saved",
         ];
-        let [_, idle, save, theirs, backup, _] = bench.measure(runs, lines.map(|line| cluster.command(line)))?;
+        let [_, idle, save, theirs, backup, _] = bench.measure(close_runs, lines.map(|line| cluster.command(line)))?;
         let what = format!("{version}: `snapshot save` of {:.0} MB", read_megabytes(&format!("{minor}.db"))?);
         table.add_comparison(&what, "`etcdctl snapshot save`", [&save, &theirs], Some(1.05));
         let growth = save.memory - idle.memory;
@@ -65,8 +69,10 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
 
 pub(super) fn measure_writes(bench: &BenchRun) -> Result<BenchTable> {
     let keys = bench.size.keys / 10;
+    let runs = bench.size.close_runs;
     let setup = format!(
-        "Three members have {} keys with 100-byte values. etcd's Go client writes them in consecutive transactions of 128 puts.",
+        "Three members have {} keys with 100-byte values. etcd's Go client writes them in consecutive transactions of 128 puts.\n\
+         Each command runs {runs} times.",
         format_count(keys)
     );
     let mut table = BenchTable::new("Writing and deleting keys", &setup);
@@ -74,18 +80,20 @@ pub(super) fn measure_writes(bench: &BenchRun) -> Result<BenchTable> {
     let load = format!("./load -keys {keys} -size 100 -writers 1");
     cluster.run(&load)?;
     write_file("rows.jsonl", &cluster.run("etcdsh keys --prefix bench/ -o jsonl")?)?;
+    // Both deletions start from the same state, and no run searches a longer history than the first.
+    let compact = "etcdsh compact --keep 1 --physical";
     let lines = [
+        compact,
         &format!("etcdsh delete --prefix bench/ --expect {keys}"),
         "etcdsh undelete --prefix bench/",
+        compact,
         "etcdctl del --prefix bench/",
         "etcdsh import rows.jsonl",
         "etcdctl del --prefix bench/",
         &load,
-        // Otherwise each run would search a longer history.
-        "etcdsh compact --keep 1 --physical",
     ];
-    let [delete, undelete, del, import, _, puts, _] =
-        bench.measure(bench.size.runs, lines.map(|line| cluster.command(line)))?;
+    let [_, delete, undelete, _, del, import, _, puts] =
+        bench.measure(runs, lines.map(|line| cluster.command(line)))?;
     table.add_comparison("`delete --prefix`", "`etcdctl del`", [&delete, &del], Some(1.5));
     table.add_comparison("`undelete --prefix`", "Go client", [&undelete, &puts], None);
     table.add_comparison("`import`", "Go client", [&import, &puts], None);

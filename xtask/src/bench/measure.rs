@@ -12,20 +12,18 @@ use crate::error::{Error, Result};
 use crate::process;
 
 /// The kernel keeps the peak of the memory, so only growth after the last reading is missed.
-const MEMORY_READ_INTERVAL: Duration = Duration::from_millis(5);
+pub(super) const MEMORY_READ_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The cost of all runs of a command.
 #[derive(Debug, Default)]
 pub(super) struct CommandCost {
     pub(super) times: Vec<f64>,
     pub(super) memory: f64,
-    total_cpu: f64,
 }
 
 impl CommandCost {
-    /// Runs the command once more. No other child of this process may be reaped meanwhile.
+    /// Runs the command once more.
     pub(super) fn add_run(&mut self, command: &mut Command, expected_code: i32) -> Result<()> {
-        let cpu_before = read_cpu_time("self")?.children;
         let started = Instant::now();
         let child = spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()))?;
         let id = child.id();
@@ -40,17 +38,11 @@ impl CommandCost {
             }
         };
         self.times.push(took.as_secs_f64());
-        self.total_cpu += read_cpu_time("self")?.children - cpu_before;
         check_exit_code(command, &output, expected_code)
     }
 
     pub(super) fn median_time(&self) -> f64 {
         find_median(self.times.iter().copied())
-    }
-
-    /// A mean, because the kernel reports only hundredths of a second.
-    pub(super) fn mean_cpu_time(&self) -> f64 {
-        self.total_cpu / self.times.len() as f64
     }
 }
 
@@ -77,7 +69,7 @@ pub(super) fn spawn(command: &mut Command) -> Result<Child> {
 pub(super) struct CpuTime {
     pub(super) own: f64,
     /// Of the children that were reaped.
-    children: f64,
+    pub(super) children: f64,
 }
 
 pub(super) fn read_cpu_time(process: impl Display) -> Result<CpuTime> {
@@ -123,10 +115,10 @@ mod tests {
     }
 
     #[test]
-    fn cost_includes_memory_and_cpu_time() {
+    fn cost_includes_memory_and_time() {
         let mut cost = CommandCost::default();
         cost.add_run(&mut sh("x=$(head -c 64000000 /dev/zero | tr '\\0' x); sleep 0.3"), 0).unwrap();
-        assert!(cost.memory > 32.0 && cost.mean_cpu_time() > 0.0 && cost.median_time() >= 0.3, "{cost:?}");
+        assert!(cost.memory > 32.0 && cost.median_time() >= 0.3, "{cost:?}");
     }
 
     #[test]

@@ -35,8 +35,10 @@ impl BenchRun {
         runner.set_env("XDG_STATE_HOME", home.join("state"));
         runner.set_env("ETCDSH_SYSTEM_CONFIG", home.join("system.toml"));
         runner.set_env("ETCDSH_DISCOVERY", "off");
-        // A killed run leaves its cluster and its files.
-        cluster::stop_cluster(&runner)?;
+        // A killed run leaves its clusters and its files.
+        for name in [cluster::NAME, cluster::SECOND_NAME] {
+            cluster::stop_cluster(&runner, name)?;
+        }
         remove_if_exists(&home)?;
         fs::create_dir(&home).map_err(Error::io_error("create", &home))?;
         let mut build = Command::new("go");

@@ -1,20 +1,25 @@
 //! The CPU time and the memory of the commands that read a file or a change log, at two sizes.
 
-use super::measure::CommandCost;
+use std::process::Command;
+
+use super::interleave::{CpuCost, TIME_SLICE, run_interleaved};
 use super::report::{
     BenchTable, compute_memory_target, format_count, format_memory, format_ratio, format_time, format_with_target,
 };
 use super::run::{BenchRun, read_trimmed};
 use super::servers::BenchCluster;
+use crate::cache::remove_if_exists;
+use crate::cluster::{NAME, SECOND_NAME};
 use crate::error::Result;
 use crate::setup::print_progress;
 
 /// The most that ten times the keys may cost.
 const FACTOR: f64 = 12.0;
-/// The runs with few keys for each run with many.
-const SMALL_RUNS: usize = 3;
+/// The names of the clusters with few and with many keys, and of the directories with their files.
+const NAMES: [&str; 2] = [NAME, SECOND_NAME];
 
-/// The commands that need the cluster, of which only one runs at a time.
+/// The server counts all keys for a page, which can take a slow host more than the default timeout.
+const CLUSTER_FLAGS: &str = "--timeout 30s";
 const CLUSTER_COMMANDS: [&str; 3] = ["backup run out", "snapshot verify b.db --live", "snapshot diff a.db --live"];
 
 const FILES: &str = "a.db a.db.age b.db log encrypted-log";
@@ -48,16 +53,15 @@ const FILE_COMMANDS: [&str; 24] = [
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let sizes = [bench.size.keys / 2, bench.size.keys * 5];
-    let large_runs = bench.size.runs.div_ceil(2);
-    let small_runs = large_runs * SMALL_RUNS;
     let [few, many] = sizes.map(format_count);
     let targets = sizes.map(compute_memory_target);
     let [low, high] = targets.map(format_memory);
     let setup = format!(
         "The keys are Kubernetes objects of 100 bytes, written in no order. `a.db` is their snapshot, and `log` a continuous backup\n\
          with one event for each. `b.db` is a snapshot after a tenth of them were changed and the history was compacted.\n\
-         `a.db.age` and `encrypted-log` are encrypted copies.\n\n\
-         CPU times are the means of {small_runs} and of {large_runs} runs, which alternate unless the command needs the cluster.\n\
+         `a.db.age` and `encrypted-log` are encrypted copies. The files are in the page cache. Commands that use the cluster get `{CLUSTER_FLAGS}`.\n\n\
+         A command runs once with {many} keys, and meanwhile repeatedly with {few}, whose mean is shown. The two processes take\n\
+         turns in time slices of {TIME_SLICE:?}, so that a change in the speed of the host affects both.\n\
          Ten times the keys may cost {FACTOR} times the CPU time. The target for memory is 64 MB plus 24 bytes per key, which is {low} and {high}."
     );
     let columns = [
@@ -70,46 +74,52 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     ];
     let mut table = BenchTable::with_columns("Scaling", &setup, &columns);
     bench.run("age-keygen -o scaling-key.txt")?;
-    let small = write_files(bench, sizes[0], "small", small_runs)?;
-    let large = write_files(bench, sizes[1], "large", large_runs)?;
-    let of_cluster = small.into_iter().zip(large).map(|(small, large)| Ok([small, large]));
-    let of_files = FILE_COMMANDS.iter().map(|line| measure_alternately(bench, line, large_runs));
-    for (line, costs) in CLUSTER_COMMANDS.iter().chain(&FILE_COMMANDS).zip(of_cluster.chain(of_files)) {
-        let [small, large] = costs?;
-        print_progress("scaling", &format!("{line}: {}", format_time(large.mean_cpu_time())));
-        let times = [small.mean_cpu_time(), large.mean_cpu_time()];
-        let [ratio, _] = format_with_target(times[1] / times[0], Some(FACTOR), format_ratio);
+    let mut add_row = |line: &str, commands| -> Result<()> {
+        let [small, large] = measure_both_sizes(bench, line, commands)?;
+        let [ratio, _] = format_with_target(large.time / small.time, Some(FACTOR), format_ratio);
         let [low, _] = format_with_target(small.memory, Some(targets[0]), format_memory);
         let [high, _] = format_with_target(large.memory, Some(targets[1]), format_memory);
-        table.add_row(&[format!("`{line}`"), format_time(times[0]), format_time(times[1]), ratio, low, high]);
+        table.add_row(&[format!("`{line}`"), format_time(small.time), format_time(large.time), ratio, low, high]);
+        Ok(())
+    };
+    let clusters = [write_files(bench, NAMES[0], sizes[0])?, write_files(bench, NAMES[1], sizes[1])?];
+    for line in CLUSTER_COMMANDS {
+        add_row(line, clusters.each_ref().map(|cluster| cluster.command(&format!("etcdsh {line} {CLUSTER_FLAGS}"))))?;
     }
-    bench.run("rm -r small large scaling-key.txt")?;
+    drop(clusters);
+    for line in FILE_COMMANDS {
+        let create = |name: &str| {
+            let mut command = bench.command(&format!("etcdsh {line}"));
+            command.env("ETCDSH_IDENTITY", bench.home.join("scaling-key.txt"));
+            command.env("XDG_STATE_HOME", bench.home.join(name).join("other-host"));
+            command
+        };
+        add_row(line, NAMES.map(create))?;
+    }
+    bench.run(&format!("rm -r {} scaling-key.txt", NAMES.join(" ")))?;
     Ok(table)
 }
 
-/// The speed of a shared host changes from minute to minute, by more than the margin of the target.
-fn measure_alternately(bench: &BenchRun, line: &str, large_runs: usize) -> Result<[CommandCost; 2]> {
-    let mut costs: [CommandCost; 2] = Default::default();
-    for _ in 0..large_runs {
-        for (cost, (directory, runs)) in costs.iter_mut().zip([("small", SMALL_RUNS), ("large", 1)]) {
-            let mut command = bench.command(&format!("etcdsh {line} -o jsonl"));
-            command.current_dir(directory).env("ETCDSH_IDENTITY", bench.home.join("scaling-key.txt"));
-            command.env("XDG_STATE_HOME", bench.home.join("other-host"));
-            for _ in 0..runs {
-                bench.interrupts.check_not_interrupted()?;
-                cost.add_run(&mut command, 0)?;
-                // No run may find what an earlier one has cached.
-                bench.run(&format!("rm -rf {directory}/out other-host"))?;
-            }
+fn measure_both_sizes(bench: &BenchRun, line: &str, mut commands: [Command; 2]) -> Result<[CpuCost; 2]> {
+    for (command, name) in commands.iter_mut().zip(NAMES) {
+        command.args(["-o", "jsonl"]).current_dir(name);
+        // A virtual machine can lose its page cache within minutes, which would cost only the first run of each size.
+        for file in FILES.split(' ').filter(|file| line.split(' ').any(|word| word == *file)) {
+            bench.measure(1, [bench.command(&format!("find {name}/{file} -type f -exec cat {{}} +"))])?;
         }
     }
-    Ok(costs)
+    run_interleaved(commands, |command| {
+        bench.interrupts.check_not_interrupted()?;
+        // No run may find what an earlier one has cached.
+        let directory = command.get_current_dir().unwrap_or(&bench.home);
+        ["out", "other-host"].iter().try_for_each(|name| remove_if_exists(&directory.join(name)))
+    })
 }
 
-/// Writes the files of one size to a directory, and measures the commands that need their cluster.
-fn write_files(bench: &BenchRun, keys: u32, directory: &str, runs: usize) -> Result<Vec<CommandCost>> {
+/// Starts a cluster of one size, and writes its files to the directory of its name.
+fn write_files<'a>(bench: &'a BenchRun, name: &'static str, keys: u32) -> Result<BenchCluster<'a>> {
     print_progress("scaling", &format!("writing {} keys", format_count(keys)));
-    let cluster = BenchCluster::start(bench, "3.6", 1)?;
+    let cluster = BenchCluster::start_named(bench, name, "3.6", 1)?;
     cluster.write_with_change_log(keys, "-size 100 -content kube")?;
     cluster.run("etcdctl snapshot save a.db")?;
     cluster.run(&format!("./load -keys {} -size 101 -content kube", keys / 10))?;
@@ -120,14 +130,8 @@ fn write_files(bench: &BenchRun, keys: u32, directory: &str, runs: usize) -> Res
     read_trimmed(
         cluster.command_on_other_host(&format!("etcdsh backup copy log encrypted-log --encrypt-to {recipient}")),
     )?;
-    let measure = |line| {
-        // The server counts all keys for a page, which can take a slow host more than the default timeout.
-        let command = cluster.command(&format!("etcdsh {line} -o jsonl --timeout 30s"));
-        bench.measure(runs, [command, bench.command("rm -rf out other-host")]).map(|[cost, _]| cost)
-    };
-    let costs = CLUSTER_COMMANDS.iter().map(measure).collect::<Result<_>>()?;
-    for line in ["rm extracted.db".to_owned(), format!("mkdir {directory}"), format!("mv {FILES} {directory}")] {
+    for line in ["rm -rf extracted.db other-host".to_owned(), format!("mkdir {name}"), format!("mv {FILES} {name}")] {
         bench.run(&line)?;
     }
-    Ok(costs)
+    Ok(cluster)
 }

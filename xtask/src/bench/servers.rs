@@ -74,9 +74,13 @@ pub(super) struct BenchCluster<'a> {
 
 impl<'a> BenchCluster<'a> {
     pub(super) fn start(bench: &'a BenchRun, minor: &'a str, members: usize) -> Result<Self> {
+        Self::start_named(bench, NAME, minor, members)
+    }
+
+    pub(super) fn start_named(bench: &'a BenchRun, name: &'static str, minor: &'a str, members: usize) -> Result<Self> {
         // 3.4 is not built from source.
         let version = setup::etcd::built_version(minor).map_or_else(|_| minor.to_owned(), |built| built.to_string());
-        let sandbox = TaskCluster::start(&bench.runner, &bench.home.join("state"), version, members)?;
+        let sandbox = TaskCluster::start(&bench.runner, &bench.home.join("state"), name, version, members)?;
         Ok(Self { bench, sandbox, storage: None, minor })
     }
 
@@ -84,9 +88,9 @@ impl<'a> BenchCluster<'a> {
     pub(super) fn command(&self, line: &str) -> Command {
         let mut command = self.bench.command_for_version(self.minor, line);
         if line.starts_with("etcdsh sandbox") {
-            command.args(["--name", NAME]);
+            command.args(["--name", self.sandbox.name]);
         } else if line.starts_with("etcdsh") {
-            command.env("ETCDSH_PROFILE", NAME);
+            command.env("ETCDSH_PROFILE", self.sandbox.name);
         } else {
             command.env("ETCDCTL_ENDPOINTS", self.sandbox.urls.join(",")).envs(self.sandbox.list_tls_files());
             // `get` ignores the variable for the timeout.
@@ -101,7 +105,7 @@ impl<'a> BenchCluster<'a> {
 
     pub(super) fn nu_command(&self, script: &str) -> Command {
         let mut nu = self.bench.runner.nu_command(["--no-std-lib", "-c", script]);
-        nu.env("ETCDSH_PROFILE", NAME);
+        nu.env("ETCDSH_PROFILE", self.sandbox.name);
         nu
     }
 

@@ -60,7 +60,8 @@ pub(super) fn try_packages(job: &PackageJob<'_>, programs: BuiltPrograms, old_sy
     let mut runner = ProgramRunner::new(job.settings, programs, &home)?;
     runner.set_env("XDG_STATE_HOME", &home);
     let interrupts = ReceivedSignal::record_signals()?;
-    let cluster = TaskCluster::start(&runner, &home, setup::etcd::built_version("3.6")?, MEMBERS)?;
+    let cluster =
+        TaskCluster::start(&runner, &home, crate::cluster::NAME, setup::etcd::built_version("3.6")?, MEMBERS)?;
     for format in PackageFormat::ALL {
         interrupts.check_not_interrupted()?;
         let took = match describe_steps(format, &format.name_file(job)) {
