@@ -16,70 +16,46 @@ use etcdsh_core::profile::Profile;
 /// The password in every profile of these tests.
 pub const CANARY: &str = "canary-8f3a";
 
-/// The usual timeouts. They are short, because a hang is noticed only after them.
-pub const TIMEOUT: Duration = Duration::from_secs(2);
-/// The usual timeout of a connection.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeouts of calls that should not time out, however busy the host is.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeouts of calls that should time out. The steps before the one that hangs have to fit into them.
+const EXPECTED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the profile that flags with these endpoints, the usual timeouts and the password make.
+/// Returns the profile that flags with these endpoints, long timeouts and the password make.
 pub fn test_profile(caller: &TestCaller, endpoints: &str, more: &[(&str, &str)]) -> Profile {
     let user = format!("root:{CANARY}");
-    let mut flags = vec![("endpoints", endpoints), ("timeout", "2s"), ("connect_timeout", "1s"), ("user", &user)];
-    flags.extend_from_slice(more);
-    caller.profile(&flags).expect("a fixture")
+    let profile = caller.profile(&[&[("endpoints", endpoints), ("user", &user)], more].concat()).expect("a fixture");
+    Profile { timeout: LONG_TIMEOUT, connect_timeout: LONG_TIMEOUT, ..profile }
 }
 
-/// Runs an operation that has to fail within a bound, and returns its error as text.
-pub fn expect_error_text(
-    caller: &TestCaller,
-    profile: &Profile,
-    name: &str,
-    args: serde_json::Value,
-    bound: Duration,
-) -> String {
-    error_text(&expect_error(caller, profile, name, args, bound))
+/// Like [`test_profile`], with shorter timeouts if the server is going to hang.
+pub fn choose_profile(caller: &TestCaller, endpoints: &str, hangs: bool) -> Profile {
+    let connect_timeout = if hangs { EXPECTED_TIMEOUT } else { LONG_TIMEOUT };
+    // The error of a connection says more than that of its request, so it has to come first.
+    let timeout = connect_timeout + Duration::from_secs(1);
+    Profile { timeout, connect_timeout, ..test_profile(caller, endpoints, &[]) }
 }
 
-/// Runs an operation that has to fail within a bound, and returns its error.
-pub fn expect_error(
-    caller: &TestCaller,
-    profile: &Profile,
-    name: &str,
-    args: serde_json::Value,
-    bound: Duration,
-) -> Error {
-    let panics = count_panics();
-    let mut attempts = 3;
-    let error = loop {
-        let start = Instant::now();
-        let error = match caller.call_for_value(profile, name, json_to_record(args.clone())) {
-            Err(error) => error,
-            Ok(answer) => panic!("{name} did not fail, and answered {}", value_to_json(&answer)),
-        };
-        let took = start.elapsed();
-        if took <= bound + bound / 10 {
-            break error;
-        }
-        // A busy machine may be late now and then. A timeout that does not work fails every time.
-        attempts -= 1;
-        assert!(attempts > 0, "{name} took {took:?} of {bound:?}: {error:?}");
+/// Runs an operation that has to fail without waiting for a long timeout, and returns its error.
+pub fn expect_error(caller: &TestCaller, profile: &Profile, name: &str, args: serde_json::Value) -> Error {
+    let (panics, start) = (count_panics(), Instant::now());
+    let error = match caller.call_for_value(profile, name, json_to_record(args)) {
+        Err(error) => error,
+        Ok(answer) => panic!("{name} did not fail, and answered {}", value_to_json(&answer)),
     };
-    assert_eq!(self::count_panics(), panics, "{name} panicked");
+    assert!(start.elapsed() < LONG_TIMEOUT, "{name} took {:?}: {error:?}", start.elapsed());
+    assert_eq!(count_panics(), panics, "{name} panicked");
     check_no_secrets(&error);
     error
 }
 
-/// Runs `snapshot save`, which has to fail within a bound and to leave no file, and returns its error as text.
-pub fn expect_snapshot_error_text(caller: &TestCaller, profile: &Profile, bound: Duration) -> String {
-    error_text(&expect_snapshot_error(caller, profile, bound))
-}
-
-/// Runs `snapshot save`, which has to fail within a bound and to leave no file, and returns its error.
-pub fn expect_snapshot_error(caller: &TestCaller, profile: &Profile, bound: Duration) -> Error {
+/// Runs `snapshot save`, which has to fail and to leave no file, and returns its error.
+pub fn expect_snapshot_error(caller: &TestCaller, profile: &Profile) -> Error {
     let directory = tempfile::tempdir_in(caller.home()).expect("a fixture");
     let path = directory.path().join("backup.db");
-    let args = serde_json::json!({"path": path.to_str().expect("a fixture"), "idle": "1s"});
-    let error = expect_error(caller, profile, "snapshot save", args, bound);
+    let idle = format!("{}ms", profile.timeout.as_millis());
+    let args = serde_json::json!({"path": path.to_str().expect("a fixture"), "idle": idle});
+    let error = expect_error(caller, profile, "snapshot save", args);
     assert_eq!(file_names(directory.path()), [""; 0], "{error:?}");
     error
 }

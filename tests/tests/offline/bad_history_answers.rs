@@ -5,7 +5,7 @@ use etcdsh_tests::fake_etcd::wire::{EventMessage, HeaderMessage, KeyValueMessage
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step};
 use serde_json::{Value as Json, json};
 
-use etcdsh_tests::failures::{CaseTable, TIMEOUT, expect_error, test_profile};
+use etcdsh_tests::failures::{CaseTable, choose_profile, expect_error, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
 
 fn key_value(key: &str, revision: i64) -> KeyValueMessage {
@@ -112,9 +112,10 @@ fn invalid_watch_answers_end_the_read() {
         ),
         ("a compaction beyond the read", &[6], vec![watch_created(), watch_compacted(9)], ""),
     ] {
+        let hangs = matches!(steps.last(), Some(AnswerStep::Silence));
         let server = history_server(reads, vec![steps]);
-        let profile = test_profile(&caller, &server_url(&server), &[]);
-        let error = expect_error(&caller, &profile, "history", json!({ "key": "a" }), 3 * TIMEOUT);
+        let profile = choose_profile(&caller, &server_url(&server), hangs);
+        let error = expect_error(&caller, &profile, "history", json!({ "key": "a" }));
         table.add_error(case, &error, data);
     }
     let twice = history_server(
@@ -122,7 +123,7 @@ fn invalid_watch_answers_end_the_read() {
         vec![vec![watch_created(), watch_compacted(4)], vec![watch_created(), watch_compacted(5)]],
     );
     let profile = test_profile(&caller, &server_url(&twice), &[]);
-    table.add_error("two compactions", &expect_error(&caller, &profile, "history", json!({ "key": "a" }), TIMEOUT), "");
+    table.add_error("two compactions", &expect_error(&caller, &profile, "history", json!({ "key": "a" })), "");
     insta::assert_snapshot!(table, @"
     no answer: protocol, sent maybe
     an early end: protocol, sent maybe
@@ -223,7 +224,7 @@ fn a_broken_watch_continues_after_its_last_event() {
     }
     let server = history_server(&[6, 0], vec![broken(vec![watch_events(&[("a", 2)])]), broken(vec![])]);
     let profile = test_profile(&caller, &server_url(&server), &[]);
-    let error = expect_error(&caller, &profile, "history", json!({ "key": "a" }), TIMEOUT);
+    let error = expect_error(&caller, &profile, "history", json!({ "key": "a" }));
     assert_eq!(error.code(), "server", "{error:?}");
     assert_eq!(server.call_count("Watch"), 2);
 }

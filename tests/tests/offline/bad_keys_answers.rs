@@ -6,7 +6,7 @@ use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step};
 use prost::Message;
 use serde_json::json;
 
-use etcdsh_tests::failures::{CaseTable, TIMEOUT, expect_error, test_profile};
+use etcdsh_tests::failures::{CaseTable, expect_error, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
 
 /// Returns a page of keys, or a part of a stream.
@@ -47,7 +47,7 @@ fn invalid_pages_of_keys_end_the_read() {
         server.set_answer("Range", [send_step(&page)]);
         // The check that a member is healthy is a read too.
         let profile = test_profile(&caller, &server_url(&server), &[]);
-        table.add_error(case, &expect_error(&caller, &profile, "keys", json!({}), TIMEOUT), data);
+        table.add_error(case, &expect_error(&caller, &profile, "keys", json!({})), data);
     }
     insta::assert_snapshot!(table, @"
     no header: protocol, sent maybe
@@ -108,7 +108,7 @@ fn a_page_that_breaks_twice_ends_the_read() {
     let broken = |kvs| vec![page(kvs), AnswerStep::Fail(14, "transport is closing".into())];
     let proof = || vec![page(vec![])];
     server.set_answers("Range", [proof(), broken(vec![key]), proof(), broken(vec![])]);
-    let error = expect_error(&caller, &test_profile(&caller, &server_url(&server), &[]), "keys", json!({}), TIMEOUT);
+    let error = expect_error(&caller, &test_profile(&caller, &server_url(&server), &[]), "keys", json!({}));
     assert_eq!(error.code(), "server", "{error:?}");
     assert_eq!(server.call_count("Range"), 4);
 }
@@ -163,7 +163,7 @@ fn invalid_streams_of_keys_end_the_read() {
         );
         server.set_answer("RangeStream", parts);
         let profile = test_profile(&caller, &server_url(&server), &[]);
-        table.add_error(case, &expect_error(&caller, &profile, "keys", json!({}), TIMEOUT), data);
+        table.add_error(case, &expect_error(&caller, &profile, "keys", json!({})), data);
     }
     insta::assert_snapshot!(table, @"
     no answer: protocol, sent maybe

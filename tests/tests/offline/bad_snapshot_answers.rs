@@ -6,7 +6,7 @@ use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, snapshot_messages
 use h2::Reason;
 use serde_json::json;
 
-use etcdsh_tests::failures::{CaseTable, TIMEOUT, expect_snapshot_error, test_profile};
+use etcdsh_tests::failures::{CaseTable, choose_profile, expect_snapshot_error, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
 
 /// Changes a valid snapshot, and returns the steps that send it.
@@ -86,9 +86,10 @@ fn invalid_snapshots_are_rejected_and_leave_no_file() {
     let mut table = CaseTable::default();
     for (case, steps, data) in cases {
         let server = FakeEtcd::new();
+        let hangs = matches!(steps.last(), Some(AnswerStep::Silence));
         server.set_answer("Snapshot", steps);
-        let profile = test_profile(&caller, &server_url(&server), &[]);
-        table.add_error(case, &expect_snapshot_error(&caller, &profile, TIMEOUT * 2), data);
+        let profile = choose_profile(&caller, &server_url(&server), hangs);
+        table.add_error(case, &expect_snapshot_error(&caller, &profile), data);
         assert!(server.call_count("Snapshot") > 0, "{case}: no Snapshot call");
     }
     insta::assert_snapshot!(table, @"

@@ -1,7 +1,5 @@
 //! Servers that send invalid answers. Each of them leads to an error with the right code within the timeout.
 
-use std::time::Duration;
-
 use etcdsh_core::value::Value;
 use etcdsh_tests::fake_etcd::wire::{KeyValueMessage, MemberListMessage, MemberMessage, RangeMessage, StatusMessage};
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, server_url};
@@ -9,7 +7,7 @@ use etcdsh_tests::{TestCaller, json_to_record};
 use h2::Reason;
 use serde_json::json;
 
-use etcdsh_tests::failures::{CaseTable, TIMEOUT, error_fields, error_text, expect_error, test_profile};
+use etcdsh_tests::failures::{CaseTable, choose_profile, error_fields, error_text, expect_error, test_profile};
 
 #[test]
 fn invalid_member_lists_are_rejected() {
@@ -50,9 +48,10 @@ fn invalid_member_lists_are_rejected() {
     let mut table = CaseTable::default();
     for (case, steps, data) in cases {
         let server = FakeEtcd::new();
+        let hangs = matches!(steps.last(), Some(AnswerStep::Silence));
         server.set_answer("MemberList", steps);
-        let profile = test_profile(&caller, &server_url(&server), &[]);
-        table.add_error(case, &expect_error(&caller, &profile, "member list", json!({}), TIMEOUT), data);
+        let profile = choose_profile(&caller, &server_url(&server), hangs);
+        table.add_error(case, &expect_error(&caller, &profile, "member list", json!({})), data);
         assert!(server.call_count("MemberList") > 0, "{case}: no MemberList call");
     }
     insta::assert_snapshot!(table, @"
@@ -108,7 +107,7 @@ fn a_closed_connection_is_opened_again() {
     let (server, caller) = (FakeEtcd::new(), TestCaller::new());
     let profile = test_profile(&caller, &server_url(&server), &[]);
     server.set_answer("Range", [AnswerStep::GoAway(Reason::NO_ERROR)]);
-    expect_error(&caller, &profile, "get", json!({"key": "a"}), Duration::from_secs(2));
+    expect_error(&caller, &profile, "get", json!({"key": "a"}));
     server.set_answer(
         "Range",
         [send_step(&RangeMessage { header: Some(server.correct_header()), ..Default::default() })],
@@ -123,8 +122,7 @@ fn an_invalid_answer_to_a_change_leaves_its_outcome_unknown() {
     // A user without write permission takes no lock.
     server.set_answer("LeaseGrant", [AnswerStep::Fail(7, "etcdserver: permission denied".into())]);
     let add = json!({"name": "infra2", "peer_urls": ["http://127.0.0.1:9"], "wait": "1s"});
-    let error =
-        expect_error(&caller, &test_profile(&caller, &server_url(&server), &[]), "member add", add, TIMEOUT * 5);
+    let error = expect_error(&caller, &test_profile(&caller, &server_url(&server), &[]), "member add", add);
     assert_eq!(server.call_count("MemberAdd"), 1);
     assert_eq!(error_fields(&error), "outcome_unknown, sent maybe");
     let text = error_text(&error);

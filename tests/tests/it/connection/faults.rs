@@ -1,10 +1,11 @@
 //! Connections that break, stall, or lead to another server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd};
 use etcdsh_tests::ports::{BlackHole, StubServer};
 use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultRepeat, FaultTrigger};
 use etcdsh_tests::{TestCaller, TestCluster, find_free_port, get_column, json_to_record};
@@ -13,8 +14,7 @@ use serde_json::{Value, json};
 
 use crate::fixtures::proxied_cluster::ProxiedCluster;
 use etcdsh_tests::failures::{
-    CONNECT_TIMEOUT, CaseTable, TIMEOUT, error_fields, error_text, expect_error, expect_snapshot_error, file_names,
-    test_profile,
+    CaseTable, choose_profile, error_fields, error_text, expect_error, expect_snapshot_error, file_names, test_profile,
 };
 
 #[test]
@@ -34,9 +34,13 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
     ];
     let mut table = CaseTable::default();
     for (case, endpoint, data) in cases {
-        let profile = test_profile(&caller, &endpoint, &[]);
-        table.add_error(case, &expect_error(&caller, &profile, "member list", json!({}), CONNECT_TIMEOUT), data);
-        expect_snapshot_error(&caller, &profile, CONNECT_TIMEOUT);
+        let profile = choose_profile(
+            &caller,
+            &endpoint,
+            ["an unresponsive port", "a black hole", "an unknown name"].contains(&case),
+        );
+        table.add_error(case, &expect_error(&caller, &profile, "member list", json!({})), data);
+        expect_snapshot_error(&caller, &profile);
     }
     for port in [&unresponsive, &web, &ssh] {
         assert!(port.accepted_count() > 0, "no connection to port {}", port.port);
@@ -49,6 +53,24 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
     a web server: not_etcd, sent never
     another server: not_etcd, sent never, like a web server
     ");
+}
+
+#[test]
+fn calls_end_at_their_timeout_by_the_clock() {
+    let caller = TestCaller::new();
+    let (unresponsive, hole, hanging) = (StubServer::start_unresponsive(), BlackHole::new(), FakeEtcd::new());
+    hanging.set_answer("MemberList", [AnswerStep::Silence]);
+    let [connect_timeout, timeout] = [500, 1000].map(Duration::from_millis);
+    for (port, expected) in
+        [(unresponsive.port, connect_timeout), (hole.port, connect_timeout), (hanging.port, timeout)]
+    {
+        let profile =
+            Profile { connect_timeout, timeout, ..test_profile(&caller, &format!("http://127.0.0.1:{port}"), &[]) };
+        let start = Instant::now();
+        let error = expect_error(&caller, &profile, "member list", json!({}));
+        // A second attempt would take twice as long.
+        assert!((expected..expected * 2).contains(&start.elapsed()), "{:?}: {error:?}", start.elapsed());
+    }
 }
 
 #[test]
@@ -67,7 +89,7 @@ fn endpoints_of_two_clusters_are_rejected_before_any_change() {
     let add = json!({"name": "infra9", "peer_urls": ["http://127.0.0.1:9"]});
     let mut table = CaseTable::default();
     let mut row = |case: &str, profile: &Profile, name: &str, args: &Value, remedy: &str| {
-        let error = expect_error(caller, profile, name, args.clone(), TIMEOUT);
+        let error = expect_error(caller, profile, name, args.clone());
         assert!(ids.iter().all(|id| error.to_string().contains(id.as_str().unwrap())), "{case}: {error}");
         table.add_error(case, &error, remedy);
     };
@@ -113,7 +135,7 @@ fn a_snapshot_with_a_broken_connection_leaves_no_file() {
         proxied
     };
     let caller = &cluster.caller;
-    let through = test_profile(caller, &format!("http://127.0.0.1:{}", proxy.port), &[]);
+    let url = format!("http://127.0.0.1:{}", proxy.port);
     let megabytes = |count: u64| FaultTrigger::AfterBytes(count << 20);
     let cases = [
         ("cut", FaultRepeat::Once, FaultEffect::Cut, megabytes(5), ""),
@@ -129,14 +151,18 @@ fn a_snapshot_with_a_broken_connection_leaves_no_file() {
     for (number, (case, times, what, when, data)) in cases.into_iter().enumerate() {
         let before = proxy.fired_count();
         proxy.arm_fault(times, FaultDirection::ToClient, when, what);
+        let hangs = matches!(what, FaultEffect::Stall | FaultEffect::BlackHole);
+        let through = choose_profile(caller, &url, hangs);
         // Another timeout prevents the reuse of a connection from the previous case.
-        let profile = Profile { timeout: TIMEOUT + Duration::from_millis(number as u64), ..through.clone() };
-        table.add_error(case, &expect_snapshot_error(caller, &profile, TIMEOUT * 2), data);
+        let profile = Profile { timeout: through.timeout + Duration::from_millis(number as u64), ..through };
+        table.add_error(case, &expect_snapshot_error(caller, &profile), data);
         assert!(proxy.fired_count() > before, "{case}: the fault did not fire");
     }
     proxy.disarm_fault();
     let path = cluster.home().join("good.db");
-    cluster.call_with_profile(&through, "snapshot save", json!({"path": path.to_str()})).unwrap();
+    cluster
+        .call_with_profile(&test_profile(caller, &url, &[]), "snapshot save", json!({"path": path.to_str()}))
+        .unwrap();
     assert!(file_names(cluster.home()).contains(&"good.db".to_owned()));
     insta::assert_snapshot!(table, @"
     cut: snapshot_cut, sent maybe
@@ -192,7 +218,7 @@ fn reads_are_repeated_after_a_broken_connection_and_changes_are_not() {
         FaultEffect::Cut,
     );
     let add = json!({"name": "infra9", "peer_urls": [url], "wait": "1s"});
-    let error = expect_error(caller, &through, "member add", add, TIMEOUT * 5);
+    let error = expect_error(caller, &through, "member add", add);
     assert_eq!(proxy.fired_count(), 5, "the request was not lost");
     let members = cluster.call("member list", json!({})).unwrap();
     assert_eq!(members.as_array().unwrap().len(), 1, "{members}");

@@ -11,7 +11,7 @@ use etcdsh_tests::{SharedCluster, TestCaller, TestCluster, run_command};
 use serde_json::json;
 
 use etcdsh_tests::failures::{
-    CONNECT_TIMEOUT, CaseTable, error_fields, error_text, expect_error, expect_snapshot_error_text, test_profile,
+    CaseTable, choose_profile, error_fields, error_text, expect_error, expect_snapshot_error, test_profile,
 };
 
 /// The last day of expired certificates.
@@ -97,7 +97,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     for (case, flags) in &cases {
         let flags: Vec<(&str, &str)> = flags.iter().map(|(name, path)| (*name, path_text(path))).collect();
         let profile = test_profile(&caller, &endpoint, &flags);
-        let error = expect_error(&caller, &profile, "status", json!({}), CONNECT_TIMEOUT);
+        let error = expect_error(&caller, &profile, "status", json!({}));
         let message = error_text(&error);
         let (argument, value) = *flags.iter().find(|(name, _)| error.argument_name() == Some(*name)).unwrap();
         assert!(argument == "tls_pin" || message.contains(value), "{case}: {message}");
@@ -115,7 +115,7 @@ fn invalid_tls_files_are_refused_without_a_connection() {
         let pin = "00".repeat(32);
         let flags: &[(&str, &str)] = if endpoint.contains("127") { &[("tls_pin", &pin)] } else { &[] };
         let profile = test_profile(&caller, &endpoint, flags);
-        let error = expect_error(&caller, &profile, "status", json!({}), CONNECT_TIMEOUT);
+        let error = expect_error(&caller, &profile, "status", json!({}));
         let names_tls_endpoint = error.help().unwrap().contains(&endpoint.replacen("http", "https", 1));
         assert!(flags.is_empty() || names_tls_endpoint, "{}", error_text(&error));
         table.add_text(case, &error_fields(&error));
@@ -169,8 +169,8 @@ fn invalid_tls_files_are_refused_without_a_connection() {
 fn unresponsive_tls_port_times_out() {
     let caller = TestCaller::new();
     let port = StubServer::start_unresponsive();
-    let profile = test_profile(&caller, &format!("https://127.0.0.1:{}", port.port), &[]);
-    let error = expect_error(&caller, &profile, "member list", json!({}), CONNECT_TIMEOUT);
+    let profile = choose_profile(&caller, &format!("https://127.0.0.1:{}", port.port), true);
+    let error = expect_error(&caller, &profile, "member list", json!({}));
     assert!(port.accepted_count() > 0);
     assert_eq!(error_fields(&error), "handshake_timeout, sent never", "{}", error_text(&error));
     // At a port without TLS, the error names HTTP/2.
@@ -217,11 +217,11 @@ fn rejected_certificates_have_their_own_codes() {
     let mut table = CaseTable::default();
     // The error names this data.
     let mut row = |case: &str, profile: Profile, data: &[&str]| {
-        let error = expect_error(caller, &profile, "member list", json!({}), CONNECT_TIMEOUT);
+        let error = expect_error(caller, &profile, "member list", json!({}));
         let message = error_text(&error);
         assert!(data.iter().all(|part| message.contains(part)), "{case}: {message}");
         table.add_text(case, &error_fields(&error));
-        expect_snapshot_error_text(caller, &profile, CONNECT_TIMEOUT);
+        expect_snapshot_error(caller, &profile);
         message
     };
 
@@ -318,8 +318,8 @@ fn tls_to_a_plain_port_suggests_http() {
     let cluster = SharedCluster::join(false);
     let port = cluster.profile().endpoints[0].port();
     let profile = test_profile(&cluster.caller, &format!("https://127.0.0.1:{port}"), &[]);
-    expect_snapshot_error_text(&cluster.caller, &profile, CONNECT_TIMEOUT);
-    let error = expect_error(&cluster.caller, &profile, "member list", json!({}), CONNECT_TIMEOUT);
+    expect_snapshot_error(&cluster.caller, &profile);
+    let error = expect_error(&cluster.caller, &profile, "member list", json!({}));
     assert_eq!(error_fields(&error), "tls_to_plain_port, sent never", "{}", error_text(&error));
     assert!(error.help().unwrap().contains(&format!("http://127.0.0.1:{port}")), "{}", error_text(&error));
 }

@@ -7,7 +7,7 @@ use etcdsh_tests::fake_etcd::send_step;
 use etcdsh_tests::fake_etcd::wire::{MemberListMessage, MemberMessage};
 use serde_json::json;
 
-use etcdsh_tests::failures::{CaseTable, TIMEOUT, expect_error, test_profile};
+use etcdsh_tests::failures::{CaseTable, expect_error, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
 
 #[test]
@@ -31,7 +31,7 @@ fn invalid_arguments_are_named_in_the_error() {
             "http://10.0.0.1:1",
         ),
     ] {
-        let error = expect_error(&cluster.caller, &cluster.profile(), name, args.clone(), TIMEOUT);
+        let error = expect_error(&cluster.caller, &cluster.profile(), name, args.clone());
         table.add_error(&format!("{name} {args}"), &error, data);
     }
     insta::assert_snapshot!(table, @r#"

@@ -7,7 +7,7 @@ use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step};
 use etcdsh_tests::{ProgramOutput, SharedCluster, TestCaller, find_free_port, find_program, get_column};
 use serde_json::{Value as Json, json};
 
-use etcdsh_tests::failures::{TIMEOUT, expect_error_text, test_profile};
+use etcdsh_tests::failures::{error_text, expect_error, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
 
 #[test]
@@ -21,7 +21,7 @@ fn unreachable_default_endpoint_suggests_a_profile() {
     let named = caller.profile(&[("endpoints", &nowhere.to_string())]).unwrap();
     for name in ["health", "leader move"] {
         let [assumed, named] =
-            [&assumed, &named].map(|profile| expect_error_text(&caller, profile, name, json!({}), TIMEOUT));
+            [&assumed, &named].map(|profile| error_text(&expect_error(&caller, profile, name, json!({}))));
         assert!(assumed.starts_with("unreachable: ") && named.starts_with("unreachable: "), "{assumed}\n{named}");
         assert!(assumed.contains("Connection refused") && assumed.contains("profile"), "{assumed}");
         assert_ne!(assumed, named);
@@ -30,7 +30,7 @@ fn unreachable_default_endpoint_suggests_a_profile() {
     let server = FakeEtcd::new();
     server.set_answer("MemberList", [AnswerStep::Fail(13, "etcdserver: something new".into())]);
     let answered = Profile { endpoints: vec![Endpoint::parse(&server_url(&server), false).unwrap()], ..assumed };
-    let answered = expect_error_text(&caller, &answered, "health", json!({}), TIMEOUT);
+    let answered = error_text(&expect_error(&caller, &answered, "health", json!({})));
     assert!(answered.contains("etcdserver: something new") && !answered.contains("profile"), "{answered}");
 }
 

@@ -15,7 +15,7 @@ use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, find_program};
 use serde_json::{Value, json};
 
 use crate::fixtures::proxied_cluster::ProxiedCluster;
-use etcdsh_tests::failures::{CANARY, TIMEOUT, expect_error, file_names};
+use etcdsh_tests::failures::{CANARY, expect_error, file_names};
 
 /// A failing call: its settings, and the operation.
 struct FailingCall {
@@ -54,7 +54,7 @@ impl FailingCall {
     }
 
     fn timing_out(self) -> Self {
-        FailingCall { seconds: 1, ..self }
+        FailingCall { seconds: 3, ..self }
     }
 
     fn format_timeouts(&self, unit: &str) -> [String; 2] {
@@ -82,7 +82,7 @@ impl FailingCall {
             true => ("snapshot save", json!({"path": "backup.db", "idle": short})),
             false => ("member list", json!({})),
         };
-        let error = expect_error(caller, &profile, name, args, TIMEOUT * 2);
+        let error = expect_error(caller, &profile, name, args);
         (error.code().to_owned(), error.to_string())
     }
 

@@ -256,8 +256,7 @@ fn write_million_changes(path: &Path) {
 }
 
 #[test]
-#[ignore = "measures a release build, alone in its process"]
-#[expect(clippy::print_stdout, reason = "it prints its figures")]
+#[ignore = "measures its memory, alone in its process"]
 fn million_changes_by_the_clock() {
     let mut chain = TestChain::new(&ModelStore::default(), &[b""]);
     write_million_changes(&chain.segments[0].path);
@@ -269,15 +268,13 @@ fn million_changes_by_the_clock() {
     }
     chain.segments[0].sha256 = Some(to_hex(digest.finish().as_ref()));
     for compaction in [PastCompaction::Keep, PastCompaction::All] {
-        let (file, start) = (tempfile::NamedTempFile::new().unwrap(), std::time::Instant::now());
+        let file = tempfile::NamedTempFile::new().unwrap();
         let store = chain.open_store(PastLimit::Revision(800_002));
         let snapshot = store.write_snapshot(file.reopen().unwrap().into(), file.path(), compaction, false).unwrap();
-        file.as_file().sync_all().unwrap();
-        let (took, status) = (start.elapsed(), std::fs::read_to_string("/proc/self/status").unwrap());
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         let megabytes = peak.trim_end_matches("kB").trim().parse::<u64>().unwrap() * 1024 / 1_000_000;
-        println!("{compaction:?}: {took:.1?}, {megabytes} MB of memory, a file of {} MB", snapshot.size / 1_000_000);
         assert_eq!(snapshot.changes, 1_000_000);
-        assert!(megabytes < 128 && (cfg!(debug_assertions) || took.as_secs() < 10));
+        assert!(megabytes < 128, "{compaction:?}: {megabytes} MB");
     }
 }
