@@ -165,7 +165,7 @@ fn describe_method(bench: &BenchRun, is_debug: bool) -> Result<String> {
          All figures come from one run on {date}, with a {build} build of {version}.\n\n\
          - etcdsh and all servers share one host with {cores} cores ({cpu}).\n\
          - Clusters use TLS, and run etcd {etcd} unless a row names another version. Nushell is {nu}.\n\
-         - A time is that of the whole process, and the median of {runs} runs unless noted otherwise. Rows are written as JSON Lines.\n\
+         - A time is the elapsed time of the process, and the median of {runs} runs unless noted otherwise. Rows are written as JSON Lines.\n\
          - Compared commands run alternately. A ratio is the median of the ratios within each pair.\n\
          - Memory is the highest resident set size of all runs, which includes the code.\n\n"
     ))
