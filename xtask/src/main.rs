@@ -37,8 +37,8 @@ cargo xtask setup [--for try|test|full]
                                      install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, and run a tour of a three-member cluster; on a terminal, open a shell on it
 cargo xtask test [--full] [--part NAME | ARGS]
-                                     set up, check formatting and lints, build, and run all tests with ARGS;
-                                     with --full, long tests run on every etcd version and crash at every point;
+                                     set up, check formatting and lints, build, and run all tests but the slow ones, or those that ARGS name;
+                                     with --full, also the slow ones, on every etcd version and with a crash at every point;
                                      the parts are checks, backup, changes, hosts, recover, other and timed
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;

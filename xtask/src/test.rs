@@ -136,8 +136,12 @@ impl TestRun<'_> {
         let args = self.options.args;
         cargo.args(args).args((!args.iter().any(|arg| arg == "--")).then_some("--"));
         cargo.args(["-Zunstable-options", "--report-time"]);
+        // Otherwise the name of a slow test would pass without running it.
+        if self.options.is_full || args.first().is_some_and(|name| name != "--") {
+            cargo.arg("--include-ignored");
+        }
         if self.options.is_full {
-            cargo.arg("--include-ignored").env("ETCDSH_FULL_TEST", "1");
+            cargo.env("ETCDSH_FULL_TEST", "1");
         }
         Ok(cargo)
     }

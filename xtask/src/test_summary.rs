@@ -9,8 +9,10 @@ pub(crate) fn summarize_run(output: &str) -> String {
     let mut times: Vec<_> = results().filter_map(|(name, result)| Some((read_seconds(result)?, name))).collect();
     times.sort_by(|one, other| other.0.total_cmp(&one.0));
     let slowest = times.iter().take(SLOWEST).map(|(seconds, name)| format!("{seconds:5.0} s  {name}")).collect();
-    let ignored = results().filter(|(_, result)| result.starts_with("ignored"));
-    let ignored = ignored.map(|(name, reason)| format!("{name}: {reason}"));
+    let (mut ignored, run): (Vec<_>, Vec<_>) = results().partition(|(_, result)| result.starts_with("ignored"));
+    // A later stage may run what an earlier one has ignored.
+    ignored.retain(|(name, _)| run.iter().all(|(other, _)| other != name));
+    let ignored = ignored.iter().map(|(name, reason)| format!("{name}: {reason}"));
     // See `report_skip` in the fixtures.
     let skipped = output.lines().filter_map(|line| line.strip_prefix("SKIPPED ")).map(str::to_owned);
     let mut not_run: Vec<_> = ignored.chain(skipped).collect();
@@ -44,7 +46,7 @@ mod tests {
 
     #[test]
     fn slow_and_skipped_tests_are_listed() {
-        let output = "test a ... ok <9.1s>\nSKIPPED b: no root\nSKIPPED b: no root\ntest b ... ok <10.2s>\ntest c ... ignored, long";
+        let output = "test a ... ignored\ntest a ... ok <9.1s>\nSKIPPED b: no root\nSKIPPED b: no root\ntest b ... ok <10.2s>\ntest c ... ignored, long";
         let expected = "slowest tests:\n     10 s  b\n      9 s  a\nnot tested:\n  b: no root\n  c: ignored, long\n";
         assert_eq!(summarize_run(output), expected);
     }

@@ -48,7 +48,6 @@ fn a_crashed_replacement_is_completed() {
 
 /// A crash between stop and start leaves a member down. A new restart stops no other member, and a resumed one starts this member first.
 #[test]
-#[ignore = "slow"]
 fn a_crashed_restart_is_resumed() {
     run_on_versions(select_versions("3.7", &["3.4", "3.7"]), |setup| {
         let fleet = HostedCluster::start_for_version(&setup, 1);

@@ -20,7 +20,6 @@ use crate::changes::procedure_faults::run_on_other_thread;
 const PROCEDURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
 #[test]
-#[ignore = "slow"]
 fn members_are_restarted_and_a_broken_one_is_replaced() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let fleet = HostedCluster::start_for_version(&setup, 0);

@@ -13,7 +13,6 @@ use crate::files::offline::write_test_data;
 use etcdsh_tests::failures::find_value;
 
 #[test]
-#[ignore = "slow"]
 fn a_cluster_is_restored_on_its_machines() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         // Half of the clusters have separate WAL directories.

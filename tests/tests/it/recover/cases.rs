@@ -211,7 +211,7 @@ fn lock_keys_are_not_newer_data() {
 }
 
 #[rstest]
-fn wal_without_a_database_continues_the_backup(#[values("3.4", "3.6")] version: &str) {
+fn backup_is_continued_by_a_wal_without_a_database(#[values("3.4", "3.6")] version: &str) {
     let broken = break_cluster(version, &[CorruptDatabase]);
     assert_eq!(broken.recover(json!({})).unwrap()["ok"], true);
     assert!(broken.read_healthy_keys().contains_key("/key/last"));

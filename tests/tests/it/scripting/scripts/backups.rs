@@ -31,7 +31,7 @@ fn write_failing_etcd(cluster: &TestCluster) -> PathBuf {
 }
 
 #[rstest]
-fn backup_and_drill_scripts_save_and_test_a_backup(#[values("nu", "rhai")] language: &str) {
+fn backup_and_drill_scripts_save_and_test_a_snapshot(#[values("nu", "rhai")] language: &str) {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         check_backup_and_drill_scripts(setup.version, language)
     });
