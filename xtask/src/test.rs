@@ -98,20 +98,21 @@ impl TestRun<'_> {
             run_stage(&mut self.cargo(&["fmt", "--all", "--check"])?, process::run)?;
             crate::dependencies::check(settings)?;
         }
-        for targets in ["--all-targets", "--test=it"] {
-            run_stage(&mut self.cargo(&["build", "--workspace", targets])?, process::run)?;
-        }
+        run_stage(&mut self.cargo(&["build", "--workspace", "--all-targets"])?, process::run)?;
+        let has_all_checks = has_checks && args.is_empty();
+        // Each of these two keeps only one core busy.
+        std::thread::scope(|scope| {
+            let packages = has_all_checks.then(|| scope.spawn(|| package::check_with_debug_programs(settings)));
+            run_stage(&mut self.cargo(&["build", "--workspace", "--test=it"])?, process::run)?;
+            packages.map_or(Ok(()), |check| check.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })?;
         if has_checks {
             self.run_tests(self.cargo(&["test", "--workspace"])?.args(args))?;
         }
-        if has_checks && args.is_empty() {
-            eprintln!("\n==> contents of the packages");
-            package::check_with_debug_programs(settings)?;
-            // It checks all dependencies again, which takes minutes.
-            if self.options.is_full {
-                let mut doc = cargo_command(settings, &["doc", "--workspace", "--no-deps"]);
-                run_stage(doc.env("RUSTDOCFLAGS", "-D warnings"), process::run)?;
-            }
+        // It checks all dependencies again, which takes minutes.
+        if has_all_checks && self.options.is_full {
+            let mut doc = cargo_command(settings, &["doc", "--workspace", "--no-deps"]);
+            run_stage(doc.env("RUSTDOCFLAGS", "-D warnings"), process::run)?;
         }
         if let Some(filters) = self.options.list_parallel_filters() {
             self.run_tests(self.integration_command()?.args(filters))?;
