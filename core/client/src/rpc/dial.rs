@@ -19,6 +19,7 @@ use super::connection::{ConnectionMonitor, Http2Connection, http2_handshake};
 use super::error::{RpcError, RpcFailure};
 use super::tls::{CertificatePolicy, TlsFailure, TlsSetup};
 use crate::endpoint::Endpoint;
+use crate::profile::Profile;
 
 /// TCP or Unix socket connection.
 pub(super) type SocketStream = Either<TcpStream, UnixStream>;
@@ -26,10 +27,17 @@ pub(super) type SocketStream = Either<TcpStream, UnixStream>;
 /// Connects to endpoints with the profile's timeout and TLS settings.
 pub(super) struct EndpointDialer {
     pub(super) timeout: Duration,
+    /// For a second connection, whose result only improves an error message. So it gets a small part of the timeouts.
+    probe_timeout: Duration,
     pub(super) tls: TlsSetup,
 }
 
 impl EndpointDialer {
+    pub(super) fn new(profile: &Profile, tls: TlsSetup) -> Self {
+        let probe_timeout = (profile.timeout.min(profile.connect_timeout) / 4).max(Duration::from_secs(1));
+        EndpointDialer { timeout: profile.connect_timeout, probe_timeout, tls }
+    }
+
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, RpcError> {
         let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
         let mut done = attempt.run().await;
@@ -137,7 +145,7 @@ impl ConnectAttempt<'_> {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Ok(head) => Err(not_etcd_failure(&head)),
-            Err(_) if is_tls_server(self.endpoint, self.deadline).await => {
+            Err(_) if is_tls_server(self.endpoint, self.compute_probe_deadline()).await => {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Err(source) => Err(RpcFailure::ConnectionLost { during: "before the HTTP/2 handshake", source }),
@@ -172,6 +180,10 @@ impl ConnectAttempt<'_> {
         }
     }
 
+    fn compute_probe_deadline(&self) -> Instant {
+        self.deadline.min(Instant::now() + self.dialer.probe_timeout)
+    }
+
     /// Determines why the server closed the connection.
     async fn explain_closing(&self, end: Arc<io::Error>, asked: &AtomicBool, during: &'static str) -> RpcFailure {
         let (asked, has_certificate) = (asked.load(Ordering::Relaxed), self.dialer.tls.has_identity());
@@ -180,7 +192,7 @@ impl ConnectAttempt<'_> {
             Some(error) => RpcFailure::Tls(TlsFailure::from_rustls(error, asked, has_certificate)),
             None if asked && has_certificate => RpcFailure::Tls(TlsFailure::ClientCertificateRejected { reason: None }),
             None if asked => RpcFailure::Tls(TlsFailure::ClientCertificateRequired),
-            None if is_plain_http_server(self.endpoint, self.deadline).await => {
+            None if is_plain_http_server(self.endpoint, self.compute_probe_deadline()).await => {
                 RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() }
             }
             None => RpcFailure::ConnectionLost { during, source: end },
@@ -224,7 +236,7 @@ async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> bool {
         let error = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.err()?;
         find_tls_error(&error).map(|error| !matches!(error, rustls::Error::InvalidMessage(_)))
     };
-    probe_within(deadline, handshake).await.flatten().unwrap_or(false)
+    timeout_at(deadline, handshake).await.ok().flatten().unwrap_or(false)
 }
 
 /// Returns true if the server responds to HTTP without TLS.
@@ -236,7 +248,7 @@ async fn is_plain_http_server(endpoint: &Endpoint, deadline: Instant) -> bool {
         stream.read_exact(&mut answer).await?;
         io::Result::Ok(is_settings_frame(&answer) || answer.starts_with(b"HTTP/"))
     };
-    matches!(probe_within(deadline, greeting).await, Some(Ok(true)))
+    matches!(timeout_at(deadline, greeting).await, Ok(Ok(true)))
 }
 
 /// Returns true if the bytes start a SETTINGS frame, the first frame of every HTTP/2 server.
@@ -255,10 +267,4 @@ async fn connect_socket(endpoint: &Endpoint) -> io::Result<SocketStream> {
         Some(path) => UnixStream::connect(path).await.map(SocketStream::Right),
         None => TcpStream::connect((endpoint.host(), endpoint.port())).await.map(SocketStream::Left),
     }
-}
-
-/// Waits for half of the remaining time, because the result only improves the error message.
-async fn probe_within<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
-    let now = Instant::now();
-    timeout_at(now + deadline.saturating_duration_since(now) / 2, work).await.ok()
 }

@@ -107,7 +107,7 @@ impl Cluster {
         }
         let timeout = profile.timeout;
         let context = ClusterContext {
-            dialer: Arc::new(EndpointDialer { timeout: profile.connect_timeout, tls }),
+            dialer: Arc::new(EndpointDialer::new(&profile, tls)),
             identity: Arc::new(ClusterIdentity::new(profile.cluster_id)),
             token: Arc::new(SharedToken::new(profile.user.clone(), profile.token.as_ref())),
             nodes: Mutex::default(),
