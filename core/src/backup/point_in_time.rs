@@ -512,7 +512,7 @@ pub(crate) async fn write_route(
 ) -> Result<(PastSnapshot, Vec<String>)> {
     let segments = route.fetch_segments(ctx).await?;
     warn_of_pause(ctx, route.limit, &segments);
-    let (file, path) = (to.open_for_writing()?, to.data_path().to_owned());
+    let (file, path) = (to.open_for_writing()?, to.storage_path().to_owned());
     if compaction == PastCompaction::Keep {
         // The rows of the events are larger still, but a base snapshot may have free pages.
         let sizes = route.segments.iter().map(|segment| segment.file.size);

@@ -299,7 +299,7 @@ impl DatabaseFile {
             if size > limit {
                 return Err(ArchiveError::TooLarge { path: self.path.clone(), limit }.into());
             }
-            file.write_all(piece).map_err(|source| FileWriteError::from_io("write", copy.data_path(), source))?;
+            file.write_all(piece).map_err(|source| FileWriteError::from_io("write", copy.storage_path(), source))?;
             Ok(true)
         })?;
         Ok(copy)
@@ -313,6 +313,11 @@ impl DatabaseFile {
     /// Returns the path of the data on this host. The bytes of a secret temporary file make sense only through [`Self::open_data`].
     pub fn data_path(&self) -> &Path {
         self.local.as_ref().map_or(&self.path, |local| &local.path)
+    }
+
+    /// Returns the path that errors of the disk should show: that of the data, or the directory of a file without a name.
+    pub fn storage_path(&self) -> &Path {
+        self.local.as_ref().and_then(|local| local.unnamed_in.as_deref()).unwrap_or_else(|| self.data_path())
     }
 
     /// Opens the data for reading.
@@ -331,7 +336,7 @@ impl DatabaseFile {
     /// The file cannot be opened.
     pub fn open_for_writing(&self) -> Result<DataFile, FileWriteError> {
         let file = File::options().read(true).write(true).truncate(true).open(self.data_path());
-        Ok(self.wrap_open_file(file.map_err(|source| FileWriteError::from_io("write", self.data_path(), source))?))
+        Ok(self.wrap_open_file(file.map_err(|source| FileWriteError::from_io("write", self.storage_path(), source))?))
     }
 
     pub(super) fn wrap_open_file(&self, file: File) -> DataFile {
@@ -363,6 +368,8 @@ struct LocalFile {
     /// Locked while it is in use, so that other calls do not remove it.
     file: File,
     kind: LocalKind,
+    /// The directory of a file that has no name.
+    unnamed_in: Option<PathBuf>,
     key: Option<TemporaryKey>,
     is_corrupt: AtomicBool,
 }
@@ -377,10 +384,10 @@ enum LocalKind {
 
 impl LocalFile {
     fn new(path: PathBuf, file: File, kind: LocalKind) -> Self {
-        LocalFile { path, file, kind, key: None, is_corrupt: AtomicBool::default() }
+        LocalFile { path, file, kind, unnamed_in: None, key: None, is_corrupt: AtomicBool::default() }
     }
 
-    /// Creates a temporary file, and removes those that killed processes left.
+    /// Creates a temporary file, if possible without a name. Removes the files with names that killed processes left.
     fn create_in(directory: &Path) -> Result<Self> {
         let failed = |source| FileWriteError::from_io("create", directory, source);
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
@@ -392,11 +399,32 @@ impl LocalFile {
                 let _ = std::fs::remove_file(left);
             }
         }
+        #[cfg(target_os = "linux")]
+        if let Some(unnamed) = Self::create_unnamed(directory) {
+            return Ok(unnamed);
+        }
         let path = directory.join(random_suffix());
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         // On a file system without locks, no other process could see one.
         let _ = file.try_lock_shared();
         Ok(LocalFile::new(path, file, LocalKind::Temporary))
+    }
+
+    /// Creates a file that disappears with the process, however that ends. Network file systems cannot, and reopening it needs /proc.
+    #[cfg(target_os = "linux")]
+    fn create_unnamed(directory: &Path) -> Option<Self> {
+        use rustix::fs::{Mode, OFlags};
+
+        let file =
+            rustix::fs::open(directory, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)
+                .ok()?;
+        let mut local = LocalFile::from_descriptor(file.into(), LocalKind::Temporary);
+        local.unnamed_in = Some(directory.to_owned());
+        File::open(&local.path).is_ok().then_some(local)
+    }
+
+    fn from_descriptor(file: File, kind: LocalKind) -> Self {
+        LocalFile::new(format!("/proc/self/fd/{}", file.as_raw_fd()).into(), file, kind)
     }
 
     /// Creates an anonymous file, which disappears when the process exits.
@@ -407,13 +435,14 @@ impl LocalFile {
         let file = Err::<File, _>(rustix::io::Errno::NOSYS);
         let file =
             file.map_err(|error| FileWriteError::from_io("create an in-memory copy of", shown_path, error.into()))?;
-        Ok(LocalFile::new(format!("/proc/self/fd/{}", file.as_raw_fd()).into(), file, LocalKind::Memory))
+        Ok(LocalFile::from_descriptor(file, LocalKind::Memory))
     }
 }
 
 impl Drop for LocalFile {
     fn drop(&mut self) {
-        if self.kind == LocalKind::Temporary || self.kind == LocalKind::Kept && *self.is_corrupt.get_mut() {
+        let is_named_temporary = self.kind == LocalKind::Temporary && self.unnamed_in.is_none();
+        if is_named_temporary || self.kind == LocalKind::Kept && *self.is_corrupt.get_mut() {
             // If this fails, a later call removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
@@ -470,13 +499,15 @@ mod tests {
     #[test]
     fn next_temporary_file_removes_those_that_killed_processes_left() {
         let home = tempfile::tempdir().unwrap();
-        let create = || DatabaseFile::create_temporary(Path::new("backup"), home.path(), false).unwrap();
-        let (used, left, unlocked) = (create(), home.path().join(random_suffix()), home.path().join(random_suffix()));
-        for (path, content) in [(used.data_path(), "data"), (&left, "data"), (&unlocked, "")] {
-            std::fs::write(path, content).unwrap();
-        }
-        create();
-        assert_eq!([used.data_path(), &left, &unlocked].map(Path::exists), [true, false, true]);
+        let [used, left, unlocked] = ["data", "data", ""].map(|content| {
+            let path = home.path().join(random_suffix());
+            std::fs::write(&path, content).unwrap();
+            path
+        });
+        let reader = File::open(&used).unwrap();
+        reader.lock_shared().unwrap();
+        DatabaseFile::create_temporary(Path::new("backup"), home.path(), false).unwrap();
+        assert_eq!([used, left, unlocked].map(|path| path.exists()), [true, false, true]);
     }
 
     #[test]
@@ -510,7 +541,9 @@ mod tests {
                 let image = open_store(file.clone(), Arc::default()).unwrap();
                 drop(file);
                 assert_eq!((image.path(), image.file_length()), (&*path, snapshot.len() as u64));
-                assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1);
+                assert!(image.database_file().storage_path().starts_with(&directory));
+                // A kill would leave nothing behind.
+                assert_eq!(std::fs::read_dir(&directory).unwrap().count(), usize::from(cfg!(not(target_os = "linux"))));
             }
             assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
         }

@@ -20,6 +20,8 @@ const MAGIC: &[u8] = b"age-encryption.org/";
 const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 /// The number of first bytes that identify an encrypted file.
 pub const HEAD_SIZE: usize = ARMOR_MAGIC.len();
+/// Each read of an encrypted file decrypts at least this many bytes.
+pub(super) const ENCRYPTED_CHUNK_SIZE: usize = 64 << 10;
 /// Each key makes the header of each file longer.
 const MAX_RECIPIENTS: usize = 100;
 const PRIVATE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
@@ -313,8 +315,9 @@ mod tests {
         let file =
             DatabaseFile::from(&path).unwrap_content(identities, &directory.join("unpacked"), &ReadControl::default());
         let image = open_store(file.map_err(|error| error.code())?, Arc::default()).map_err(|error| error.code())?;
-        for copy in std::fs::read_dir(directory.join("unpacked")).into_iter().flatten() {
-            assert!(!std::fs::read(copy.unwrap().path()).unwrap().windows(64).any(|part| part == [7; 64]));
+        let stored = image.database_file();
+        if stored.storage_path().starts_with(directory) {
+            assert!(!std::fs::read(stored.data_path()).unwrap().windows(64).any(|part| part == [7; 64]));
         }
         read_snapshot_stats(&image).map(|(stats, _)| stats.sha256).map_err(|error| error.code())
     }

@@ -13,6 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::bolt::{BoltFile, BoltRow};
+use super::encryption::ENCRYPTED_CHUNK_SIZE;
 use super::key_sorter::{KeySorter, SortedRecords};
 use super::mvcc::{KeyStore, MvccRevision, RowKey, StoreRevisionRange, StoredKeyValue};
 use super::proto::{MessageWriter, split_varint};
@@ -32,8 +33,6 @@ const KEY_OVERHEAD: usize = 56;
 const SPARE_KEYS: usize = 1 << 10;
 /// The largest distance between values that are read together.
 const MAX_VALUE_GAP: u64 = 2 << 10;
-/// Each read of an encrypted file decrypts at least this many bytes.
-const ENCRYPTED_CHUNK_BYTES: u64 = 64 << 10;
 /// Values that are read together begin in the same part of the file of this size.
 const VALUE_READ_BYTES: u64 = 256 << 10;
 
@@ -245,7 +244,7 @@ impl<'i> KeyView<'i> {
             if !row.change.is_tombstone {
                 encode_record(&row.row, &pair, &mut data);
                 // Sorting a small value costs less than decrypting its chunk again for each page.
-                let is_small = (pair.value.len() as u64) < ENCRYPTED_CHUNK_BYTES / 4;
+                let is_small = pair.value.len() < ENCRYPTED_CHUNK_SIZE / 4;
                 if self.image.is_encrypted() && is_small && sorter.may_spill() && !self.wanted.keys_only {
                     data.extend_from_slice(pair.value);
                 }
@@ -259,7 +258,7 @@ impl<'i> KeyView<'i> {
     fn read_values(&self, page: &mut [(NewestRow, StoredKey)]) -> Result<()> {
         let mut page: Vec<_> = page.iter_mut().filter(|(_, item)| item.value.is_none()).collect();
         page.sort_unstable_by_key(|(newest, _)| newest.offset);
-        let gap = if self.image.is_encrypted() { ENCRYPTED_CHUNK_BYTES } else { MAX_VALUE_GAP };
+        let gap = if self.image.is_encrypted() { ENCRYPTED_CHUNK_SIZE as u64 } else { MAX_VALUE_GAP };
         let is_near = |one: NewestRow, next: NewestRow| {
             next.offset <= one.offset + one.length as u64 + gap
                 && one.offset / VALUE_READ_BYTES == next.offset / VALUE_READ_BYTES

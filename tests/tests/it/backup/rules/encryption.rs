@@ -1,5 +1,6 @@
 //! Plain data do not follow encrypted data, and new recipients take effect at once.
 
+#[cfg(target_os = "linux")]
 use std::io::Read;
 
 use etcdsh_tests::s3::S3Server;
@@ -78,6 +79,7 @@ fn running_process_takes_new_recipients_from_the_profile_and_never_drops_them() 
 }
 
 /// Memory would not be enough for a large one.
+#[cfg(target_os = "linux")]
 #[test]
 fn snapshot_of_an_encrypted_point_in_time_is_built_on_disk_and_encrypted() {
     let member = SingleMember::start();
@@ -91,12 +93,13 @@ fn snapshot_of_an_encrypted_point_in_time_is_built_on_disk_and_encrypted() {
     let mut extract = host.command("backup extract -").stdout(std::process::Stdio::piped()).spawn().unwrap();
     let (mut output, mut snapshot) = (extract.stdout.take().unwrap(), vec![0]);
     output.read_exact(&mut snapshot).unwrap();
-    let [file] = &list_files(host.home.caller_dirs().state.join("unpacked"))[..] else {
-        panic!("there is no single file")
-    };
-    let stored = std::fs::read(file).unwrap();
+    let directory = host.home.caller_dirs().state.join("unpacked").canonicalize().unwrap();
+    let mut open_files = std::fs::read_dir(format!("/proc/{}/fd", extract.id())).unwrap().flatten();
+    let file = open_files.find(|file| file.path().read_link().is_ok_and(|target| target.starts_with(&directory)));
+    let stored = std::fs::read(file.unwrap().path()).unwrap();
+    assert!(list_files(directory).is_empty(), "a kill would leave the file behind");
     output.read_to_end(&mut snapshot).unwrap();
-    assert!(extract.wait().unwrap().success() && !file.exists());
+    assert!(extract.wait().unwrap().success());
     let has_secret = |bytes: &[u8]| bytes.windows(6).any(|part| part == b"secret");
     assert_eq!((stored.len(), has_secret(&stored), has_secret(&snapshot)), (snapshot.len(), false, true));
     assert_eq!(host.read_keys(""), states[2].keys);
