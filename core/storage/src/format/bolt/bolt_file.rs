@@ -19,9 +19,10 @@ use crate::codes;
 use crate::error::ErrorInfo;
 use crate::format::archive::DatabaseFile;
 use crate::format::data_file::DataFile;
-use crate::format::encryption::{DecryptedFile, is_corruption};
-use crate::format::read_ahead::ReadControl;
+use crate::format::encryption::{DecryptedFile, ENCRYPTED_CHUNK_SIZE, is_corruption};
+use crate::format::read_ahead::{ReadControl, hash_during};
 use crate::format::storage_error::{FileLocation, Result, SALVAGE_HELP, StorageError, StorageFileError};
+use crate::format::trailer;
 
 /// The length of the SHA-256 at the end of a snapshot.
 const HASH_SIZE: u64 = 32;
@@ -238,8 +239,14 @@ impl BoltFile {
     }
 
     /// Fills the buffer like [`BoltFile::read_at`], for reading the file from front to back.
-    pub(in crate::format) fn read_sequential(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.sequential_file.read_at(self.path(), buffer, offset).inspect_err(|_| self.source.mark_corrupt())
+    pub(in crate::format) fn read_sequential(&self, buffer: &mut [u8], mut offset: u64) -> Result<()> {
+        // An error names the offset of its read, which should be that of the corrupt chunk.
+        let size = if self.is_encrypted() { ENCRYPTED_CHUNK_SIZE } else { usize::MAX };
+        for chunk in buffer.chunks_mut(size) {
+            self.sequential_file.read_at(self.path(), chunk, offset).inspect_err(|_| self.source.mark_corrupt())?;
+            offset += chunk.len() as u64;
+        }
+        Ok(())
     }
 
     pub(in crate::format) fn is_encrypted(&self) -> bool {
@@ -303,13 +310,19 @@ impl BoltFile {
         }
     }
 
-    /// Checks that the file did not change while it was read. A matching SHA-256 proves more than the modification time: in a
+    /// Checks that the file did not change while it was read. If its modification time has changed, a second SHA-256 decides: in a
     /// mounted bucket, the time of a new file changes for some seconds, until the upload is complete.
     ///
     /// # Errors
     /// The file has changed.
     pub(in crate::format) fn check_unchanged_content(&self) -> Result<()> {
-        if self.is_hash_verified() { Ok(()) } else { self.check_unchanged() }
+        match self.check_unchanged() {
+            Err(changed) if self.is_hash_verified() => {
+                let (sum, ()) = hash_during(self, trailer::hashed_length(self), |_| ());
+                trailer::check_hash(self, &sum?).map_err(|_| changed)
+            }
+            checked => checked,
+        }
     }
 }
 

@@ -283,6 +283,9 @@ fn changed_time_is_ignored_if_the_hash_matches() {
     assert!(image.check_unchanged_content().is_err());
     trailer::check_hash(&image, bytes.last_chunk().unwrap()).unwrap();
     assert!(image.check_unchanged_content().is_ok() && image.check_unchanged().is_err());
+    file.replace_bytes(&[(PAGE - 1, 1)]);
+    written.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+    assert_eq!(image.check_unchanged_content().unwrap_err().code(), "file_changed");
 }
 
 #[test]
