@@ -3,12 +3,12 @@
 //! The hash is a CRC-32C. It covers each bucket in the order of names: the bucket's name, then the key and value of each row in the order
 //! of keys, without separators. Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
-use super::bolt::{BoltFile, BoltRow, DatabaseVisitor, PageSet, RightmostPath, survey_database};
+use super::bolt::{BoltError, BoltFile, BoltRow, DatabaseVisitor, PageSet, RightmostPath, survey_database};
 use super::check::check_no_missing_keys;
 use super::mvcc::{self, KeyMap, MvccRevision, RevisionGaps, RowKey, StoreRevisionRange, StoredKeyValue};
 use super::read_ahead::{ReadGate, run_with_hash_check};
 use super::schema::{AppliedState, ClusterRecords};
-use super::storage_error::{Result, StorageError};
+use super::storage_error::{Result, StorageError, StorageErrorKind};
 use crate::file::to_hex;
 
 /// Statistics of a database file.
@@ -184,6 +184,30 @@ pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()
     let used = survey_database(image, Some(gate), &mut whole)?;
     whole.0.check_none_missing(image).or_else(StorageError::ignore_harmless)?;
     check_no_missing_keys(image, &used, whole.0)
+}
+
+/// Checks that no page is corrupt. A matching SHA-256 does not show that: a member hashes whatever its disk returns.
+///
+/// # Errors
+/// The first corruption that is found.
+pub(crate) fn check_page_structure(image: &BoltFile) -> Result<()> {
+    survey_database(image, None, &mut PageStructureVisitor).map(drop)
+}
+
+struct PageStructureVisitor;
+
+impl DatabaseVisitor for PageStructureVisitor {
+    fn visit_row(&mut self, _: &BoltFile, _: &[u8], _: &BoltRow<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    fn handle_error(&mut self, problem: StorageError) -> Result<()> {
+        match problem.error_kind() {
+            // etcd starts with these.
+            StorageErrorKind::Bolt(BoltError::NestedBucket | BoltError::TooLarge { .. }) => Ok(()),
+            _ => Err(problem),
+        }
+    }
 }
 
 /// Checks the revisions of rows, and nothing else.

@@ -28,7 +28,7 @@ use crate::format::mvcc::{self, MvccRevision};
 use crate::format::read_ahead::{ReadGate, hash_during};
 use crate::format::schema::{AlarmKind, ClusterRecords, ConfState, MAX_RECORD_BYTES, RecordError, read_alarm};
 use crate::format::snap::SnapFile;
-use crate::format::snapshot_stats::{check_completeness, read_revision_range};
+use crate::format::snapshot_stats::{check_completeness, check_page_structure, read_revision_range};
 use crate::format::storage_error::{Result as FileResult, StorageError};
 use crate::format::store::check_store;
 use crate::format::wal::{
@@ -232,9 +232,8 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
     Ok(cluster)
 }
 
-/// Writes the database, and returns the verified SHA-256 of the data that was read. If the SHA-256 is not checked,
-/// pages and revisions are checked instead: etcd would not start with corrupt pages, but it would start with half of
-/// the keys missing.
+/// Writes the database, and returns the verified SHA-256 of the data that was read. The pages are always checked, because etcd
+/// would not start with corrupt ones. If the SHA-256 is not checked, so are the revisions: etcd would start with half of the keys missing.
 fn write_database(
     image: &BoltFile,
     difference: &RestoreChanges,
@@ -266,6 +265,8 @@ fn write_database(
     if !spec.rewrite {
         if skip {
             copy::copy_without_hash(image, file, path)?;
+        } else {
+            check_page_structure(image)?;
         }
         patch_database(image, changes, to(), path)?;
     }

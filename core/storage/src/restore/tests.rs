@@ -248,6 +248,23 @@ fn refused_restore_leaves_nothing() {
 }
 
 #[test]
+fn corrupt_page_is_refused_although_the_hash_matches() {
+    let home = tempfile::tempdir().unwrap();
+    let mut intact = std::fs::read(&small_snapshot(100).path).unwrap();
+    intact.truncate(intact.len() - 32);
+    for page in 2..intact.len() / fixture::PAGE {
+        let mut bytes = intact.clone();
+        bytes[page * fixture::PAGE..][..8].fill(0);
+        let source = write_temp_database(&fixture::with_hash(bytes));
+        for (rewrite, skip_hash_check) in [(false, false), (false, true), (true, false), (true, true)] {
+            let spec = RestoreSpec { rewrite, skip_hash_check, ..default_spec(&home.path().join("data")) };
+            assert_eq!(restore_from(&source, &spec).unwrap_err().code(), "page_damaged", "page {page}: {spec:?}");
+            assert_eq!(list_files(home.path()), Vec::<String>::new());
+        }
+    }
+}
+
+#[test]
 fn stopped_restore_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
     let source = small_snapshot(100);
