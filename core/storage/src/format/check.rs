@@ -91,9 +91,7 @@ pub fn check_saved_file(image: &BoltFile, saved: &SavedFileInfo) -> Result<FileC
         drop(checked);
         return check_file(image);
     }
-    let mut sum = [0; 32];
-    image.read_at(&mut sum, trailer::locate_hash(image)?)?;
-    build_report(image, checked?, sum, saved.sha256.clone())
+    build_report(image, checked?, trailer::get_stored_hash(image)?, saved.sha256.clone())
 }
 
 fn check_pages(image: &BoltFile, gate: &ReadGate) -> Result<(FileChecker, PageSet)> {

@@ -187,11 +187,7 @@ pub(super) fn run_with_read_ahead<T>(image: &BoltFile, work: impl FnOnce(&ReadGa
         return run_with_hash_check(image, work).map(|(_, result)| result);
     }
     let result = work(&ReadGate { bytes_read: u64::MAX.into(), ..ReadGate::default() });
-    if image.check_unchanged().is_ok() {
-        result
-    } else {
-        run_with_hash_check(image, |_| result).map(|(_, result)| result)
-    }
+    image.check_unchanged_content().and(result)
 }
 
 /// Runs `work` while the file is read from front to back, and returns the file's SHA-256 with the result of `work`.

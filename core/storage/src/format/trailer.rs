@@ -59,13 +59,13 @@ pub(crate) fn hashed_length(image: &BoltFile) -> u64 {
     image.hash_offset().unwrap_or_else(|| image.active_meta().data_length())
 }
 
-/// Returns the offset at which the SHA-256 begins.
+/// Returns the SHA-256 at the end of the file.
 ///
 /// # Errors
 /// The file has none: it is a member's database, or it was truncated or extended.
-pub(crate) fn locate_hash(image: &BoltFile) -> Result<u64> {
+pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
     let (length, page, data) = (image.file_length(), image.active_meta().page_size, image.active_meta().data_length());
-    image.hash_offset().ok_or_else(|| {
+    image.stored_hash().ok_or_else(|| {
         let needed = data.saturating_add(SHA256_LENGTH as u64);
         let whole = length.is_multiple_of(u64::from(page));
         let cause = if whole { SnapshotHashError::Missing } else { SnapshotHashError::Length { length, page, needed } };
@@ -76,13 +76,11 @@ pub(crate) fn locate_hash(image: &BoltFile) -> Result<u64> {
 /// Checks that the SHA-256 of the first [`hashed_length`] bytes is the one at the end of the file.
 ///
 /// # Errors
-/// The file has no SHA-256, it differs, or it cannot be read.
+/// The file has no SHA-256, or it differs.
 pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
     let wrong = |cause: SnapshotHashError| Err(StorageError::new(image.file_location(), cause));
-    let trailer = locate_hash(image)?;
-    let mut expected = [0; SHA256_LENGTH];
-    image.read_at(&mut expected, trailer)?;
-    let data = image.active_meta().data_length();
+    let expected = get_stored_hash(image)?;
+    let (data, trailer) = (image.active_meta().data_length(), hashed_length(image));
     if expected != *sum {
         image.database_file().mark_corrupt();
         wrong(SnapshotHashError::Mismatch { expected: to_hex(&expected), found: to_hex(sum) })

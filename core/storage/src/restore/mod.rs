@@ -189,7 +189,7 @@ pub fn check_free_space(directory: &Path, members: usize, size: u64) -> Result<(
 /// # Errors
 /// The file has none.
 pub fn check_has_hash(image: &BoltFile, skip_hash_check: bool) -> Result<()> {
-    match trailer::locate_hash(image) {
+    match trailer::get_stored_hash(image) {
         Err(problem) if !skip_hash_check => {
             // A member's own file has no SHA-256, and may be accepted. A file that was truncated or extended must not
             // be.

@@ -11,8 +11,8 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::page::{META_FLAG, u32_at, u64_at};
 use crate::codes;
@@ -72,8 +72,12 @@ pub struct BoltFile {
     length: u64,
     meta_pages: MetaPages,
     control: Arc<ReadControl>,
+    /// The SHA-256 at its end. It is read with the meta pages, so that a snapshot that overwrites this one does not match it.
+    stored_hash: Option<[u8; 32]>,
     /// The SHA-256 at its end was checked and matches.
     is_hash_verified: AtomicBool,
+    /// The newest stamp with which the file is known to have its first content.
+    confirmed_stamp: Mutex<FileStamp>,
 }
 
 /// An open file, and its decrypted content if it is encrypted.
@@ -159,7 +163,7 @@ impl BoltFile {
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
         let ((file, length), (front, _)) = (PageSource::open(&source, &stamp)?, PageSource::open(&source, &stamp)?);
         let metas = read_metas(path, &file, length).inspect_err(|_| source.mark_corrupt())?;
-        let image = BoltFile {
+        let mut image = BoltFile {
             source: source.clone(),
             file,
             sequential_file: front,
@@ -167,10 +171,19 @@ impl BoltFile {
             length,
             meta_pages: metas,
             control,
+            stored_hash: None,
             is_hash_verified: AtomicBool::new(false),
+            confirmed_stamp: Mutex::new(stamp),
         };
         image.check_length()?;
+        image.stored_hash = image.read_stored_hash()?;
         Ok(image)
+    }
+
+    fn read_stored_hash(&self) -> Result<Option<[u8; 32]>> {
+        let Some(offset) = self.hash_offset() else { return Ok(None) };
+        let mut hash = [0; 32];
+        self.read_at(&mut hash, offset).map(|()| Some(hash))
     }
 
     fn check_length(&self) -> Result<()> {
@@ -213,6 +226,11 @@ impl BoltFile {
     /// Returns the offset of the SHA-256 if etcd would treat the file as a snapshot, which depends on its length alone.
     pub fn hash_offset(&self) -> Option<u64> {
         (self.length % SECTOR_SIZE == HASH_SIZE).then(|| self.length.saturating_sub(HASH_SIZE))
+    }
+
+    /// Returns the SHA-256 that was at the end of the file when it was opened.
+    pub(in crate::format) fn stored_hash(&self) -> Option<[u8; 32]> {
+        self.stored_hash
     }
 
     /// Returns the progress and cancellation of reading the file.
@@ -301,9 +319,7 @@ impl BoltFile {
     /// # Errors
     /// The file has changed.
     pub(crate) fn check_unchanged(&self) -> Result<()> {
-        let now = FileStamp::from_file(&self.file.data.file)
-            .map_err(|source| StorageError::new(self.file_location(), StorageFileError::Read(source)))?;
-        if now == self.file_stamp {
+        if self.read_stamp()? == self.file_stamp {
             Ok(())
         } else {
             Err(StorageError::new(self.file_location(), StorageFileError::Changed))
@@ -316,13 +332,23 @@ impl BoltFile {
     /// # Errors
     /// The file has changed.
     pub(in crate::format) fn check_unchanged_content(&self) -> Result<()> {
-        match self.check_unchanged() {
-            Err(changed) if self.is_hash_verified() => {
-                let (sum, ()) = hash_during(self, trailer::hashed_length(self), |_| ());
-                trailer::check_hash(self, &sum?).map_err(|_| changed)
-            }
-            checked => checked,
+        let mut confirmed = self.confirmed_stamp.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.read_stamp()?;
+        if now != *confirmed && !(self.is_hash_verified() && now.length == confirmed.length && self.has_first_hash()?) {
+            return Err(StorageError::new(self.file_location(), StorageFileError::Changed));
         }
+        *confirmed = now;
+        Ok(())
+    }
+
+    fn has_first_hash(&self) -> Result<bool> {
+        let (sum, ()) = hash_during(self, trailer::hashed_length(self), |_| ());
+        Ok(Some(sum?) == self.stored_hash && self.read_stored_hash()? == self.stored_hash)
+    }
+
+    fn read_stamp(&self) -> Result<FileStamp> {
+        FileStamp::from_file(&self.file.data.file)
+            .map_err(|source| StorageError::new(self.file_location(), StorageFileError::Read(source)))
     }
 }
 

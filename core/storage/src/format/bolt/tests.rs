@@ -6,6 +6,7 @@ use super::fixture::{self, FixtureRows, PAGE};
 use super::*;
 use crate::error::ErrorInfo;
 use crate::fixtures::*;
+use crate::format::check::check_file;
 use crate::format::storage_error::{Result, StorageError};
 use crate::format::trailer;
 
@@ -283,9 +284,38 @@ fn changed_time_is_ignored_if_the_hash_matches() {
     assert!(image.check_unchanged_content().is_err());
     trailer::check_hash(&image, bytes.last_chunk().unwrap()).unwrap();
     assert!(image.check_unchanged_content().is_ok() && image.check_unchanged().is_err());
-    file.replace_bytes(&[(PAGE - 1, 1)]);
-    written.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
-    assert_eq!(image.check_unchanged_content().unwrap_err().code(), "file_changed");
+    image.read_control().stop_reading();
+    assert!(image.check_unchanged_content().is_ok(), "the same time needs no third hash");
+}
+
+#[test]
+fn overwritten_snapshot_is_detected_before_and_after_its_hash() {
+    let data = fixture::database_file(&sample_buckets());
+    let first = fixture::with_hash(data.clone());
+    let flip = |mut bytes: Vec<u8>, at: usize| {
+        bytes[at] ^= 1;
+        bytes
+    };
+    let contents = [
+        ("another valid snapshot", fixture::with_hash(flip(data, PAGE - 1))),
+        ("other data", flip(first.clone(), PAGE - 1)),
+        ("another hash", flip(first.clone(), first.len() - 1)),
+        ("more bytes", [&first[..], &[0]].concat()),
+    ];
+    for (case, content) in contents {
+        for is_verified in [false, true] {
+            let file = write_temp_database(&first);
+            let image = BoltFile::open(&file.path).unwrap();
+            if is_verified {
+                check_file(&image).unwrap();
+            }
+            std::fs::write(&file.path, &content).unwrap();
+            let written = std::fs::OpenOptions::new().write(true).open(&file.path).unwrap();
+            written.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+            assert_eq!(check_file(&image).unwrap_err().code(), "file_changed", "{case}");
+            assert_eq!(image.check_unchanged_content().unwrap_err().code(), "file_changed", "{case}");
+        }
+    }
 }
 
 #[test]

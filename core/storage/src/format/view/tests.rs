@@ -229,7 +229,7 @@ fn verified_file_is_hashed_again_after_a_change() {
     let read = || read_all(&image, &KeyQuery::default(), SORT_BYTES);
     assert_eq!(read().unwrap(), read().unwrap());
     file.replace_bytes(&[(fixture::PAGE - 1, 1)]);
-    assert_eq!(read().unwrap_err().code(), "sha256_mismatch");
+    assert_eq!(read().unwrap_err().code(), "file_changed");
 }
 
 #[test]
