@@ -403,8 +403,12 @@ impl LocalFile {
         if let Some(unnamed) = Self::create_unnamed(directory) {
             return Ok(unnamed);
         }
+        Ok(Self::create_named(directory).map_err(failed)?)
+    }
+
+    fn create_named(directory: &Path) -> std::io::Result<Self> {
         let path = directory.join(random_suffix());
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         // On a file system without locks, no other process could see one.
         let _ = file.try_lock_shared();
         Ok(LocalFile::new(path, file, LocalKind::Temporary))
@@ -496,18 +500,27 @@ mod tests {
         ruzstd::encoding::compress_to_vec(content, ruzstd::encoding::CompressionLevel::Fastest)
     }
 
+    /// Counts the files of a directory, and the open ones that have no name there.
+    fn count_files(directory: &Path) -> usize {
+        let directory = directory.canonicalize().unwrap();
+        let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+        let open = descriptors.filter(|file| file.path().read_link().is_ok_and(|path| path.starts_with(&directory)));
+        open.count() + std::fs::read_dir(&directory).unwrap().count()
+    }
+
     #[test]
     fn next_temporary_file_removes_those_that_killed_processes_left() {
         let home = tempfile::tempdir().unwrap();
-        let [used, left, unlocked] = ["data", "data", ""].map(|content| {
-            let path = home.path().join(random_suffix());
-            std::fs::write(&path, content).unwrap();
-            path
-        });
-        let reader = File::open(&used).unwrap();
-        reader.lock_shared().unwrap();
+        let used = LocalFile::create_named(home.path()).unwrap();
+        let [left, unlocked] = [(); 2].map(|()| home.path().join(random_suffix()));
+        for (path, content) in [(&used.path, "data"), (&left, "data"), (&unlocked, "")] {
+            std::fs::write(path, content).unwrap();
+        }
+        let paths = [used.path.clone(), left, unlocked];
         DatabaseFile::create_temporary(Path::new("backup"), home.path(), false).unwrap();
-        assert_eq!([used, left, unlocked].map(|path| path.exists()), [true, false, true]);
+        assert_eq!(paths.each_ref().map(|path| path.exists()), [true, false, true]);
+        drop(used);
+        assert_eq!(paths.map(|path| path.exists()), [false, false, true]);
     }
 
     #[test]
@@ -545,13 +558,13 @@ mod tests {
                 // A kill would leave nothing behind.
                 assert_eq!(std::fs::read_dir(&directory).unwrap().count(), usize::from(cfg!(not(target_os = "linux"))));
             }
-            assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
+            assert_eq!(count_files(&directory), 0);
         }
         std::fs::write(&path, gzip(b"notes")).unwrap();
         assert!(!ArchiveKind::Gzip.has_database(&path));
         let stopped = ReadControl::default();
         stopped.stop_reading();
         let error = DatabaseFile::from(&path).unwrap_content(&Identities::default(), &directory, &stopped).unwrap_err();
-        assert_eq!((error.code(), std::fs::read_dir(&directory).unwrap().count()), ("interrupted", 0));
+        assert_eq!((error.code(), count_files(&directory)), ("interrupted", 0));
     }
 }
