@@ -8,7 +8,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 
 use super::bolt::BoltFile;
-use super::read_ahead::{GateOpener, ReadGate, finish_digest};
+use super::read_ahead::{GateOpener, ReadGate, finish_digest, read_during};
 use super::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 use super::trailer;
 use crate::file::start_writeback;
@@ -18,22 +18,30 @@ const HASH_CHUNK_SIZE: usize = 256 << 10;
 /// The bytes that the system copies at once, before the next check for cancellation.
 const COPY_CHUNK_SIZE: u64 = 4 << 20;
 
-/// Copies the data of a file, and returns the SHA-256 that [`trailer::check_hash`] expects. The system makes the copy. The hash is
-/// read from the new file, so that it covers what was written.
+/// Runs `work` while the data of a file is copied, and returns the SHA-256 that [`trailer::check_hash`] expects with the result of
+/// `work`. The system makes the copy. The hash is read from the new file, so that it covers what was written.
 ///
 /// # Errors
-/// One of the files cannot be read or written, or the reading was stopped.
-pub(crate) fn copy_with_hash(image: &BoltFile, to: &File, path: &Path) -> Result<[u8; 32]> {
+/// One of the files cannot be read or written, or the reading was stopped. `work` has ended in both cases.
+pub(crate) fn copy_with_hash_during<T>(
+    image: &BoltFile,
+    to: &File,
+    path: &Path,
+    work: impl FnOnce(&ReadGate) -> T,
+) -> (Result<[u8; 32]>, T) {
+    read_during(image, work, |gate| copy_with_hash(image, to, path, gate))
+}
+
+fn copy_with_hash(image: &BoltFile, to: &File, path: &Path, gate: &ReadGate) -> Result<[u8; 32]> {
     let failed = |error| StorageError::new(FileLocation::for_file(path), StorageFileError::Write(error));
-    let gate = ReadGate::default();
     std::thread::scope(|scope| {
         let copier = std::thread::Builder::new().name("copy".to_owned());
         let copying = || {
-            let _opening = GateOpener(&gate);
+            let _opening = GateOpener(gate);
             copy_chunks(image, to, path, &|offset| gate.mark_read(offset))
         };
         let copier = copier.spawn_scoped(scope, copying).map_err(failed)?;
-        let sum = hash_copy(image, to, path, &gate);
+        let sum = hash_copy(image, to, path, gate);
         let broken = |_| Err(failed(std::io::Error::other("the thread that copies the file panicked")));
         // An error of the copy explains an error of the hash.
         copier.join().unwrap_or_else(broken)?;
@@ -126,19 +134,24 @@ mod tests {
             (path, file)
         };
         let ((summed_path, to), (plain_path, plain_to)) = (new("summed"), new("plain"));
-        let sum = copy_with_hash(&image, &to, &summed_path).unwrap();
+        let sum = copy_with_hash(&image, &to, &summed_path, &ReadGate::default()).unwrap();
         assert!(trailer::check_hash(&image, &sum).is_ok());
         copy_without_hash(&image, &plain_to, &plain_path).unwrap();
         assert!(std::fs::read(&summed_path).unwrap() == data && std::fs::read(&plain_path).unwrap() == data);
         assert_eq!(image.read_control().bytes_read(), data.len() as u64);
         image.read_control().stop_reading();
-        let stopped =
-            [copy_with_hash(&image, &to, &summed_path).map(|_| ()), copy_without_hash(&image, &to, &plain_path)];
+        let stopped = [
+            copy_with_hash(&image, &to, &summed_path, &ReadGate::default()).map(|_| ()),
+            copy_without_hash(&image, &to, &plain_path),
+        ];
         assert!(stopped.iter().all(|ended| ended.as_ref().is_err_and(|problem| problem.code() == "interrupted")));
         // A file that is open for reading only stands for a full disk.
         let closed = File::open(&plain_path).unwrap();
         let image = BoltFile::open(&source.path).unwrap();
-        assert_eq!(copy_with_hash(&image, &closed, &plain_path).unwrap_err().code(), "file_failed");
+        assert_eq!(
+            copy_with_hash(&image, &closed, &plain_path, &ReadGate::default()).unwrap_err().code(),
+            "file_failed"
+        );
         let refused = copy_without_hash(&image, &closed, Path::new("new")).unwrap_err();
         insta::assert_snapshot!(summarize_errors([refused.into()]), @"
         file_failed:

@@ -149,7 +149,8 @@ pub(super) fn compute_crc_during<T>(image: &BoltFile, work: impl FnOnce(&ReadGat
     })
 }
 
-fn read_during<S: Send, T>(
+/// Runs `work` while `read` goes through the file from front to back on another thread.
+pub(super) fn read_during<S: Send, T>(
     image: &BoltFile,
     work: impl FnOnce(&ReadGate) -> T,
     read: impl Fn(&ReadGate) -> Result<S> + Sync,

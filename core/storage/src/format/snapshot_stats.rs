@@ -3,12 +3,15 @@
 //! The hash is a CRC-32C. It covers each bucket in the order of names: the bucket's name, then the key and value of each row in the order
 //! of keys, without separators. Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
-use super::bolt::{BoltError, BoltFile, BoltRow, DatabaseVisitor, PageSet, RightmostPath, survey_database};
+use super::bolt::{
+    BoltError, BoltFile, BoltRow, DatabaseVisitor, MAX_PAGE_SIZE, PageSet, RightmostPath, survey_database,
+};
 use super::check::check_no_missing_keys;
 use super::mvcc::{self, KeyMap, MvccRevision, RevisionGaps, RowKey, StoreRevisionRange, StoredKeyValue};
 use super::read_ahead::{ReadGate, run_with_hash_check};
 use super::schema::{AppliedState, ClusterRecords};
-use super::storage_error::{Result, StorageError, StorageErrorKind};
+use super::storage_error::{FileLocation, Result, StorageError, StorageErrorKind};
+use super::store::ETCD_BUCKETS;
 use crate::file::to_hex;
 
 /// Statistics of a database file.
@@ -186,27 +189,49 @@ pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()
     check_no_missing_keys(image, &used, whole.0)
 }
 
-/// Checks that no page is corrupt. A matching SHA-256 does not show that: a member hashes whatever its disk returns.
+/// Checks, during a sequential read, that no page is corrupt. A matching SHA-256 does not show that: a member hashes whatever its disk
+/// returns. Accepts what etcd can open although it is not read here: nested buckets of other programs, and very large leaves.
 ///
 /// # Errors
 /// The first corruption that is found.
-pub(crate) fn check_page_structure(image: &BoltFile) -> Result<()> {
-    survey_database(image, None, &mut PageStructureVisitor).map(drop)
+pub(crate) fn check_page_structure(image: &BoltFile, gate: &ReadGate) -> Result<()> {
+    let mut visitor = PageStructureVisitor::default();
+    let used = survey_database(image, Some(gate), &mut visitor)?;
+    // A leaf whose length is corrupt extends over pages of the tree.
+    let page_size = u64::from(image.active_meta().page_size);
+    for (location, page, bytes) in visitor.large_leaves {
+        if (page + 1..page + bytes / page_size).any(|covered| used.contains_page(covered)) {
+            return Err(StorageError::new(location, BoltError::DuplicateReference));
+        }
+    }
+    Ok(())
 }
 
-struct PageStructureVisitor;
+#[derive(Default)]
+struct PageStructureVisitor {
+    is_in_foreign_bucket: bool,
+    /// The location, the page number and the length in bytes.
+    large_leaves: Vec<(FileLocation, u64, u64)>,
+}
 
 impl DatabaseVisitor for PageStructureVisitor {
+    fn visit_bucket(&mut self, name: &[u8]) {
+        self.is_in_foreign_bucket = !ETCD_BUCKETS.contains(&name);
+    }
+
     fn visit_row(&mut self, _: &BoltFile, _: &[u8], _: &BoltRow<'_>) -> Result<()> {
         Ok(())
     }
 
     fn handle_error(&mut self, problem: StorageError) -> Result<()> {
-        match problem.error_kind() {
-            // etcd starts with these.
-            StorageErrorKind::Bolt(BoltError::NestedBucket | BoltError::TooLarge { .. }) => Ok(()),
-            _ => Err(problem),
+        match (problem.error_kind(), problem.file_location().page) {
+            (StorageErrorKind::Bolt(BoltError::NestedBucket), _) if self.is_in_foreign_bucket => {}
+            (&StorageErrorKind::Bolt(BoltError::TooLarge { bytes, most: MAX_PAGE_SIZE }), Some(page)) => {
+                self.large_leaves.push((problem.file_location().clone(), page, bytes));
+            }
+            _ => return Err(problem),
         }
+        Ok(())
     }
 }
 

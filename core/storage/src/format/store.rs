@@ -9,6 +9,20 @@ use super::mvcc::KEY_BUCKET;
 use super::read_ahead::ReadControl;
 use super::storage_error::{Result, StorageError, StorageFileError};
 
+/// The buckets that etcd creates. Source: etcd's `server/storage/schema/bucket.go`.
+pub(super) const ETCD_BUCKETS: [&[u8]; 10] = [
+    b"alarm",
+    b"auth",
+    b"authRoles",
+    b"authUsers",
+    b"cluster",
+    KEY_BUCKET,
+    b"lease",
+    b"members",
+    b"members_removed",
+    b"meta",
+];
+
 /// Opens a snapshot or the database of a stopped member, and checks that etcd wrote it.
 ///
 /// # Errors

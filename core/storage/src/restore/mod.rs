@@ -254,7 +254,7 @@ fn write_database(
     let (sum, done) = match (spec.rewrite, skip) {
         (true, _) => hash_during(image, length, rewrite_all),
         (false, true) => hash_during(image, length, |gate: &ReadGate| check_completeness(image, gate)),
-        (false, false) => (copy::copy_with_hash(image, file, path), Ok(())),
+        (false, false) => copy::copy_with_hash_during(image, file, path, |gate| check_page_structure(image, gate)),
     };
     let sum = sum?;
     // A wrong SHA-256 explains all other errors.
@@ -265,8 +265,6 @@ fn write_database(
     if !spec.rewrite {
         if skip {
             copy::copy_without_hash(image, file, path)?;
-        } else {
-            check_page_structure(image)?;
         }
         patch_database(image, changes, to(), path)?;
     }

@@ -264,6 +264,42 @@ fn corrupt_page_is_refused_although_the_hash_matches() {
     }
 }
 
+/// Restores a snapshot with a valid SHA-256 after a change of the leaf whose first row has this key, and returns the error's code.
+fn restore_with_changed_leaf(
+    buckets: &[(&str, fixture::FixtureRows)],
+    key: &[u8],
+    change: impl FnOnce(&mut [u8]),
+) -> Option<&'static str> {
+    let mut bytes = fixture::database_file(buckets);
+    let is_leaf_of_key = |page: &[u8]| {
+        let position = u32::from_le_bytes(page[20..24].try_into().unwrap()) as usize;
+        page[8..10] == [2, 0] && page.get(16 + position..).is_some_and(|row| row.starts_with(key))
+    };
+    change(bytes.chunks_mut(fixture::PAGE).find(|page| is_leaf_of_key(page)).unwrap());
+    let (source, home) = (write_temp_database(&fixture::with_hash(bytes)), tempfile::tempdir().unwrap());
+    restore_from(&source, &default_spec(&home.path().join("data"))).err().map(|error| error.code())
+}
+
+#[test]
+fn nested_bucket_is_restored_only_outside_the_buckets_of_etcd() {
+    let rows = |name: &str| (0..40).map(|n| (format!("{name}{n:02}").into_bytes(), vec![0; 32])).collect();
+    let buckets = [("key", vec![]), ("lease", rows("lease")), ("other", rows("other"))];
+    let mark_as_bucket = |page: &mut [u8]| page[16] = 1;
+    assert_eq!(restore_with_changed_leaf(&buckets, b"other00", mark_as_bucket), None);
+    assert_eq!(restore_with_changed_leaf(&buckets, b"lease00", mark_as_bucket), Some("foreign_data"));
+}
+
+#[test]
+fn leaf_above_the_size_limit_is_restored_unless_it_covers_other_pages() {
+    let limit = 64 << 20;
+    let small = (0..40).map(|n| (format!("small{n:02}").into_bytes(), vec![0; 32])).collect();
+    let buckets = [("a", small), ("b", vec![(b"large".to_vec(), vec![0; limit])]), ("key", vec![])];
+    assert_eq!(restore_with_changed_leaf(&buckets, b"large", |_| ()), None);
+    let overflow = u32::try_from(limit / fixture::PAGE).unwrap().to_le_bytes();
+    let lengthen = |page: &mut [u8]| page[12..16].copy_from_slice(&overflow);
+    assert_eq!(restore_with_changed_leaf(&buckets, b"small00", lengthen), Some("page_damaged"));
+}
+
 #[test]
 fn stopped_restore_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();

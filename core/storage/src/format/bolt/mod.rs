@@ -30,6 +30,6 @@ pub use page::PageSet;
 pub use survey::check_freelist;
 pub use survey::visit_free_rows;
 pub use survey::{DatabaseVisitor, TreeShape, survey_database};
-pub(in crate::format) use tree_walk::ReadWindow;
 pub use tree_walk::{BoltBucket, BucketRoot};
 pub use tree_walk::{BoltRow, TreeWalk};
+pub(in crate::format) use tree_walk::{MAX_PAGE_SIZE, ReadWindow};

@@ -533,7 +533,7 @@ const MAX_READ_AHEAD: usize = 64 << 10;
 const MAX_GAP: u64 = 64 << 10;
 /// The largest size of a page with its overflow pages, in bytes. etcd may put up to four large values into one page, and warns
 /// of values above 10 MiB.
-pub(super) const MAX_PAGE_SIZE: u64 = 64 << 20;
+pub(in crate::format) const MAX_PAGE_SIZE: u64 = 64 << 20;
 
 #[derive(Debug, Default)]
 pub(in crate::format) struct ReadWindow {
