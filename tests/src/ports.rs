@@ -39,6 +39,15 @@ impl StubServer {
         })
     }
 
+    /// Starts a server that never answers a TLS handshake, and closes any other connection.
+    pub fn start_closing_unless_tls() -> Self {
+        const TLS_HANDSHAKE: u8 = 0x16;
+        StubServer::start(|mut stream| async move {
+            let is_tls = stream.read_u8().await.is_ok_and(|first| first == TLS_HANDSHAKE);
+            while is_tls && stream.read(&mut [0; 1024]).await.is_ok_and(|read| read > 0) {}
+        })
+    }
+
     fn start<F>(serve: impl Fn(tokio::net::TcpStream) -> F + Send + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,

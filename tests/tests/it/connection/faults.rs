@@ -1,11 +1,10 @@
 //! Connections that break, stall, or lead to another server.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd};
 use etcdsh_tests::ports::{BlackHole, StubServer};
 use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultRepeat, FaultTrigger};
 use etcdsh_tests::{TestCaller, TestCluster, find_free_port, get_column, json_to_record};
@@ -53,24 +52,6 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
     a web server: not_etcd, sent never
     another server: not_etcd, sent never, like a web server
     ");
-}
-
-#[test]
-fn calls_end_at_their_timeout_by_the_clock() {
-    let caller = TestCaller::new();
-    let (unresponsive, hole, hanging) = (StubServer::start_unresponsive(), BlackHole::new(), FakeEtcd::new());
-    hanging.set_answer("MemberList", [AnswerStep::Silence]);
-    let [connect_timeout, timeout] = [500, 1000].map(Duration::from_millis);
-    for (port, expected) in
-        [(unresponsive.port, connect_timeout), (hole.port, connect_timeout), (hanging.port, timeout)]
-    {
-        let profile =
-            Profile { connect_timeout, timeout, ..test_profile(&caller, &format!("http://127.0.0.1:{port}"), &[]) };
-        let start = Instant::now();
-        let error = expect_error(&caller, &profile, "member list", json!({}));
-        // A second attempt would take twice as long.
-        assert!((expected..expected * 2).contains(&start.elapsed()), "{:?}: {error:?}", start.elapsed());
-    }
 }
 
 #[test]

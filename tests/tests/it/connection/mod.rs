@@ -6,4 +6,5 @@ mod long_lived_clients;
 mod multi_cluster;
 mod remembered_members;
 mod settings;
+mod timeouts;
 mod tls;
