@@ -138,7 +138,10 @@ impl TestRun<'_> {
         cargo.args(args).args((!args.iter().any(|arg| arg == "--")).then_some("--"));
         cargo.args(["-Zunstable-options", "--report-time"]);
         // Otherwise the name of a slow test would pass without running it.
-        if self.options.is_full || args.first().is_some_and(|name| name != "--") {
+        let has_name = args.first().is_some_and(|name| name != "--");
+        if (self.options.is_full || has_name)
+            && !args.iter().any(|arg| arg == "--ignored" || arg == "--include-ignored")
+        {
             cargo.arg("--include-ignored");
         }
         if self.options.is_full {
