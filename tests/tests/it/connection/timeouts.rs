@@ -46,16 +46,17 @@ fn connections_end_at_their_timeout_by_the_clock() {
 #[test]
 fn requests_end_at_their_timeout_by_the_clock() {
     let (caller, server) = (TestCaller::new(), FakeEtcd::new());
-    let timeout = Duration::from_secs(1);
+    let timeout = Duration::from_millis(1500);
     let profile = Profile { timeout, ..test_profile(&caller, &server_url(&server), &[]) };
 
     server.set_answer("Snapshot", [send_step(&snapshot_messages()[0]), AnswerStep::Silence]);
-    let args = json!({"path": caller.home().join("backup.db"), "idle": "1500ms"});
-    check_failure_time(&caller, &profile, ("snapshot save", args), "snapshot_stalled", Duration::from_millis(1500));
+    let args = json!({"path": caller.home().join("backup.db"), "idle": "2s"});
+    check_failure_time(&caller, &profile, ("snapshot save", args), "snapshot_stalled", Duration::from_secs(2));
 
     let created = WatchMessage { header: Some(server.correct_header()), created: true, ..WatchMessage::default() };
     server.set_answer("Watch", [send_step(&created), AnswerStep::Silence]);
-    check_failure_time(&caller, &profile, ("history", json!({"key": "a"})), "timeout", timeout);
+    // A watch that fails is opened a second time.
+    check_failure_time(&caller, &profile, ("history", json!({"key": "a"})), "timeout", timeout * 2);
 
     server.set_answer("MemberList", [AnswerStep::Silence]);
     check_failure_time(&caller, &profile, ("member list", json!({})), "timeout", timeout);
