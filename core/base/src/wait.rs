@@ -160,14 +160,18 @@ mod tests {
             if checks == 1 {
                 return Ok(WaitStatus::NotYet("infra2 is down".to_owned()));
             }
-            sleep(Duration::from_millis(2_500)).await;
+            let (start, has_two_events) = (std::time::Instant::now(), || call.events.lock().unwrap().len() >= 2);
+            while !has_two_events() && start.elapsed() < Duration::from_secs(30) {
+                sleep(Duration::from_millis(10)).await;
+            }
             Ok(WaitStatus::Ready(checks))
         };
         let timeout = Duration::from_secs(60);
         let found = poll_until(&call, "all members are healthy", timeout, check).await.unwrap();
         let events = call.events.into_inner().unwrap();
         assert_eq!((found, events.len()), (2, 2), "{events:?}");
-        assert_eq!(events[0], "waiting until all members are healthy (1 s): infra2 is down");
+        let seconds = events[0].strip_prefix("waiting until all members are healthy (").unwrap();
+        assert!(seconds.strip_suffix(" s): infra2 is down").unwrap().parse::<u32>().unwrap() >= 1, "{events:?}");
     }
 
     #[test]

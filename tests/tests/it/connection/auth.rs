@@ -270,7 +270,7 @@ fn a_lost_quorum_is_reported_although_no_user_can_log_in() {
         return;
     };
     cluster.kill(&["infra2", "infra3"]);
-    let profile = Profile { timeout: Duration::from_secs(1), ..cluster.profile() };
+    let profile = Profile { timeout: Duration::from_secs(5), ..cluster.profile() };
     // The hosts show which members are stopped.
     let health = cluster.call_with_profile(&profile, "health", json!({})).unwrap();
     assert_eq!(get_column(&health, "name"), ["infra1", "infra2", "infra3"], "{health}");

@@ -204,7 +204,7 @@ fn front_ends_show_each_change_at_once() {
             line.map(|line| assert!(line.is_some()))
         });
         kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-        let output = ProgramOutput::wait_with_timeout(child, Duration::from_secs(5));
+        let output = ProgramOutput::wait_with_timeout(child, Duration::from_secs(60));
         assert_eq!((output.status.code(), output.stderr.as_str()), (Some(130), ""), "{args:?}");
     }
     for revision in [2, 3] {

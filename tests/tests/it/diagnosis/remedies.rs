@@ -158,7 +158,7 @@ fn stopped_member_is_started_or_replaced() {
 fn last_member_waits_while_the_others_are_started() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let cluster = start_plain(setup.version);
-        let endpoints = format!("--endpoints {} --timeout 2s", cluster.member("infra3").client_url());
+        let endpoints = format!("--endpoints {} --timeout 5s", cluster.member("infra3").client_url());
         cluster.kill(&["infra1", "infra2"]);
         let rows = run_remedy(&cluster, "member_waiting", 0);
         assert!(

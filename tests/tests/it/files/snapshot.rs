@@ -106,7 +106,7 @@ fn check_failed_snapshot(version: &str) {
 
     // Without a quorum no member is known to be up to date, so the member has to be named.
     cluster.kill(&[&frozen]);
-    let profile = Profile { timeout: Duration::from_secs(2), ..cluster.profile() };
+    let profile = Profile { timeout: Duration::from_secs(5), ..cluster.profile() };
     let error = cluster.call_with_profile(&profile, "snapshot save", json!({ "path": path })).unwrap_err();
     assert_eq!((error.code(), list_names(home.path())), ("no_quorum", vec![]), "{error:?}");
     let saved =

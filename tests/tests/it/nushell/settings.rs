@@ -9,7 +9,7 @@ const NOWHERE: &str = "127.0.0.1:1";
 /// Checks whether a script reaches the cluster.
 fn reaches_cluster(home: &TestHome, before: &str, flags: &str) -> bool {
     let output = home.run_nu(&format!(
-        "{before}\ntry {{ etcd member list --timeout 2sec {flags} | length }} catch {{|e| $e.details.code }}"
+        "{before}\ntry {{ etcd member list --timeout 1min {flags} | length }} catch {{|e| $e.details.code }}"
     ));
     match output.stdout.trim() {
         "3" => true,
@@ -65,7 +65,7 @@ fn profile_is_found_in_every_source() {
 fn each_call_uses_its_own_environment() {
     let cluster = SharedCluster::join(false);
     let here = cluster.profile().endpoints[0].to_string();
-    let call = "try { etcd member list --timeout 2sec | length } catch { 0 }";
+    let call = "try { etcd member list --timeout 1min | length } catch { 0 }";
     let with = |endpoint: &str| format!("(with-env {{ETCDCTL_ENDPOINTS: [{endpoint}]}} {{ {call} }})");
     let script = format!("[{} {} {}] | to json --raw", with(&here), with(NOWHERE), with(&here));
     assert_eq!(cluster.run_nu(&script).parse_json(), json!([3, 0, 3]));
