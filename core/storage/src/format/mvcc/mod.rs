@@ -81,7 +81,7 @@ pub enum RowError {
     #[help("`snapshot status` shows the newest revision; omit the revision to use the newest")]
     FutureRevision { asked: i64, newest: i64 },
     #[error(
-        "{missing} of the revisions from {} to {last} are missing, although they were not compacted",
+        "{missing} of the revisions from {} to {last} are missing or incomplete, although they were not compacted",
         above + 1
     )]
     #[info(code = "revisions_missing")]
@@ -418,11 +418,14 @@ impl StoreRevisionRange {
 
 /// Counts missing revisions. Each transaction that changes keys creates one revision, with a row for each change. Only a compaction removes
 /// rows, up to its revision, and a bump marks its own revision as compacted. So every revision above the compacted one has a row. A copy
-/// that was made while etcd wrote to the file can lack whole pages of rows, although the remaining rows are in order.
+/// that was made while etcd wrote to the file can lack whole pages of rows, although the remaining rows are in order. The rows of a
+/// transaction have the sub-revisions 0, 1, 2 and so on, so a revision with a gap in those counts as missing too.
 #[derive(Debug, Clone, Copy)]
 pub struct RevisionGaps {
     above: i64,
     last: i64,
+    /// The sub-revision of the next row of `last`. `None` if that revision is compacted, or already counted.
+    next_sub: Option<i64>,
     missing: i64,
 }
 
@@ -430,7 +433,7 @@ impl RevisionGaps {
     /// Starts counting above the compacted revision of a store. The first revision with a row is 2.
     pub(crate) fn after_compaction(store: StoreRevisionRange) -> Self {
         let above = store.compacted_revision().unwrap_or(1).max(1);
-        RevisionGaps { above, last: above, missing: 0 }
+        RevisionGaps { above, last: above, next_sub: None, missing: 0 }
     }
 
     /// Adds a row of the bucket `key`. Rows come in order.
@@ -438,6 +441,11 @@ impl RevisionGaps {
         if rev.main > self.last {
             self.missing += rev.main - self.last - 1;
             self.last = rev.main;
+            self.next_sub = Some(0);
+        }
+        if let Some(expected) = self.next_sub {
+            self.missing += i64::from(rev.sub != expected);
+            self.next_sub = (rev.sub == expected).then_some(expected + 1);
         }
     }
 
@@ -451,7 +459,7 @@ impl RevisionGaps {
     /// # Errors
     /// Revisions are missing.
     pub(crate) fn check_none_missing(self, image: &BoltFile) -> Result<()> {
-        let RevisionGaps { above, last, missing } = self;
+        let RevisionGaps { above, last, missing, .. } = self;
         let cause = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
         if missing > 0 { Err(StorageError::new(image.file_location(), cause())) } else { Ok(()) }
     }
@@ -554,15 +562,24 @@ mod tests {
         );
     }
 
+    fn count_missing_revisions(finished: Option<i64>, rows: &[(i64, i64)]) -> i64 {
+        let mut gaps = RevisionGaps::after_compaction(StoreRevisionRange { finished, ..StoreRevisionRange::default() });
+        rows.iter().for_each(|&(main, sub)| gaps.add_row(MvccRevision { main, sub }));
+        gaps.missing
+    }
+
+    #[test]
+    fn transaction_above_the_compacted_revision_has_no_gap() {
+        assert_eq!(count_missing_revisions(Some(9), &[(5, 3), (9, 1), (9, 4), (10, 0), (10, 1), (11, 0)]), 0);
+        assert_eq!(count_missing_revisions(None, &[(2, 0), (2, 2), (2, 3), (2, 5), (3, 0)]), 1);
+        assert_eq!(count_missing_revisions(Some(9), &[(10, 1), (11, 0), (11, 2), (13, 0)]), 3);
+    }
+
     #[test]
     fn every_revision_above_the_compacted_one_has_a_row() {
         let count_missing = |compacted, mains: &[i64]| {
-            let mut gaps = RevisionGaps::after_compaction(StoreRevisionRange {
-                finished: compacted,
-                ..StoreRevisionRange::default()
-            });
-            mains.iter().for_each(|main| gaps.add_row(MvccRevision { main: *main, sub: 0 }));
-            gaps.missing
+            let transactions = mains.chunk_by(i64::eq).flat_map(|rows| rows.iter().copied().zip(0..));
+            count_missing_revisions(compacted, &transactions.collect::<Vec<_>>())
         };
         // An empty store; changes in one transaction; a compacted store, also without a row of the compacted revision; a bump.
         let valid: [(_, &[i64]); 6] = [
