@@ -353,6 +353,12 @@ fn check_commands_and_refusals(
     bytes[at] ^= 1;
     let flipped = cluster.home().join("flipped.db");
     std::fs::write(&flipped, bytes).unwrap();
+    for (file, is_corrupt) in [(std::path::Path::new(file), false), (&flipped, true)] {
+        let mut plan = cluster.command(find_program("etcdsh"));
+        plan.args(["snapshot", "restore", "plan", "--skip-hash-check", "--initial-cluster=m1=http://10.0.0.1:2380"]);
+        let output = ProgramOutput::run(plan.arg(file));
+        assert!(output.status.success() && output.stderr.contains("is corrupt") == is_corrupt, "{output:?}");
+    }
     let refused = [
         with(json!({})),
         with(json!({ "data_dirs": cluster.home().join("made"), "allow": ["member_answers"] })),

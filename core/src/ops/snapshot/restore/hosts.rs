@@ -461,7 +461,7 @@ pub(super) enum RestoreRefusal {
     #[info(code = "snapshot_unsound", argument = "file")]
     #[help(
         "run `snapshot verify` for details, and use another backup. If there is no other backup, add \
-         `--skip-hash-check`"
+         `--skip-hash-check`, which accepts a wrong SHA-256, but no corrupt pages"
     )]
     SnapshotCorrupt { path: PathBuf },
     #[error("{member} runs etcd {etcd}, which cannot start with data from etcd {data}")]
@@ -702,7 +702,7 @@ mod tests {
           because:
           help: `--allow cluster_serves` `cluster recover` `health`
         snapshot_unsound (file): /b.db
-          help: `--skip-hash-check` `snapshot verify`
+          help: SHA-256 `--skip-hash-check` `snapshot verify`
         invalid_argument (target_version): 3.6.16 3.7.0 infra1
           help: `--target-version 3.6`
         file_exists (data_dirs): /made

@@ -14,7 +14,7 @@ use crate::change::actions::restore_cluster::{
 use crate::change::engine::journal::RunRecord;
 use crate::codes;
 use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
-use crate::format::check::{FileCheckReport, check_file};
+use crate::format::check::{CorruptionSeverity, FileCheckReport, check_file};
 use crate::host::{DataOwner, HostView, MemberDriver};
 use crate::member::find_local_only;
 use crate::observe::hosts::find_driver;
@@ -325,6 +325,21 @@ pub(crate) async fn resume_restore(
     Ok(ChangeReport { ok: report.ok && result.ok != Some(false), summary: lines.join("\n"), ..report })
 }
 
+/// Refuses a corrupt snapshot, or with `--skip-hash-check` warns of its first error.
+fn check_corruption(ctx: &CallContext<'_>, args: &Args, checked: &FileCheckReport) -> Result<()> {
+    let Some(first) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) else {
+        return Ok(());
+    };
+    if !args.skip_hash_check {
+        return Err(RestoreRefusal::SnapshotCorrupt { path: args.file.clone() }.into());
+    }
+    ctx.warn(format!(
+        "the snapshot is corrupt, so the restore may fail or give wrong data; `snapshot verify` lists all errors. The first is: {}",
+        first.problem
+    ));
+    Ok(())
+}
+
 /// Returns true if a check failed, and false if it could not be run.
 fn is_refusal(error: &Error) -> bool {
     RestoreRefusalCode::ALL.iter().any(|check| check.word() == error.code())
@@ -339,9 +354,7 @@ impl PlannedRestore {
         let (old, unreachable_error) = observe_old_cluster(ctx, &args).await?;
         let checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
-        if !checked.is_valid() && !args.skip_hash_check {
-            return Err(RestoreRefusal::SnapshotCorrupt { path: args.file.clone() }.into());
-        }
+        check_corruption(ctx, &args, &checked)?;
         let sha256 = checked.stats.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot = checked.span.newest_revision();
