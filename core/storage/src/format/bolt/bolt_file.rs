@@ -638,6 +638,9 @@ pub enum BoltError {
     WrongKind { found: u16 },
     #[error("the page has {bytes} bytes, which exceeds the limit of {most}")]
     #[info(code = "too_large")]
+    #[help(
+        "if the cluster has values of 16 MiB or more, the file may be valid, and only etcdutl can check and restore it; otherwise, use another backup"
+    )]
     TooLarge { bytes: u64, most: u64 },
     #[error("the page header declares {count} elements, more than fit in the page")]
     TooManyElements { count: u16 },
@@ -670,6 +673,7 @@ pub enum BoltError {
     NotABucket(String),
     #[error("a bucket contains another bucket, which etcd never creates")]
     #[info(code = "foreign_data")]
+    #[help("the file is corrupt, or another program has written to it; use another backup")]
     NestedBucket,
     #[error("the file has more than {0} buckets")]
     #[info(code = "foreign_data")]

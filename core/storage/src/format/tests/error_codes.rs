@@ -77,6 +77,7 @@ fn unusable_databases_are_refused() {
     foreign_data: 256
     too_large: 268435456 536870912
     too_large: 4294967296 5000000000
+      help: 16
     page_damaged: 32
       help: `keys --db FILE --skip-hash-check`
     freelist_damaged:
