@@ -144,6 +144,7 @@ impl CheckedSnapshot {
         let (checked, history, lineage) = join3(check, read_history(ctx, path), identify).await;
         let (checked, size) =
             (checked?, path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len());
+        checked.describe_lost_revisions().into_iter().for_each(|warning| ctx.warn(warning));
         let verified = checked.is_valid();
         let metadata = BackupMetadata {
             version: escape_word(checked.records.applied.detect_storage_version()),

@@ -11,7 +11,7 @@ use super::mvcc::{RevisionGaps, RowError, RowKey, StoreRevisionRange};
 use super::read_ahead::{ReadGate, compute_crc_during, digest_during, finish_digest, hash_to_end};
 use super::schema::ClusterRecords;
 use super::snapshot_stats::{RowCheckLevel, SnapshotStats, StatsCollector};
-use super::storage_error::{FileLocation, Result, StorageError};
+use super::storage_error::{FileLocation, Result, StorageError, StorageErrorKind};
 use super::store::check_store;
 use super::trailer;
 use super::view::{KeyQuery, KeyView};
@@ -65,6 +65,16 @@ impl FileCheckReport {
     /// Returns whether no data is missing or wrong.
     pub fn is_valid(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == CorruptionSeverity::Warning)
+    }
+
+    /// Returns a warning if revisions are missing from a snapshot. That does not make it invalid, because its member lacks them too.
+    pub fn describe_lost_revisions(&self) -> Option<String> {
+        self.findings.iter().find_map(|finding| match finding.problem.error_kind() {
+            StorageErrorKind::Row(cause @ RowError::MissingRevisions { has_sha256: true, .. }) => Some(format!(
+                "the member that sent the snapshot may have lost writes: {cause}; compare the members with `hash`"
+            )),
+            _ => None,
+        })
     }
 }
 

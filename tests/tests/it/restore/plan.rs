@@ -399,3 +399,34 @@ fn check_commands_and_refusals(
     let parts = left.iter().filter(|name| name.to_string_lossy().contains(".tmp-") || *name == "other");
     assert_eq!(parts.count(), 0, "{left:?}");
 }
+
+#[test]
+fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
+    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let cluster = TestCluster::start("3.6", options).unwrap();
+    let check_warnings = |name: &str, has_gap: bool| {
+        let run = |args: &[&str]| {
+            let output =
+                ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(args));
+            assert!(output.status.success() && output.stderr.contains("lost writes") == has_gap, "{output:?}");
+        };
+        run(&["backup", "run", name, "--profile=sandbox"]);
+        run(&["snapshot", "restore", "plan", name, "--initial-cluster=m1=http://10.0.0.1:2380"]);
+    };
+    cluster.run_etcdctl(&["put", "a", "1"]);
+    cluster.run_etcdctl(&["put", "b", "2"]);
+    // A snapshot also makes the member write its database.
+    check_warnings("before", false);
+    cluster.kill(&["infra1"]);
+    let path = cluster.member("infra1").data_dir().join("member/snap/db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    // The only row of revision 3 becomes the second of its transaction.
+    let row_key = [&3_u64.to_be_bytes()[..], b"_", &[0; 8]].concat();
+    while let Some(at) = bytes.windows(row_key.len()).position(|window| window == row_key) {
+        bytes[at + row_key.len() - 1] = 1;
+    }
+    std::fs::write(&path, bytes).unwrap();
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    cluster.wait_for_leader();
+    check_warnings("after", true);
+}

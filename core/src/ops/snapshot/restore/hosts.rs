@@ -461,7 +461,7 @@ pub(super) enum RestoreRefusal {
     #[info(code = "snapshot_unsound", argument = "file")]
     #[help(
         "run `snapshot verify` for details, and use another backup. If there is no other backup, add \
-         `--skip-hash-check`, which accepts a wrong SHA-256, but no corrupt pages"
+         `--skip-hash-check`, which accepts a wrong SHA-256; a restore still fails if pages are corrupt"
     )]
     SnapshotCorrupt { path: PathBuf },
     #[error("{member} runs etcd {etcd}, which cannot start with data from etcd {data}")]

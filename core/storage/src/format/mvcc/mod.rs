@@ -87,11 +87,11 @@ pub enum RowError {
     #[info(code = "revisions_missing")]
     #[help(
         if *has_sha256,
-        "the revisions were already missing on the member that sent the snapshot. That is normal between a migration from etcd 2 and the first compaction; otherwise, compare the members with `hash`"
+        "the revisions were already missing on the member that sent the snapshot. That member has lost writes, unless it was migrated from etcd 2 and not compacted since; compare the members with `hash`"
     )]
     #[help(
-        "use another backup, and create backups with `snapshot save`, because a copy of a live database can be incomplete; \
-         `keys --db FILE --skip-hash-check` reads the remaining keys from this file"
+        "the member has lost writes, or the file is an incomplete copy of a live database. Use another member, or a backup from \
+         `snapshot save`; `keys --db FILE --skip-hash-check` reads the remaining keys from this file"
     )]
     MissingRevisions { missing: i64, above: i64, last: i64, has_sha256: bool },
     #[error(
