@@ -35,7 +35,7 @@ pub(crate) struct RetentionOutcome {
     /// The newest first.
     pub(crate) kept: Vec<BackupFile>,
     pub(crate) invalid: Vec<InvalidBackup>,
-    /// True if an older backup has data that the cluster has lost.
+    /// True if an older backup has data that the cluster has lost, or the new one lacks revisions.
     pub(crate) has_lost: bool,
     /// The number of expired backups under an object lock.
     pub(crate) locked: usize,
@@ -79,11 +79,12 @@ pub(crate) async fn apply_rules(
         ctx.warn(describe_first_backup(&repository.location));
     }
     let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
-    // A corrupt backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
-    outcome.removed.retain(|backup| can_delete && (newest.metadata.verified || !backup.metadata.verified));
+    // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
+    let is_complete = newest.metadata.verified && !snapshot.lacks_revisions;
+    outcome.removed.retain(|backup| can_delete && (is_complete || !backup.metadata.verified));
     let (expired, has_other_history) =
         filter_continued(ctx, repository, (newest, snapshot), &intact, std::mem::take(&mut outcome.removed)).await;
-    outcome.has_lost |= has_other_history;
+    outcome.has_lost |= has_other_history || snapshot.lacks_revisions;
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
         let abandoned = catalog.snapshots.incomplete.iter().filter(|file| file.is_abandoned).map(|file| &file.path);

@@ -58,7 +58,7 @@ choice! {
     pub enum BackupVerdict {
         /// No older backup shows a loss.
         Done = "done",
-        /// An older backup has data that the cluster has lost.
+        /// An older backup has data that the cluster has lost, or the new one lacks revisions.
         Warning = "warning",
     }
 }
@@ -69,7 +69,8 @@ record! {
         /// The result in a few lines.
         #[serde(serialize_with = "crate::value::serialize_message")]
         summary: String,
-        /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a different history.
+        /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a different history,
+        /// or the new one lacks revisions.
         #[role(Verdict)]
         verdict: BackupVerdict,
         /// The new backup; null for a dry run.

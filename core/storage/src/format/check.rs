@@ -67,11 +67,11 @@ impl FileCheckReport {
         self.findings.iter().all(|finding| finding.severity == CorruptionSeverity::Warning)
     }
 
-    /// Returns a warning if revisions are missing from a snapshot. That does not make it invalid, because its member lacks them too.
-    pub fn describe_lost_revisions(&self) -> Option<String> {
+    /// Returns a warning if revisions are missing from a valid snapshot, which means that its member lacks them too.
+    pub fn describe_lost_revisions(&self, member: &str) -> Option<String> {
         self.findings.iter().find_map(|finding| match finding.problem.error_kind() {
-            StorageErrorKind::Row(cause @ RowError::MissingRevisions { has_sha256: true, .. }) => Some(format!(
-                "the member that sent the snapshot may have lost writes: {cause}; compare the members with `hash`"
+            StorageErrorKind::Row(cause @ RowError::MissingRevisions { .. }) if self.is_valid() => Some(format!(
+                "{member} may have lost writes: {cause}; compare the snapshot with those of other members or with older backups"
             )),
             _ => None,
         })

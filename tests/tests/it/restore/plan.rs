@@ -404,19 +404,27 @@ fn check_commands_and_refusals(
 fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
     let cluster = TestCluster::start("3.6", options).unwrap();
-    let check_warnings = |name: &str, has_gap: bool| {
-        let run = |args: &[&str]| {
-            let output =
-                ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(args));
-            assert!(output.status.success() && output.stderr.contains("lost writes") == has_gap, "{output:?}");
-        };
-        run(&["backup", "run", name, "--profile=sandbox"]);
-        run(&["snapshot", "restore", "plan", name, "--initial-cluster=m1=http://10.0.0.1:2380"]);
+    let run = |line: &str| {
+        let mut etcdsh = cluster.command(find_program("etcdsh"));
+        ProgramOutput::run(etcdsh.current_dir(cluster.home()).args(line.split(' ')))
+    };
+    let check_warnings = |has_gap: bool| {
+        let backup = run("backup run backups --keep-last=1 --profile=sandbox -o json");
+        let plan = run("snapshot restore plan backups --initial-cluster=m1=http://10.0.0.1:2380");
+        for (output, code) in [(&backup, if has_gap { 3 } else { 0 }), (&plan, 0)] {
+            assert_eq!(
+                (output.status.code(), output.stderr.contains("lost writes")),
+                (Some(code), has_gap),
+                "{output:?}"
+            );
+        }
+        backup.stdout.parse::<Json>().unwrap()["kept"].as_array().unwrap().len()
     };
     cluster.run_etcdctl(&["put", "a", "1"]);
+    assert_eq!(check_warnings(false), 1);
+    // No backup has this revision, so only the gap shows its loss. A snapshot makes the member write its database.
     cluster.run_etcdctl(&["put", "b", "2"]);
-    // A snapshot also makes the member write its database.
-    check_warnings("before", false);
+    save_snapshot(&cluster, "written.db");
     cluster.kill(&["infra1"]);
     let path = cluster.member("infra1").data_dir().join("member/snap/db");
     let mut bytes = std::fs::read(&path).unwrap();
@@ -428,5 +436,7 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     std::fs::write(&path, bytes).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.wait_for_leader();
-    check_warnings("after", true);
+    assert_eq!(check_warnings(true), 2);
+    let maintained = run("maintain --backups=backups --profile=sandbox -o json");
+    assert!(maintained.stdout.contains("backup_warning"), "{maintained:?}");
 }

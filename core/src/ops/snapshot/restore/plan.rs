@@ -327,7 +327,10 @@ pub(crate) async fn resume_restore(
 
 /// Refuses a corrupt snapshot, or with `--skip-hash-check` warns of its first error. Also warns of lost revisions.
 fn check_corruption(ctx: &CallContext<'_>, args: &Args, checked: &FileCheckReport) -> Result<()> {
-    checked.describe_lost_revisions().into_iter().for_each(|warning| ctx.warn(warning));
+    checked
+        .describe_lost_revisions("the member that sent the snapshot")
+        .into_iter()
+        .for_each(|warning| ctx.warn(warning));
     let Some(first) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) else {
         return Ok(());
     };

@@ -87,7 +87,7 @@ pub enum RowError {
     #[info(code = "revisions_missing")]
     #[help(
         if *has_sha256,
-        "the revisions were already missing on the member that sent the snapshot. That member has lost writes, unless it was migrated from etcd 2 and not compacted since; compare the members with `hash`"
+        "if the checksum is correct, the revisions were already missing on the member that sent the snapshot. That member has lost writes, unless it was migrated from etcd 2 and not compacted since; compare the members with `hash`"
     )]
     #[help(
         "the member has lost writes, or the file is an incomplete copy of a live database. Use another member, or a backup from \
