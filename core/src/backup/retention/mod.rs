@@ -21,8 +21,9 @@ pub(crate) use rules::RetentionRules;
 /// The largest difference between the clocks of this host and a bucket at which backups are deleted.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 
-const OTHER_HISTORY: &str = "its history differs from that of the new backup. It is from this cluster before it lost data, or from \
-                             another cluster with the same ID, which should have its own backup location";
+const OTHER_HISTORY: &str = "its history differs from that of the new backup. Either the cluster has lost data, or one of the two is \
+                             from a member that had lost writes, which `snapshot verify` may show; or it is from another cluster with \
+                             the same ID, which should have its own backup location";
 const EARLIER_HISTORY: &str = "it belongs to an earlier history of this cluster in this location";
 const NO_EVIDENCE: &str =
     "it has no data in common with the new backup, so it may be from another cluster with the same ID";
@@ -265,7 +266,8 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
         format!("{} (revision {}, history {})", quote_argument(&name.to_string_lossy()), end.revision, end.history_id)
     };
     format!(
-        "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump. If it lacks data, \
+        "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
+         or one backup is from a member that had lost writes. Check the backups with `snapshot verify`. If the cluster lacks data, \
          restore {}. Otherwise delete the backups of that history, which `backup list` shows in the column history_id, and its directory \
          below `changes`",
         ends.iter().map(describe).collect::<Vec<_>>().join(" or ")
