@@ -268,7 +268,7 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
     format!(
         "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
          or one backup is from a member that had lost writes. First compare the members with `hash`. If they differ, delete \
-         no backup, and run `cluster recover`. If they agree, check the backups with `snapshot verify`. If the cluster lacks data, \
+         no backup, and run `cluster recover`. If they agree and the cluster lacks data, \
          restore {}. Otherwise delete the backups of that history, which `backup list` shows in the column history_id, and its directory \
          below `changes`",
         ends.iter().map(describe).collect::<Vec<_>>().join(" or ")
