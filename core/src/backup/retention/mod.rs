@@ -269,8 +269,8 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
         "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
          or one backup is from a member that had lost writes. First compare the members with `hash`. If they differ, delete \
          no backup, and run `cluster recover`. If they agree and the cluster lacks data, \
-         restore {}. Otherwise delete the backups of that history, which `backup list` shows in the column history_id, and its directory \
-         below `changes`",
+         restore {}. If they agree and it lacks nothing, delete the backups of that history, which `backup list` shows in the column \
+         history_id, and its directory below `changes`",
         ends.iter().map(describe).collect::<Vec<_>>().join(" or ")
     )
 }
