@@ -301,7 +301,7 @@ impl BackupCatalog {
             histories.iter().filter(|it| !is_replaced(it)).flat_map(BackupHistory::list_newest_routes).collect();
         if routes.len() > 1 {
             let problem = "has several histories, and none has replaced the others".to_owned();
-            return Err(SeveralHistories::new(&self.location, problem, &routes).into());
+            return Err(SeveralHistories::new(self, problem, &routes).into());
         }
         let Some(route) = routes.pop() else { return Ok(None) };
         self.describe_move(route.history_id).into_iter().for_each(|message| ctx.warn(message));
@@ -440,20 +440,20 @@ pub(crate) struct SeveralHistories {
 }
 
 impl SeveralHistories {
-    pub(super) fn new(location: &BackupLocation, problem: String, routes: &[RecoveryRoute]) -> Self {
+    pub(super) fn new(catalog: &BackupCatalog, problem: String, routes: &[RecoveryRoute]) -> Self {
         let describe = |route: &RecoveryRoute| {
-            let name = quote_argument(&route.to_name().to_string_lossy());
+            let (name, gap) = (quote_argument(&route.to_name().to_string_lossy()), catalog.mark_gap(route));
             match route.limit {
-                PastLimit::Time(_) => format!("{name} (cluster {})", route.cluster_id),
+                PastLimit::Time(_) => format!("{name} (cluster {}{gap})", route.cluster_id),
                 _ => format!(
-                    "{name} (cluster {}, revision {}, {})",
+                    "{name} (cluster {}, revision {}, {}{gap})",
                     route.cluster_id,
                     route.revision,
                     format_seconds(route.time.0)
                 ),
             }
         };
-        SeveralHistories { location: location.clone(), problem, choices: routes.iter().map(describe).collect() }
+        SeveralHistories { location: catalog.location.clone(), problem, choices: routes.iter().map(describe).collect() }
     }
 }
 

@@ -57,6 +57,9 @@ pub(crate) struct BackupMetadata {
     /// True if `backup follow` saved it as a base snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_base: bool,
+    /// True if it was valid, but had a gap in its revisions: its member had lost writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_revisions: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +103,7 @@ impl BackupMetadata {
             started: None,
             lineage: None,
             is_base: false,
+            lacks_revisions: false,
         }
     }
 

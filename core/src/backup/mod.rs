@@ -12,6 +12,7 @@ pub(crate) mod check;
 pub(crate) mod copy;
 pub(crate) mod directory;
 pub(crate) mod follow;
+pub(crate) mod gaps;
 pub(crate) mod hints;
 pub(crate) mod history_map;
 pub(crate) mod identity;

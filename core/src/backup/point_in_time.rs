@@ -239,6 +239,7 @@ pub(crate) async fn read_state<T>(
     read: impl AsyncFn(&BackupCatalog, RecoveryRoute) -> Result<T>,
 ) -> Result<T> {
     let mut route = catalog.select_state(ctx, query)?;
+    catalog.warn_of_gap(ctx, &route);
     // An operation reads a snapshot later, so one that the change log can replace is checked here.
     if let Some(log) = catalog.find_log(route.history_id).filter(|_| route.is_snapshot() && query.base.is_none())
         && let Some(other) = log.find_route(route.limit, None)

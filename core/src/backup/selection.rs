@@ -75,7 +75,7 @@ impl BackupCatalog {
         }
         if routes.len() > 1 {
             return Err(SeveralHistories::new(
-                &self.location,
+                self,
                 format!("has {} in several histories", describe_limit(limit)),
                 &routes,
             )
@@ -86,7 +86,7 @@ impl BackupCatalog {
             (PastLimit::End, ..) => self.list_omissions(&route).into_iter().for_each(|omission| ctx.warn(omission)),
             (PastLimit::Time(time), None, None) if self.has_other_history_at(route.history_id, time) => {
                 let problem = format!("has several histories, and only one of them has {}", describe_limit(limit));
-                return Err(SeveralHistories::new(&self.location, problem, &[route]).into());
+                return Err(SeveralHistories::new(self, problem, &[route]).into());
             }
             (PastLimit::Revision(_), None, None) => self.warn_of_later_history(ctx, route.history_id),
             _ => {}

@@ -5,6 +5,7 @@ use futures_util::future::{join, join_all};
 use super::attempts::find_last_failure;
 use super::catalog::{BackupCatalog, UnsentEvents};
 use super::follow::settings::read_rule;
+use super::gaps::describe_gaps;
 use super::hints::read_catalog_within;
 use super::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
 use super::log::{ChangeLog, RecoveryRoute};
@@ -101,6 +102,7 @@ pub(crate) async fn read_backup_facts(
         needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty())
             && catalog.check_plaintext(view.cluster_id).is_err(),
         damage,
+        gaps: describe_gaps(own.iter().copied()),
         fullest: None,
         is_log_ahead,
         abandoned: Vec::new(),

@@ -113,8 +113,6 @@ fn fits_in_memory(size: i64) -> bool {
 /// A local file with the metadata that describes it.
 pub(crate) struct CheckedSnapshot {
     pub(crate) metadata: BackupMetadata,
-    /// The check has found a gap in the revisions.
-    pub(super) lacks_revisions: bool,
     path: PathBuf,
     /// The backup whose name its copies take, as far as they can.
     origin: Option<PathBuf>,
@@ -158,19 +156,20 @@ impl CheckedSnapshot {
             hash: checked.stats.hash,
             total_keys: checked.stats.keys,
             verified,
+            lacks_revisions,
             sha256: checked.file_sha256,
             plain_sha256: None,
             history: verified.then_some(history).transpose()?,
             lineage: verified.then_some(lineage),
             ..origin
         };
-        Ok(CheckedSnapshot { metadata, lacks_revisions, path: path.to_owned(), origin: None, _work: None })
+        Ok(CheckedSnapshot { metadata, path: path.to_owned(), origin: None, _work: None })
     }
 
     /// Takes an existing backup, with its bytes in a local file. They are compared with the metadata while they are sent.
     pub(crate) fn from_backup(backup: &BackupFile, path: &Path) -> Self {
         let (metadata, origin) = (backup.metadata.clone(), Some(backup.path.clone()));
-        CheckedSnapshot { metadata, lacks_revisions: false, path: path.to_owned(), origin, _work: None }
+        CheckedSnapshot { metadata, path: path.to_owned(), origin, _work: None }
     }
 
     /// Lets its copy get a name of its own, because another copy may have the original one.
@@ -272,22 +271,19 @@ impl<'t> BackupTarget<'t> {
         let is_secret = self.job == BackupJob::ChangeLog && !self.recipients.is_empty();
         let (work, file) = create_work_file(ctx, is_secret && fits_in_memory(size))?;
         let (path, (finished, is_finished)) = (work.data_path().to_owned(), std::sync::mpsc::channel());
-        let mut lacks_revisions = false;
         let save = async {
             let new = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
             let (origin, written) =
                 self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
             let _ = finished.send(());
-            let checked = CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?;
-            lacks_revisions = checked.lacks_revisions;
-            match checked.metadata {
+            match CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?.metadata {
                 metadata if metadata.verified => Ok(metadata),
                 metadata => Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into()),
             }
         };
         let name = self.reserve_name(Utc::now(), None, !self.recipients.is_empty())?;
         let (backup, metadata) = self.send(ctx, name, (&path, size, is_finished), self.recipients, save).await?;
-        Ok((backup, CheckedSnapshot { metadata, lacks_revisions, path, origin: None, _work: Some(work) }))
+        Ok((backup, CheckedSnapshot { metadata, path, origin: None, _work: Some(work) }))
     }
 
     /// Saves a snapshot to a file, and returns metadata with its times and its origin.

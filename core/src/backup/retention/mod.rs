@@ -22,8 +22,8 @@ pub(crate) use rules::RetentionRules;
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 
 const OTHER_HISTORY: &str = "its history differs from that of the new backup. Either the cluster has lost data, or one of the two is \
-                             from a member that had lost writes, which `snapshot verify` may show; or it is from another cluster with \
-                             the same ID, which should have its own backup location";
+                             from a member that had lost writes, so keep it while `hash` finds that the members differ; or it is from \
+                             another cluster with the same ID, which should have its own backup location";
 const EARLIER_HISTORY: &str = "it belongs to an earlier history of this cluster in this location";
 const NO_EVIDENCE: &str =
     "it has no data in common with the new backup, so it may be from another cluster with the same ID";
@@ -81,11 +81,11 @@ pub(crate) async fn apply_rules(
     }
     let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
     // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
-    let is_complete = newest.metadata.verified && !snapshot.lacks_revisions;
+    let is_complete = newest.metadata.verified && !newest.metadata.lacks_revisions;
     outcome.removed.retain(|backup| can_delete && (is_complete || !backup.metadata.verified));
     let (expired, has_other_history) =
         filter_continued(ctx, repository, (newest, snapshot), &intact, std::mem::take(&mut outcome.removed)).await;
-    outcome.has_lost |= has_other_history || snapshot.lacks_revisions;
+    outcome.has_lost |= has_other_history || newest.metadata.lacks_revisions;
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
         let abandoned = catalog.snapshots.incomplete.iter().filter(|file| file.is_abandoned).map(|file| &file.path);
@@ -262,16 +262,15 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
     let mut ends: Vec<_> = lost.iter().filter_map(|id| catalog.find_newest_of(*id)).collect();
     ends.sort_by_key(|end| end.time);
     let describe = |end: &super::log::RecoveryRoute| {
-        let name = end.to_name();
-        format!("{} (revision {}, history {})", quote_argument(&name.to_string_lossy()), end.revision, end.history_id)
+        let (name, gap) = (quote_argument(&end.to_name().to_string_lossy()), catalog.mark_gap(end));
+        format!("{name} (revision {}, history {}{gap})", end.revision, end.history_id)
     };
     format!(
         "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
-         or one backup is from a member that had lost writes. First compare the members with `hash`. If they differ, delete \
-         no backup, and run `cluster recover`. If they agree and the cluster lacks data, \
-         restore {}. If they agree and it lacks nothing, delete the backups of that history, which `backup list` shows in the column \
-         history_id, and its directory below `changes`",
-        ends.iter().map(describe).collect::<Vec<_>>().join(" or ")
+         or a backup is from a member that had lost writes. First compare the members with `hash`. If they agree and the cluster \
+         lacks data, restore {}. `doctor --backups {}` says what to check before you delete a backup",
+        ends.iter().map(describe).collect::<Vec<_>>().join(" or "),
+        catalog.location.to_argument()
     )
 }
 

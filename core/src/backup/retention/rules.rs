@@ -45,7 +45,7 @@ impl RetentionRules {
     }
 
     /// Returns the backups to delete. The input has the backups of one history, newest first. The newest valid one and the one with the
-    /// highest revision are always kept.
+    /// highest revision are always kept. A backup that lacks revisions never takes the place of a complete one.
     ///
     /// Backups with a time in the future are kept and not counted, so that they replace no backup with a correct time: a clock was wrong.
     pub(crate) fn select_expired<'b>(&self, backups: &'b [BackupFile], now: UtcTimestamp) -> Vec<&'b BackupFile> {
@@ -53,13 +53,20 @@ impl RetentionRules {
             return Vec::new();
         }
         let past = || backups.iter().enumerate().filter(|(_, backup)| backup.metadata.timestamp() <= now);
-        let verified = || past().filter(|(_, backup)| backup.metadata.verified);
-        let mut kept: BTreeSet<usize> = verified().take(self.last).map(|(at, _)| at).collect();
+        let verified = past().filter(|(_, backup)| backup.metadata.verified);
+        let mut kept = self.select_kept(&verified);
+        kept.extend(self.select_kept(&verified.filter(|(_, backup)| !backup.metadata.lacks_revisions)));
         // Corrupt backups do not count. The newest one is kept for analysis, while it is among the latest.
         kept.extend(past().take(self.last.max(1)).find(|(_, backup)| !backup.metadata.verified).map(|(at, _)| at));
+        past().filter(|(at, _)| !kept.contains(at)).map(|(_, backup)| backup).collect()
+    }
+
+    /// Returns the positions of the backups that the rules keep.
+    fn select_kept<'b>(&self, backups: &(impl Iterator<Item = (usize, &'b BackupFile)> + Clone)) -> BTreeSet<usize> {
+        let mut kept: BTreeSet<usize> = backups.clone().take(self.last).map(|(at, _)| at).collect();
         let mut keep_periods = |count: usize, period: &dyn Fn(&BackupMetadata) -> (i32, u32)| {
             let mut highest = BTreeMap::new();
-            for (at, BackupFile { metadata, .. }) in verified() {
+            for (at, BackupFile { metadata, .. }) in backups.clone() {
                 let period = period(metadata);
                 if let Some(known) = highest.get_mut(&period) {
                     *known = (metadata.revision, Reverse(at)).max(*known);
@@ -75,7 +82,7 @@ impl RetentionRules {
         keep_periods(self.daily, &|metadata| (metadata.time.num_days_from_ce(), 0));
         keep_periods(self.weekly, &|metadata| (metadata.time.iso_week().year(), metadata.time.iso_week().week()));
         keep_periods(self.monthly, &|metadata| (metadata.time.year(), metadata.time.month()));
-        past().filter(|(at, _)| !kept.contains(at)).map(|(_, backup)| backup).collect()
+        kept
     }
 }
 
@@ -213,6 +220,7 @@ mod tests {
             for _ in 0..random(60) {
                 let mut one = backup(&hours.to_string(), now() - chrono::Duration::hours(hours), random(5) > 0);
                 one.metadata.revision.0 = i64::try_from(random(9)).unwrap();
+                one.metadata.lacks_revisions = one.metadata.verified && random(4) == 0;
                 backups.push(one);
                 hours += i64::try_from([1, 5, 30, 800][usize::try_from(random(4)).unwrap()] * (random(3) + 1)).unwrap();
             }
@@ -222,6 +230,11 @@ mod tests {
             let removed: Vec<_> = rules.select_expired(&backups, to_timestamp(now())).into_iter().cloned().collect();
             let kept: Vec<_> = backups.iter().filter(|backup| !removed.contains(backup)).cloned().collect();
             assert_eq!(rules.select_expired(&kept, to_timestamp(now())), Vec::<&BackupFile>::new(), "{rules:?}");
+            let complete: Vec<_> = backups.iter().filter(|it| !it.metadata.lacks_revisions).cloned().collect();
+            let expired_alone = rules.select_expired(&complete, to_timestamp(now()));
+            let is_displaced =
+                |it: &&BackupFile| it.metadata.verified && removed.contains(it) && !expired_alone.contains(it);
+            assert_eq!(complete.iter().find(is_displaced), None, "{rules:?}");
             let valid = |of: &[BackupFile]| {
                 let valid = of.iter().filter(|backup| backup.metadata.verified && backup.metadata.time <= now());
                 valid.map(|backup| backup.metadata.time).collect::<Vec<_>>()

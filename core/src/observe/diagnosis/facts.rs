@@ -106,6 +106,9 @@ pub(crate) struct BackupStatus {
     pub(crate) needs_recipients: bool,
     /// Files that are missing or unreadable.
     pub(crate) damage: Vec<String>,
+    /// Describes the backups that lack revisions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gaps: Option<String>,
     /// The last state of the history with the highest revision, including its change log.
     pub(crate) fullest: Option<ValidBackup>,
     /// True if that state is ahead of the cluster, which continues no change log.

@@ -379,6 +379,7 @@ type Fault = fn(&mut ClusterFacts);
 })]
 #[case::last_backup_failed(Warning, FindingCode::LAST_BACKUP_FAILED, |f: &mut ClusterFacts| find_status(f).last_failure = Some(now()))]
 #[case::backup_corrupt(Warning, FindingCode::BACKUP_CORRUPT, |f: &mut ClusterFacts| find_status(f).damage.push("x".to_owned()))]
+#[case::backup_lacks_revisions(Warning, FindingCode::BACKUP_LACKS_REVISIONS, |f: &mut ClusterFacts| find_status(f).gaps = Some("x".to_owned()))]
 #[case::backup_copy_missing(Warning, FindingCode::BACKUP_COPY_MISSING, |f: &mut ClusterFacts| {
     find_status(f).missing_copies.push(("/c".to_owned(), "x".to_owned()));
 })]

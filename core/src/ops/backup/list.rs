@@ -9,6 +9,7 @@ use chrono::{DateTime, Utc};
 use crate::backup::catalog::BackupCatalog;
 use crate::backup::catalog::UnsentEvents;
 use crate::backup::check::find_problem;
+use crate::backup::gaps::describe_gaps;
 use crate::backup::log::ChangeLogs;
 use crate::backup::metadata::{BackupFile, InvalidBackup, file_name};
 use crate::backup::retention::describe_future_times;
@@ -94,6 +95,9 @@ record! {
         /// The ID of its history. Clusters with the same cluster ID have different ones, and so does a cluster after a
         /// loss of data.
         history_id: Option<String>,
+        /// True if its revisions have a gap, because its member had lost writes. False also if that is unknown: a compaction hides the
+        /// gap, and version 0.1.0 did not record it.
+        lacks_revisions: bool,
     }
 }
 
@@ -199,6 +203,7 @@ fn select_past(
             .into_iter()
             .for_each(|warning| ctx.warn(warning));
     }
+    describe_gaps(&snapshots.backups).into_iter().for_each(|warning| ctx.warn(warning));
     snapshots.invalid.iter().for_each(|invalid| warn_unusable(ctx, &invalid.path, &invalid.problem));
     for file in snapshots.incomplete.iter().filter(|file| !file.is_abandoned) {
         warn_unusable(ctx, &file.path, "it has no metadata file yet; a run is in progress, or was killed");
@@ -327,6 +332,7 @@ pub(super) fn build_row(backup: &BackupFile) -> BackupRow {
         verdict: None,
         history_id: Some(backup.history_id().to_string()),
         encrypted: metadata.is_encrypted(),
+        lacks_revisions: metadata.lacks_revisions,
     }
 }
 

@@ -360,6 +360,7 @@ fn render_backups(backups: &[BackupRow], content: &PageContent) -> Markup {
     let render_row = |backup: &BackupRow| {
         let state = match &backup.error {
             Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error, options)) },
+            None if backup.lacks_revisions => html! { span.word.bad { "lacks revisions" } },
             None if backup.verified => html! { span.word.good { "valid when saved" } },
             None => render_word("corrupt"),
         };

@@ -190,7 +190,8 @@ pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()
 }
 
 /// Checks, during a sequential read, that no page is corrupt. A matching SHA-256 does not show that: a member hashes whatever its disk
-/// returns. Accepts what etcd can open although it is not read here: nested buckets of other programs, and very large leaves.
+/// returns. Accepts what etcd can open although it is not read here: nested buckets of other programs, and very large leaves,
+/// except the last leaf of the bucket `key`.
 ///
 /// # Errors
 /// The first corruption that is found.

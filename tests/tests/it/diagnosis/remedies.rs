@@ -24,7 +24,7 @@ use crate::diagnosis::doctor::{examine_quickly, find, replace_certificate};
 const NOT_CARRIED_OUT: [(&str, &str); 8] = [
     ("the tests in recover/ carry it out", "database_deleted"),
     (
-        "the tests in backup_rules/ carry it out",
+        "the tests in backup/rules/ carry it out",
         "last_backup_failed backup_corrupt backup_copy_missing backup_unencrypted",
     ),
     ("it needs machines, so the tests in hosts/ carry it out", "old_data unit_changed manifest_parked"),
@@ -42,7 +42,8 @@ const NOT_CARRIED_OUT: [(&str, &str); 8] = [
     ),
     (
         "the user has to choose a member, an address or a machine",
-        "data_differs member_lists_differ cert_name_mismatch no_tolerance voters_on_one_host url_only_local even_voters",
+        "data_differs member_lists_differ cert_name_mismatch no_tolerance voters_on_one_host url_only_local even_voters \
+         backup_lacks_revisions",
     ),
     (
         "the state takes a minute or more, 100,000 revisions or a constant load",

@@ -439,4 +439,15 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     assert_eq!(check_warnings(true), 2);
     let maintained = run("maintain --backups=backups --profile=sandbox -o json");
     assert!(maintained.stdout.contains("backup_warning"), "{maintained:?}");
+
+    // The metadata file records the gap, so commands that check nothing report it too, also for a copy.
+    assert!(run("backup copy backups copies").status.success());
+    let listed = run("backup list copies -o json");
+    let rows: Json = listed.stdout.parse().unwrap();
+    assert_eq!(get_column(&rows, "lacks_revisions"), [true, true, false].map(Json::from).each_ref(), "{listed:?}");
+    for output in [listed, run("snapshot status copies")] {
+        assert!(output.status.success() && output.stderr.contains("infra1 had lost writes"), "{output:?}");
+    }
+    let examined = run("doctor --backups=copies --profile=sandbox -o json");
+    assert!(examined.stdout.contains("backup_lacks_revisions"), "{examined:?}");
 }

@@ -14,6 +14,7 @@ finding_codes! {
     422 BACKUP_CORRUPT = "backup_corrupt",
     423 BACKUP_COPY_MISSING = "backup_copy_missing",
     424 FOLLOWER_STOPPED = "follower_stopped",
+    425 BACKUP_LACKS_REVISIONS = "backup_lacks_revisions",
     426 CHANGES_GAP = "changes_gap",
     428 BACKUP_UNENCRYPTED = "backup_unencrypted",
     430 BACKUP_FOLDER_MISSING = "backup_folder_missing",
@@ -48,6 +49,13 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             quote_argument(location)
         );
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_CORRUPT, message, remedy));
+    }
+    if let Some(gaps) = &status.gaps {
+        let message = format!("not all backups are complete: {gaps}");
+        let remedy = "compare the members with `hash`. If they differ, save a backup from another member with `backup run --member \
+                      NAME`, and run `cluster recover`. Keep all backups until the members agree and a newer backup is complete; then \
+                      delete those that `backup list` shows with lacks_revisions and without a restorable_revision";
+        found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_LACKS_REVISIONS, message, remedy));
     }
     for (other, reason) in &status.missing_copies {
         let message = format!("the second backup location {other} is not up to date: {reason}");
@@ -156,10 +164,15 @@ fn describe_abandoned(ends: &[ValidBackup], severity: ReleaseSeverity) -> Option
         ends.iter().map(plan).collect::<Vec<_>>().join(" or "),
     );
     let message = format!(
-        "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump"
+        "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump, or a backup \
+         is from a member that had lost writes"
     );
+    // That history may be the only complete one.
     let remedy = format!(
-        "`keys --db FILE` shows what a backup has. If the cluster lacks it, {plans} shows how to restore it; otherwise delete the backups of that history, which `backup list` shows in the column history_id, and its directory below `changes`"
+        "first compare the members with `hash`. Unless all respond and agree, delete no backup, and run `cluster recover`. If they \
+         agree, `snapshot diff keys FILE --live` compares a backup with the cluster. If the cluster lacks data, {plans} shows how to \
+         restore it. If it lacks nothing, delete the backups of that history, which `backup list` shows in the column history_id, \
+         and its directory below `changes`"
     );
     let finding = ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))

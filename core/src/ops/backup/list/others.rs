@@ -139,6 +139,7 @@ async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<Ba
     Ok(BackupRow {
         revision: Some(Revision(checked.span.newest_revision())),
         verified: is_valid,
+        lacks_revisions: checked.describe_lost_revisions("").is_some(),
         verdict: Some(if is_valid { BackupCheckVerdict::Valid } else { BackupCheckVerdict::Corrupt }),
         error: (!is_valid).then(|| "it is corrupt; run `snapshot verify` for details".to_owned()),
         total_keys: checked.stats.keys.try_into().ok(),

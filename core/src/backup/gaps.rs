@@ -1,0 +1,37 @@
+//! Backups with a gap in their revisions. They count as valid, because a cluster may have no better ones, so whatever lists or chooses
+//! one says so.
+
+use super::catalog::BackupCatalog;
+use super::log::RecoveryRoute;
+use super::metadata::BackupFile;
+use super::prelude::*;
+
+/// Describes those of some backups that lack revisions. They must be sorted, the newest first.
+pub(crate) fn describe_gaps<'b>(backups: impl IntoIterator<Item = &'b BackupFile>) -> Option<String> {
+    let mut incomplete = backups.into_iter().filter(|backup| backup.metadata.lacks_revisions);
+    let BackupFile { path, metadata } = incomplete.next()?;
+    let older = match incomplete.count() {
+        0 => String::new(),
+        count => format!("; older backups that lack revisions: {count}"),
+    };
+    let (path, member) = (path.display(), crate::units::escape_word(&metadata.member));
+    Some(format!("{path} lacks revisions, because {member} had lost writes when it sent that backup{older}"))
+}
+
+impl BackupCatalog {
+    fn find_base(&self, route: &RecoveryRoute) -> Option<&BackupFile> {
+        self.snapshots.backups.iter().find(|backup| backup.path == route.base_path)
+    }
+
+    /// Warns if a state is read from a backup that lacks revisions.
+    pub(super) fn warn_of_gap(&self, ctx: &CallContext<'_>, route: &RecoveryRoute) {
+        if let Some(gap) = describe_gaps(self.find_base(route)) {
+            ctx.warn(format!("{gap}. `backup list --columns path,revision,lacks_revisions` shows the other backups"));
+        }
+    }
+
+    /// Returns a remark for a list of states, or an empty text.
+    pub(super) fn mark_gap(&self, route: &RecoveryRoute) -> &'static str {
+        if self.find_base(route).is_some_and(|base| base.metadata.lacks_revisions) { ", lacks revisions" } else { "" }
+    }
+}
