@@ -15,7 +15,7 @@ pub(crate) fn describe_gaps<'b>(backups: impl IntoIterator<Item = &'b BackupFile
         count => format!("; older backups that lack revisions: {count}"),
     };
     let (path, member) = (path.display(), crate::units::escape_word(&metadata.member));
-    Some(format!("{path} lacks revisions, because {member} had lost writes when it sent that backup{older}"))
+    Some(format!("{path} lacks revisions, so {member} had probably lost writes when it sent that backup{older}"))
 }
 
 impl BackupCatalog {
@@ -24,9 +24,9 @@ impl BackupCatalog {
     }
 
     /// Warns if a state is read from a backup that lacks revisions.
-    pub(super) fn warn_of_gap(&self, ctx: &CallContext<'_>, route: &RecoveryRoute) {
+    pub(crate) fn warn_of_gap(&self, ctx: &CallContext<'_>, route: &RecoveryRoute) {
         if let Some(gap) = describe_gaps(self.find_base(route)) {
-            ctx.warn(format!("{gap}. `backup list --columns path,revision,lacks_revisions` shows the other backups"));
+            ctx.warn(format!("{gap}. `backup list {}` shows the other backups", self.location.to_argument()));
         }
     }
 

@@ -298,6 +298,7 @@ async fn read_location(
     let Some(route) = catalog.find_newest(ctx)? else {
         return read_history(ctx, filter, newest, None).await;
     };
+    catalog.warn_of_gap(ctx, &route);
     ctx.inform(format!("reading {}: revision {}", route.base_path.display(), route.revision));
     read_history(&ctx.with_file(DbFile { path: route.base_path, skip_hash_check: false }), filter, newest, None).await
 }

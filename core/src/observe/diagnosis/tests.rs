@@ -449,6 +449,17 @@ fn cause_of_a_lost_link_is_named() {
     assert!(link.message.contains("infra3") && link.message.contains("certificate"), "{}", link.message);
 }
 
+/// A restore discards later writes, so one member's backup is not enough to advise it.
+#[rstest]
+#[case::cluster_is_behind(&[(HOUR, 1001)], true)]
+#[case::only_a_backup_is_behind(&[(HOUR, 23), (DAY, 24)], false)]
+fn only_the_revision_of_the_cluster_proves_a_loss(#[case] backups: &[(i64, i64)], #[case] is_proven: bool) {
+    let facts = ClusterFacts { backups: list_backups(backups), ..healthy() };
+    let lost = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::REVISION_LOST).unwrap();
+    assert_eq!(lost.message.starts_with("the cluster has lost data"), is_proven, "{}", lost.message);
+    assert_eq!(lost.remedy.starts_with("first compare the members"), !is_proven, "{}", lost.remedy);
+}
+
 /// The reference page explains every code.
 #[test]
 fn every_code_is_documented() {

@@ -96,7 +96,7 @@ record! {
         /// loss of data.
         history_id: Option<String>,
         /// True if its revisions have a gap, because its member had lost writes. False also if that is unknown: a compaction hides the
-        /// gap, and version 0.1.0 did not record it.
+        /// gap, version 0.1.0 did not record it, and snapshots of other tools are read only with `--check`.
         lacks_revisions: bool,
     }
 }

@@ -445,8 +445,8 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     let listed = run("backup list copies -o json");
     let rows: Json = listed.stdout.parse().unwrap();
     assert_eq!(get_column(&rows, "lacks_revisions"), [true, true, false].map(Json::from).each_ref(), "{listed:?}");
-    for output in [listed, run("snapshot status copies")] {
-        assert!(output.status.success() && output.stderr.contains("infra1 had lost writes"), "{output:?}");
+    for output in [listed, run("snapshot status copies"), run("history b --db copies")] {
+        assert!(output.status.success() && output.stderr.contains("infra1 had probably lost writes"), "{output:?}");
     }
     let examined = run("doctor --backups=copies --profile=sandbox -o json");
     assert!(examined.stdout.contains("backup_lacks_revisions"), "{examined:?}");

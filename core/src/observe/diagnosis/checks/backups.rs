@@ -153,7 +153,7 @@ fn find_higher_backup<'b>(
 }
 
 /// Names each history that may have data that the cluster lacks.
-fn describe_abandoned(ends: &[ValidBackup], severity: ReleaseSeverity) -> Option<ClusterFinding> {
+fn describe_abandoned(ends: &[ValidBackup], save: &str, severity: ReleaseSeverity) -> Option<ClusterFinding> {
     let (first, plan) =
         (ends.first()?, |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path)));
     let describe = |end: &ValidBackup| {
@@ -170,9 +170,10 @@ fn describe_abandoned(ends: &[ValidBackup], severity: ReleaseSeverity) -> Option
     // That history may be the only complete one.
     let remedy = format!(
         "first compare the members with `hash`. Unless all respond and agree, delete no backup, and run `cluster recover`. If they \
-         agree, `snapshot diff keys FILE --live` compares a backup with the cluster. If the cluster lacks data, {plans} shows how to \
-         restore it. If it lacks nothing, delete the backups of that history, which `backup list` shows in the column history_id, \
-         and its directory below `changes`"
+         agree, `snapshot diff keys FILE --live` compares a backup with the cluster. If the cluster lacks data, `undelete KEY --snapshot \
+         FILE` brings back a key, and {plans} shows how to restore all of it, without the later writes. If it lacks nothing, run {save}. \
+         Only if that backup lacks no revisions and this finding remains, delete the backups of the history that it then names, which \
+         `backup list` shows in the column history_id, and its directory below `changes`"
     );
     let finding = ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
@@ -184,47 +185,7 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     // Without a quorum, the members that respond may just be behind.
     let view = facts.later.iter().chain([&facts.view]).find(|view| view.accepts_writes())?;
     let current = view.newest_revision()?;
-    if let BackupFacts::Listed { valid, status, .. } = &facts.backups
-        && let Some((highest, later)) = find_higher_backup(facts, valid, current).or_else(|| {
-            let is_ahead = |end: &&ValidBackup| status.is_log_ahead && end.time <= facts.now && end.revision > current;
-            Some((status.fullest.as_ref().filter(is_ahead)?, current))
-        })
-    {
-        // After several losses, the highest revision may be that of a cluster that began empty.
-        if status.abandoned.iter().any(|end| status.fullest.as_ref().is_none_or(|fullest| fullest.path != end.path)) {
-            let mut ends = status.abandoned.clone();
-            ends.extend(status.fullest.clone().filter(|fullest| ends.iter().all(|end| end.path != fullest.path)));
-            return describe_abandoned(&ends, Error);
-        }
-        // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
-        let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
-        let (path, had) = (quote_argument(&highest.path), highest.revision);
-        let message = format!(
-            "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
-        );
-        let remedy = if facts.has_hosts {
-            format!(
-                "check that the members use the data directories that they had at the time of that backup, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
-            )
-        } else {
-            format!(
-                "check that the members use the data directories that they had at the time of that backup; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
-            )
-        };
-        let remedy = format!(
-            "{remedy}. If the cluster went back on purpose, move the backups of that history, and its change log, out of the location"
-        );
-        let finding = ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy);
-        return Some(
-            finding
-                .with_evidence("backup", highest.path.as_str())
-                .with_evidence("revision", later.0)
-                .with_evidence("revision_before", had.0),
-        );
-    }
-    if let BackupFacts::Listed { status, .. } = &facts.backups
-        && let Some(finding) = describe_abandoned(&status.abandoned, Warning)
-    {
+    if let Some(finding) = compare_with_backups(facts, current) {
         return Some(finding);
     }
     // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
@@ -235,4 +196,60 @@ fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let remedy = "check that the members use their original data directories; if the cluster was recreated on purpose, this finding disappears after the next change that etcdsh makes";
     let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("revision", current.0).with_evidence("revision_before", had.0))
+}
+
+fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<ClusterFinding> {
+    let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return None };
+    let save = format_command("backup run", location, status);
+    let is_ahead = |end: &&ValidBackup| status.is_log_ahead && end.time <= facts.now && end.revision > current;
+    let log_ahead = status.fullest.as_ref().filter(is_ahead).map(|end| (end, current));
+    let Some((highest, later)) = find_higher_backup(facts, valid, current).or(log_ahead) else {
+        return describe_abandoned(&status.abandoned, &save, Warning);
+    };
+    // After several losses, the highest revision may be that of a cluster that began empty.
+    if status.abandoned.iter().any(|end| status.fullest.as_ref().is_none_or(|fullest| fullest.path != end.path)) {
+        let mut ends = status.abandoned.clone();
+        ends.extend(status.fullest.clone().filter(|fullest| ends.iter().all(|end| end.path != fullest.path)));
+        return describe_abandoned(&ends, &save, Error);
+    }
+    // A backup shows only what one member had, so it takes the cluster's own revision to prove a loss.
+    let is_proven = highest.revision > current || log_ahead.is_some();
+    // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
+    let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
+    let (path, had) = (quote_argument(&highest.path), highest.revision);
+    let remedy = if facts.has_hosts {
+        format!(
+            "check that the members use the data directories that they had at the time of that backup, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
+        )
+    } else {
+        format!(
+            "check that the members use the data directories that they had at the time of that backup; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
+        )
+    };
+    let remedy = format!(
+        "{remedy}. If the cluster went back on purpose, move the backups of that history, and its change log, out of the location"
+    );
+    let finding = if is_proven {
+        let message = format!(
+            "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
+        );
+        ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
+    } else {
+        let message = format!(
+            "the backup {path} has revision {had}, but the newest snapshot has only {later}: the cluster has lost data, or that \
+             snapshot is from a member that lagged or had lost writes"
+        );
+        let remedy = format!(
+            "first compare the members with `hash`. Unless all respond and agree, run `cluster recover`. If they agree, and \
+             `snapshot diff keys {path} --live` shows only later changes, restore nothing, and run {save}. If the cluster lacks \
+             data, {remedy}"
+        );
+        ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
+    };
+    Some(
+        finding
+            .with_evidence("backup", highest.path.as_str())
+            .with_evidence("revision", later.0)
+            .with_evidence("revision_before", had.0),
+    )
 }
