@@ -30,8 +30,12 @@ impl BackupCatalog {
         }
     }
 
+    pub(super) fn has_gap(&self, route: &RecoveryRoute) -> bool {
+        self.find_base(route).is_some_and(|base| base.metadata.lacks_revisions)
+    }
+
     /// Returns a remark for a list of states, or an empty text.
     pub(super) fn mark_gap(&self, route: &RecoveryRoute) -> &'static str {
-        if self.find_base(route).is_some_and(|base| base.metadata.lacks_revisions) { ", lacks revisions" } else { "" }
+        if self.has_gap(route) { ", lacks revisions" } else { "" }
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn select_valid_backups<'b>(
         time: metadata.timestamp(),
         revision: metadata.revision,
         started: metadata.started,
+        lacks_revisions: metadata.lacks_revisions,
     };
     all.into_iter().filter(is_valid).map(describe).collect()
 }
@@ -114,7 +115,7 @@ pub(crate) async fn read_backup_facts(
         named.into_iter().filter_map(|id| catalog.describe_move(*id)).for_each(|message| ctx.warn(message));
         catalog.add_unsent(ctx, UnsentEvents::All).await;
     }
-    let describe_end = |id| catalog.find_newest_of(id).map(describe_route);
+    let describe_end = |id| catalog.find_newest_of(id).map(|route| describe_route(&catalog, &route));
     status.fullest = fullest.and_then(describe_end);
     status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
     status.abandoned.sort_by_key(|end| end.time);
@@ -146,9 +147,15 @@ fn find_fullest<'c>(
     (highest, highest.is_some_and(has_ended) && view.newest_revision().is_some_and(|now| end > Some(now)))
 }
 
-fn describe_route(route: RecoveryRoute) -> ValidBackup {
+fn describe_route(catalog: &BackupCatalog, route: &RecoveryRoute) -> ValidBackup {
     let path = route.to_name().to_string_lossy().into_owned();
-    ValidBackup { path, time: route.time, revision: route.revision, started: None }
+    ValidBackup {
+        path,
+        time: route.time,
+        revision: route.revision,
+        started: None,
+        lacks_revisions: catalog.has_gap(route),
+    }
 }
 
 /// Lists the earlier histories that the cluster is not shown to continue.

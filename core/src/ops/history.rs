@@ -260,7 +260,7 @@ impl Operation for HistoryOperation {
             }
         } else if let Some((catalog, history)) = find_profile_log(ctx).await {
             let routes = catalog.find_log(history).map(|log| log.list_whole_routes()).unwrap_or_default();
-            match StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await.map_err(add_skip_advice) {
+            match StoredHistory::fetch(ctx, &catalog, &routes, &filter, newest.limit).await.map_err(add_skip_advice) {
                 Ok(stored) => return merge_histories(ctx, stored, filter, newest).await,
                 Err(error) if filter.find_limit().is_some() => return Err(error),
                 Err(error) => warn_not_read(ctx, &catalog.location, &error.to_single_line()),
@@ -287,7 +287,8 @@ async fn read_location(
     }
     let routes = list_location_routes(ctx, &catalog, base.as_deref(), &filter)?;
     if !routes.is_empty() {
-        let stored = StoredHistory::fetch(ctx, &routes, &filter, newest.limit).await.map_err(add_skip_advice)?;
+        let stored =
+            StoredHistory::fetch(ctx, &catalog, &routes, &filter, newest.limit).await.map_err(add_skip_advice)?;
         return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
     }
     if let Some(argument) = filter.find_limit() {

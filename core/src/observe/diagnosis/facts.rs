@@ -128,6 +128,9 @@ pub(crate) struct ValidBackup {
     /// The time at which the snapshot was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) started: Option<UtcTimestamp>,
+    /// True if the snapshot, or the base snapshot of this state, has a gap in its revisions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_revisions: bool,
 }
 
 /// The points in time to which the change log of `backup follow` can restore a cluster.

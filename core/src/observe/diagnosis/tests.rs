@@ -151,6 +151,7 @@ fn find_status(facts: &mut ClusterFacts) -> &mut BackupStatus {
 fn list_backups(all: &[(i64, i64)]) -> BackupFacts {
     let build = |(age, revision): &(i64, i64)| ValidBackup {
         started: None,
+        lacks_revisions: false,
         path: format!("/b/{revision}.db"),
         time: UtcTimestamp(now().0 - age),
         revision: Revision(*revision),
@@ -451,13 +452,22 @@ fn cause_of_a_lost_link_is_named() {
 
 /// A restore discards later writes, so one member's backup is not enough to advise it.
 #[rstest]
-#[case::cluster_is_behind(&[(HOUR, 1001)], true)]
-#[case::only_a_backup_is_behind(&[(HOUR, 23), (DAY, 24)], false)]
-fn only_the_revision_of_the_cluster_proves_a_loss(#[case] backups: &[(i64, i64)], #[case] is_proven: bool) {
-    let facts = ClusterFacts { backups: list_backups(backups), ..healthy() };
+#[case::cluster_is_behind(&[(HOUR, 1001)], false, true)]
+#[case::only_a_backup_is_behind(&[(HOUR, 23), (DAY, 24)], false, false)]
+#[case::incomplete_backup_is_ahead(&[(HOUR, 1001), (DAY, 24)], true, false)]
+#[case::complete_backup_is_ahead_too(&[(HOUR, 1002), (DAY, 1001)], true, true)]
+fn only_a_complete_backup_ahead_of_the_cluster_proves_a_loss(
+    #[case] backups: &[(i64, i64)],
+    #[case] has_gap: bool,
+    #[case] is_proven: bool,
+) {
+    let mut facts = ClusterFacts { backups: list_backups(backups), ..healthy() };
+    let BackupFacts::Listed { valid, .. } = &mut facts.backups else { unreachable!() };
+    valid[0].lacks_revisions = has_gap;
     let lost = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::REVISION_LOST).unwrap();
     assert_eq!(lost.message.starts_with("the cluster has lost data"), is_proven, "{}", lost.message);
     assert_eq!(lost.remedy.starts_with("first compare the members"), !is_proven, "{}", lost.remedy);
+    assert_eq!(lost.remedy.contains("snapshot diff keys /b/24.db"), !is_proven, "{}", lost.remedy);
 }
 
 /// The reference page explains every code.

@@ -73,6 +73,7 @@ impl StoredHistory {
     /// Fetches the segments of the filter's time. With a limit, it goes back only until they have enough events.
     pub(super) async fn fetch(
         ctx: &CallContext<'_>,
+        catalog: &BackupCatalog,
         routes: &[RecoveryRoute],
         filter: &EventFilter,
         limit: Option<usize>,
@@ -108,7 +109,10 @@ impl StoredHistory {
             let is_wanted = matches!(filter.keys, KeySelection::Key(_)) || explains_deletions;
             let needs_base = is_wanted && span.from > since && missing != Some(0);
             let base = match needs_base {
-                true => Some(file_source::locate_database(ctx, "db", &route.base_path).await?),
+                true => {
+                    catalog.warn_of_gap(ctx, route);
+                    Some(file_source::locate_database(ctx, "db", &route.base_path).await?)
+                }
                 false => None,
             };
             // A missing decryption key is reported before the first row.

@@ -240,6 +240,7 @@ impl<'r> MaintenanceRun<'r> {
         }
         self.state.last_backup = saved.time;
         let backup = saved.time.zip(saved.revision).map(|(time, revision)| ValidBackup {
+            lacks_revisions: saved.lacks_revisions,
             started: None,
             path: saved.path.clone(),
             time,

@@ -157,7 +157,8 @@ fn describe_abandoned(ends: &[ValidBackup], save: &str, severity: ReleaseSeverit
     let (first, plan) =
         (ends.first()?, |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path)));
     let describe = |end: &ValidBackup| {
-        format!("{} (revision {}, {})", quote_argument(&end.path), end.revision, format_minutes(end.time.0))
+        let gap = if end.lacks_revisions { ", lacks revisions" } else { "" };
+        format!("{} (revision {}, {}{gap})", quote_argument(&end.path), end.revision, format_minutes(end.time.0))
     };
     let (earlier, plans) = (
         ends.iter().map(describe).collect::<Vec<_>>().join(" or "),
@@ -212,8 +213,9 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
         ends.extend(status.fullest.clone().filter(|fullest| ends.iter().all(|end| end.path != fullest.path)));
         return describe_abandoned(&ends, &save, Error);
     }
-    // A backup shows only what one member had, so it takes the cluster's own revision to prove a loss.
-    let is_proven = highest.revision > current || log_ahead.is_some();
+    // A backup shows only what one member had, and a member that has lost rows can be behind the others, or ahead of them.
+    let is_proof = |it: &ValidBackup| !it.lacks_revisions && it.time <= facts.now && it.revision > current;
+    let is_proven = valid.iter().chain(log_ahead.map(|(end, _)| end)).any(is_proof);
     // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
     let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
     let (path, had) = (quote_argument(&highest.path), highest.revision);
@@ -226,23 +228,30 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
             "check that the members use the data directories that they had at the time of that backup; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
         )
     };
-    let remedy = format!(
-        "{remedy}. If the cluster went back on purpose, move the backups of that history, and its change log, out of the location"
-    );
+    let accept = "move the backups of that history, and its change log, out of the location";
     let finding = if is_proven {
         let message = format!(
             "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
         );
+        let remedy = format!(
+            "if the cluster went back on purpose, or that backup is from a member that differed from the others and has been \
+             repaired, {accept}. Otherwise {remedy}"
+        );
         ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
     } else {
+        let doubt = match highest.lacks_revisions {
+            true => "that backup, which lacks revisions, is from a member that differed from the others",
+            false => "the newest backup is from a member that lagged or had lost writes",
+        };
         let message = format!(
-            "the backup {path} has revision {had}, but the newest snapshot has only {later}: the cluster has lost data, or that \
-             snapshot is from a member that lagged or had lost writes"
+            "the backup {path} has revision {had}, but a later revision was only {later}: the cluster has lost data, or {doubt}"
         );
+        let complete = valid.iter().find(|it| highest.lacks_revisions && !it.lacks_revisions && it.time < highest.time);
+        let file = quote_argument(&complete.unwrap_or(highest).path);
         let remedy = format!(
             "first compare the members with `hash`. Unless all respond and agree, run `cluster recover`. If they agree, and \
-             `snapshot diff keys {path} --live` shows only later changes, restore nothing, and run {save}. If the cluster lacks \
-             data, {remedy}"
+             `snapshot diff keys {file} --live` shows only later changes, restore nothing, and run {save}; if this finding then \
+             remains, or the cluster went back on purpose, {accept}. If the cluster lacks data, {remedy}"
         );
         ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
     };
