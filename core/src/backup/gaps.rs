@@ -34,6 +34,14 @@ impl BackupCatalog {
         self.find_base(route).is_some_and(|base| base.metadata.lacks_revisions)
     }
 
+    /// Returns the newest state of a complete backup's history, or the backup itself if that state lacks revisions.
+    pub(super) fn find_complete_state(&self, backup: &BackupFile) -> Option<RecoveryRoute> {
+        (backup.metadata.verified && !backup.metadata.lacks_revisions).then(|| {
+            let newest = self.find_newest_of(backup.history_id()).filter(|route| !self.has_gap(route));
+            newest.unwrap_or_else(|| RecoveryRoute::for_snapshot(backup))
+        })
+    }
+
     /// Returns a remark for a list of states, or an empty text.
     pub(super) fn mark_gap(&self, route: &RecoveryRoute) -> &'static str {
         if self.has_gap(route) { ", lacks revisions" } else { "" }

@@ -86,8 +86,8 @@ impl BackupCatalog {
         let highest = self.snapshots.backups.iter().filter(is_earlier).max_by_key(|old| old.metadata.revision)?;
         (highest.metadata.revision > newest.metadata.revision).then(|| {
             format!(
-                "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or the newest backup is from a \
-                 member that lags behind. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks \
+                "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or one of the two is from a \
+                 member that lagged or had lost writes. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks \
                  data, `doctor` names the newest state to restore",
                 highest.path.display(),
                 highest.metadata.revision,

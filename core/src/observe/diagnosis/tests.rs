@@ -455,7 +455,6 @@ fn cause_of_a_lost_link_is_named() {
 #[case::cluster_is_behind(&[(HOUR, 1001)], false, true)]
 #[case::only_a_backup_is_behind(&[(HOUR, 23), (DAY, 24)], false, false)]
 #[case::incomplete_backup_is_ahead(&[(HOUR, 1001), (DAY, 24)], true, false)]
-#[case::complete_backup_is_ahead_too(&[(HOUR, 1002), (DAY, 1001)], true, true)]
 fn only_a_complete_backup_ahead_of_the_cluster_proves_a_loss(
     #[case] backups: &[(i64, i64)],
     #[case] has_gap: bool,

@@ -152,6 +152,9 @@ fn find_higher_backup<'b>(
     pairs.filter(|(backup, later)| backup.revision > *later).max_by_key(|(backup, later)| (backup.revision, -later.0))
 }
 
+const GAP_CAUTION: &str =
+    " A backup that lacks revisions can also have wrong values, so use it only for writes that no complete one has.";
+
 /// Names each history that may have data that the cluster lacks.
 fn describe_abandoned(ends: &[ValidBackup], save: &str, severity: ReleaseSeverity) -> Option<ClusterFinding> {
     let (first, plan) =
@@ -168,12 +171,13 @@ fn describe_abandoned(ends: &[ValidBackup], save: &str, severity: ReleaseSeverit
         "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump, or a backup \
          is from a member that had lost writes"
     );
+    let caution = if ends.iter().any(|end| end.lacks_revisions) { GAP_CAUTION } else { "" };
     // That history may be the only complete one.
     let remedy = format!(
         "first compare the members with `hash`. Unless all respond and agree, delete no backup, and run `cluster recover`. If they \
          agree, `snapshot diff keys FILE --live` compares a backup with the cluster. If the cluster lacks data, `undelete KEY --snapshot \
-         FILE` brings back a key, and {plans} shows how to restore all of it, without the later writes. If it lacks nothing, run {save}. \
-         Only if that backup lacks no revisions and this finding remains, delete the backups of the history that it then names, which \
+         FILE` brings back a key, and {plans} shows how to restore all of it, without the later writes.{caution} If it lacks nothing, run \
+         {save}. Only if that backup lacks no revisions and this finding remains, delete the backups of the history that it then names, which \
          `backup list` shows in the column history_id, and its directory below `changes`"
     );
     let finding = ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy);
@@ -229,7 +233,7 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
         )
     };
     let accept = "move the backups of that history, and its change log, out of the location";
-    let finding = if is_proven {
+    let finding = if is_proven && !highest.lacks_revisions {
         let message = format!(
             "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
         );
@@ -239,19 +243,20 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
         );
         ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
     } else {
-        let doubt = match highest.lacks_revisions {
-            true => "that backup, which lacks revisions, is from a member that differed from the others",
-            false => "the newest backup is from a member that lagged or had lost writes",
+        let (doubt, caution) = match highest.lacks_revisions {
+            true => ("that backup, which lacks revisions, is from a member that differed from the others", GAP_CAUTION),
+            false => ("the newest backup is from a member that lagged or had lost writes", ""),
         };
         let message = format!(
-            "the backup {path} has revision {had}, but a later revision was only {later}: the cluster has lost data, or {doubt}"
+            "the revision seems to have gone back from {had}, which the backup {path} has, to {later}: the cluster has lost data, or \
+             {doubt}"
         );
         let complete = valid.iter().find(|it| highest.lacks_revisions && !it.lacks_revisions && it.time < highest.time);
         let file = quote_argument(&complete.unwrap_or(highest).path);
         let remedy = format!(
             "first compare the members with `hash`. Unless all respond and agree, run `cluster recover`. If they agree, and \
              `snapshot diff keys {file} --live` shows only later changes, restore nothing, and run {save}; if this finding then \
-             remains, or the cluster went back on purpose, {accept}. If the cluster lacks data, {remedy}"
+             remains, or the cluster went back on purpose, {accept}.{caution} If the cluster lacks data, {remedy}"
         );
         ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
     };
