@@ -456,7 +456,8 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.wait_for_leader();
-    let findings: Json = run("doctor --backups=copies --profile=sandbox -o json").stdout.parse().unwrap();
+    let findings: Vec<Json> =
+        serde_json::from_str(&run("doctor --backups=copies --profile=sandbox -o json").stdout).unwrap();
     let remedy = crate::diagnosis::doctor::find(&findings, "revision_lost")["remedy"].as_str().unwrap();
     let offered = get_column(&rows, "path").into_iter().map(|path| remedy.contains(path.as_str().unwrap()));
     assert_eq!(offered.collect::<Vec<_>>(), [true, false, true], "{remedy}");
