@@ -5,6 +5,7 @@ use super::catalog::BackupCatalog;
 use super::log::RecoveryRoute;
 use super::metadata::BackupFile;
 use super::prelude::*;
+use crate::caller_dirs::CallerDirs;
 
 /// Describes those of some backups that lack revisions. They must be sorted, the newest first.
 pub(crate) fn describe_gaps<'b>(backups: impl IntoIterator<Item = &'b BackupFile>) -> Option<String> {
@@ -34,12 +35,18 @@ impl BackupCatalog {
         self.find_base(route).is_some_and(|base| base.metadata.lacks_revisions)
     }
 
-    /// Returns the newest state of a complete backup's history, or the backup itself if that state lacks revisions.
-    pub(super) fn find_complete_state(&self, backup: &BackupFile) -> Option<RecoveryRoute> {
-        (backup.metadata.verified && !backup.metadata.lacks_revisions).then(|| {
-            let newest = self.find_newest_of(backup.history_id()).filter(|route| !self.has_gap(route));
-            newest.unwrap_or_else(|| RecoveryRoute::for_snapshot(backup))
-        })
+    /// Lists the newest complete state of each history that some backups belong to, unless a restore has replaced it. The backups and
+    /// the result are sorted, the newest first.
+    pub(super) fn list_complete_states(&self, dirs: &CallerDirs, backups: Vec<&BackupFile>) -> Vec<RecoveryRoute> {
+        let mut skipped = self.list_superseded(dirs);
+        let newest = backups
+            .into_iter()
+            .filter(|it| it.metadata.verified && !it.metadata.lacks_revisions && skipped.insert(it.history_id()));
+        let find_state = |backup: &BackupFile| {
+            let end = self.find_newest_of(backup.history_id()).filter(|route| !self.has_gap(route));
+            end.unwrap_or_else(|| RecoveryRoute::for_snapshot(backup))
+        };
+        newest.map(find_state).collect()
     }
 
     /// Returns a remark for a list of states, or an empty text.

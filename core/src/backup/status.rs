@@ -107,8 +107,9 @@ pub(crate) async fn read_backup_facts(
         fullest: None,
         is_log_ahead,
         abandoned: Vec::new(),
+        complete: Vec::new(),
     };
-    let (valid, own_log) = (select_valid_backups(own, view.cluster_id, now), log.map(|log| log.manifest.history_id));
+    let valid = select_valid_backups(own, view.cluster_id, now);
     // Unsent events are no backup, but a state to restore must include them.
     if may_have_lost {
         let named: BTreeSet<_> = fullest.iter().chain(&abandoned).collect();
@@ -118,16 +119,9 @@ pub(crate) async fn read_backup_facts(
     let describe_end = |id| catalog.find_newest_of(id).map(|route| describe_route(&catalog, &route));
     status.fullest = fullest.and_then(describe_end);
     status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
-    // A state that lacks revisions is never the only one that a remedy offers.
-    if may_have_lost && status.fullest.iter().chain(&status.abandoned).any(|end| end.lacks_revisions) {
-        let (superseded, own) = (catalog.list_superseded(ctx.caller_dirs()), list_own_backups(&catalog, view, None));
-        let complete = own
-            .into_iter()
-            .filter(|it| Some(it.history_id()) != own_log && !superseded.contains(&it.history_id()))
-            .filter_map(|backup| catalog.find_complete_state(backup))
-            .find(|route| view.newest_revision().is_some_and(|now| route.revision > now))
-            .map(|route| describe_route(&catalog, &route));
-        status.abandoned.extend(complete.filter(|it| status.abandoned.iter().all(|end| end.path != it.path)));
+    if catalog.snapshots.backups.iter().any(|backup| backup.metadata.lacks_revisions) {
+        let complete = catalog.list_complete_states(ctx.caller_dirs(), list_own_backups(&catalog, view, None));
+        status.complete = complete.iter().map(|route| describe_route(&catalog, route)).collect();
     }
     status.abandoned.sort_by_key(|end| end.time);
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }

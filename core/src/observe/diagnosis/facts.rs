@@ -114,10 +114,12 @@ pub(crate) struct BackupStatus {
     /// True if that state is ahead of the cluster, which continues no change log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_log_ahead: bool,
-    /// The last states of the earlier histories that the cluster is not shown to continue, the oldest first. If a named state lacks
-    /// revisions, also the newest complete one that is ahead of the cluster.
+    /// The last states of the earlier histories that the cluster is not shown to continue, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) abandoned: Vec<ValidBackup>,
+    /// If a backup lacks revisions, the newest complete state of each history, the newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) complete: Vec<ValidBackup>,
 }
 
 /// A backup that was verified when it was saved.

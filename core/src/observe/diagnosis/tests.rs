@@ -452,21 +452,39 @@ fn cause_of_a_lost_link_is_named() {
 
 /// A restore discards later writes, so one member's backup is not enough to advise it.
 #[rstest]
-#[case::cluster_is_behind(&[(HOUR, 1001)], false, true)]
-#[case::only_a_backup_is_behind(&[(HOUR, 23), (DAY, 24)], false, false)]
-#[case::incomplete_backup_is_ahead(&[(HOUR, 1001), (DAY, 24)], true, false)]
-fn only_a_complete_backup_ahead_of_the_cluster_proves_a_loss(
-    #[case] backups: &[(i64, i64)],
-    #[case] has_gap: bool,
-    #[case] is_proven: bool,
-) {
-    let mut facts = ClusterFacts { backups: list_backups(backups), ..healthy() };
-    let BackupFacts::Listed { valid, .. } = &mut facts.backups else { unreachable!() };
-    valid[0].lacks_revisions = has_gap;
+#[case::cluster_is_behind(&[(HOUR, 1001)], true)]
+#[case::only_a_backup_is_behind(&[(HOUR, 23), (DAY, 24)], false)]
+fn only_the_revision_of_the_cluster_proves_a_loss(#[case] backups: &[(i64, i64)], #[case] is_proven: bool) {
+    let facts = ClusterFacts { backups: list_backups(backups), ..healthy() };
     let lost = run_checks(&facts).into_iter().find(|finding| finding.code == FindingCode::REVISION_LOST).unwrap();
     assert_eq!(lost.message.starts_with("the cluster has lost data"), is_proven, "{}", lost.message);
     assert_eq!(lost.remedy.starts_with("first compare the members"), !is_proven, "{}", lost.remedy);
-    assert_eq!(lost.remedy.contains("snapshot diff keys /b/24.db"), !is_proven, "{}", lost.remedy);
+}
+
+/// Tries all orders of two complete backups and one with a gap, below and above the cluster's revision.
+#[test]
+fn no_remedy_names_a_backup_that_lacks_revisions() {
+    let mut reported = 0;
+    for case in 0..6 * 6 * 6 * 3 * 4 {
+        let revisions = [case % 6, case / 6 % 6, case / 36 % 6].map(|at| [1, 2, 3, 1001, 1002, 1003][at]);
+        let (gap, earlier) = (case / 216 % 3, case / 648);
+        let mut facts = healthy();
+        facts.backups = list_backups(&[(HOUR, revisions[0]), (2 * HOUR, revisions[1]), (3 * HOUR, revisions[2])]);
+        let BackupFacts::Listed { valid, status, .. } = &mut facts.backups else { unreachable!() };
+        (valid[gap].path, valid[gap].lacks_revisions) = ("/b/gap.db".to_owned(), true);
+        status.fullest = valid.iter().max_by_key(|backup| backup.revision).cloned();
+        status.abandoned.extend(valid.get(earlier).cloned());
+        status.complete = valid.iter().filter(|backup| !backup.lacks_revisions).cloned().collect();
+        let complete = status.complete.clone();
+        for lost in run_checks(&facts).iter().filter(|finding| finding.code == FindingCode::REVISION_LOST) {
+            assert!(!lost.remedy.contains("gap.db"), "{lost:?}");
+            if lost.message.contains("gap.db") {
+                assert!(complete.iter().all(|backup| lost.remedy.contains(&backup.path)), "{lost:?}");
+                reported += 1;
+            }
+        }
+    }
+    assert!(reported > 0);
 }
 
 /// The reference page explains every code.

@@ -451,7 +451,7 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     let examined = run("doctor --backups=copies --profile=sandbox -o json");
     assert!(examined.stdout.contains("backup_lacks_revisions"), "{examined:?}");
 
-    // After a loss of all data, the remedy offers the complete backup too, although it has the lowest revision.
+    // After a loss of all data, the remedy offers the complete backup, although it has the lowest revision.
     cluster.kill(&["infra1"]);
     cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
@@ -460,5 +460,5 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
         serde_json::from_str(&run("doctor --backups=copies --profile=sandbox -o json").stdout).unwrap();
     let remedy = crate::diagnosis::doctor::find(&findings, "revision_lost")["remedy"].as_str().unwrap();
     let offered = get_column(&rows, "path").into_iter().map(|path| remedy.contains(path.as_str().unwrap()));
-    assert_eq!(offered.collect::<Vec<_>>(), [true, false, true], "{remedy}");
+    assert_eq!(offered.collect::<Vec<_>>(), [false, false, true], "{remedy}");
 }

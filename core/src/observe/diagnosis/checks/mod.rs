@@ -3,6 +3,7 @@
 
 mod backups;
 mod load;
+mod lost_data;
 mod members;
 mod network;
 mod settings;
@@ -23,14 +24,23 @@ finding_codes! {
 }
 
 /// The codes of all subjects.
-pub(super) const SUBJECTS: &[&[FindingCode]] =
-    &[members::CODES, network::CODES, storage::CODES, backups::CODES, load::CODES, settings::CODES, CODES];
+pub(super) const SUBJECTS: &[&[FindingCode]] = &[
+    members::CODES,
+    network::CODES,
+    storage::CODES,
+    backups::CODES,
+    lost_data::CODES,
+    load::CODES,
+    settings::CODES,
+    CODES,
+];
 
 /// Runs all checks.
 pub(crate) fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     let mut found = Vec::new();
     network::check_subject(facts, &mut found);
     storage::check_subject(facts, &mut found);
+    found.extend(lost_data::check_lost_revisions(facts));
     backups::check_subject(facts, &mut found);
     load::check_subject(facts, &mut found);
     settings::check_subject(facts, &mut found);
