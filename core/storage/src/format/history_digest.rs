@@ -173,24 +173,27 @@ impl HistoryDigest {
         };
         let (oldest, complete_before) = self.list_oldest_keys();
         let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
-        let (mut has_same_key, mut is_contradicted) = (false, false);
+        let compacted = range.compacted_revision().unwrap_or(0);
+        // In one history, the store that is compacted further has only rows that the other has too. Neither holds while a member has
+        // not finished the same compaction.
+        let (is_subset, is_superset) = (range.finished.unwrap_or(0) >= self.compacted, compacted < self.compacted);
+        let (mut same_keys, mut is_contradicted) = (BTreeSet::<&(i64, u32)>::new(), false);
         for_each_put(image, |revision, sum, pair| {
             let at = later.partition_point(|span| span.last < revision);
             later.get_mut(at).into_iter().for_each(|span| span.add_row(revision, sum));
             if (1..complete_before).contains(&pair.created) {
-                let is_known = oldest.contains(&hash_creation(pair));
-                has_same_key |= is_known;
-                is_contradicted |= !is_known && revision > self.compacted;
+                let known = oldest.get(&hash_creation(pair));
+                same_keys.extend(known);
+                is_contradicted |= known.is_none() && (is_subset || revision > self.compacted);
             }
         })?;
-        let compacted = range.compacted_revision().unwrap_or(0);
-        // A member that has not finished the same compaction still has rows that this history lacks.
-        let is_subset = range.finished.unwrap_or(0) >= self.compacted;
+        is_contradicted |= is_superset && oldest.iter().any(|key| key.0 < complete_before && !same_keys.contains(key));
         let firsts = std::iter::once(1).chain(own.iter().map(|(last, _)| last.saturating_add(1)));
-        let mut found = if has_same_key { HistoryMatch::SameKeys } else { HistoryMatch::NoEvidence };
+        let mut found = if same_keys.is_empty() { HistoryMatch::NoEvidence } else { HistoryMatch::SameKeys };
         for ((first, (last, rows)), (span, text)) in firsts.zip(&own).zip(later.iter().zip(&self.spans)) {
             if span.to_text() != *text {
                 is_contradicted |= (is_subset || first > self.compacted) && (first > compacted || span.rows >= *rows);
+                is_contradicted |= is_superset && span.rows <= *rows;
             } else if *rows > 0 {
                 found = if *last == newest { HistoryMatch::SameRows } else { HistoryMatch::SomeRows };
             }
@@ -252,6 +255,47 @@ mod tests {
         assert_eq!(compare_compacted(("a", 2, 20), ("b", 30, 40)), HistoryMatch::NoEvidence);
         assert_eq!(compare_compacted(("a", 2, 20), ("b", 2, 40)), HistoryMatch::Differs);
         assert_eq!(compare_compacted(("a", 2, 20), ("a", 3, 40)), HistoryMatch::Differs);
+    }
+
+    /// Runs work on a store that has made seeded puts and deletions up to a revision, and was compacted. Its first key is never deleted.
+    fn with_random_store<T>(
+        (prefix, mut seed): (&str, u64),
+        (last, compacted): (i64, i64),
+        work: impl Fn(&BoltFile) -> Result<T>,
+    ) -> T {
+        let (keys, mut live, mut rows) = (1 + seed * 13 % 50, std::collections::BTreeMap::new(), Vec::new());
+        for main in 2..=last {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let key = if main == 2 { 0 } else { (seed >> 33) % keys };
+            let is_deletion = key > 0 && seed >> 62 == 0 && live.remove(&key).is_some();
+            let created = if is_deletion { 0 } else { *live.entry(key).or_insert(main) };
+            rows.retain(|(other, _, _)| *other != key || main > compacted);
+            rows.extend((!is_deletion || main > compacted).then_some((key, main, created)));
+        }
+        let encode = |(key, modified, created): (u64, i64, i64)| {
+            let key = format!("{prefix}{key}");
+            let pair = StoredKeyValue { key: key.as_bytes(), created, modified, version: 1, value: b"v", lease: 0 };
+            (row_key(modified, 0, created == 0), row_value(&pair))
+        };
+        let meta = (compacted > 0).then(|| (b"finishedCompactRev".to_vec(), row_key(compacted, 0, false)));
+        let buckets = [("key", rows.into_iter().map(encode).collect()), ("meta", meta.into_iter().collect())];
+        work(&BoltFile::open(&write_temp_database(&fixture::database_file(&buckets)).path).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn no_compaction_hides_other_keys_or_splits_a_history() {
+        for (seed, last) in (0..20).zip([7, 12, 40, 101].into_iter().cycle()) {
+            let compactions = |last: i64| [0, last / 2, last - last / 10 - 1, last];
+            for old in compactions(last) {
+                let digest = with_random_store(("a", seed), (last, old), HistoryDigest::read);
+                for new in compactions(last).into_iter().chain([last + 30]) {
+                    let is_continued =
+                        |writes| with_random_store(writes, (last + 30, new), |store| digest.is_continued_by(store));
+                    assert!(is_continued(("a", seed)), "{seed}: {last}, compacted at {old} and {new}");
+                    assert!(!is_continued(("b", seed * 7)), "{seed}: {last}, compacted at {old} and {new}");
+                }
+            }
+        }
     }
 
     fn list_until(last: i64) -> Vec<i64> {

@@ -127,7 +127,7 @@ fn describe_incomplete(
          agree, run `snapshot diff keys FILE --live` for each of the newest complete backups: {backups}. If the cluster lacks data, \
          `snapshot restore plan FILE` shows how to restore one, without the later writes. A backup that lacks revisions can also \
          have wrong values, so restore it only for later writes that neither the cluster nor a complete backup has. If the cluster \
-         lacks nothing, run {backup_run}. If that backup is complete and this finding remains, move the backups that the message \
+         lacks nothing, run {backup_run}. If that backup is complete and this finding remains, move the backups that it then \
          names, with all of the same history_id in `backup list` and their directory below `changes`, out of the location"
     );
     ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy)
