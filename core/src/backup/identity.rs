@@ -15,8 +15,11 @@ use super::prelude::*;
 use crate::endpoint::Endpoint;
 use crate::file::to_hex;
 use crate::file_source::read_file;
+use crate::format::bolt::BoltFile;
 use crate::format::changes::ChangeEvent;
+use crate::format::hashkv::compute_hashkv;
 use crate::format::history_digest::{HistoryDigest, HistoryMatch};
+use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
 use crate::observe::ClusterView;
 use crate::rpc::{Cluster, EncodedEvent, EventBatch, Node, RangeQuery, ReadConsistency};
 
@@ -250,7 +253,24 @@ pub(super) async fn compare_with_backup(
         }
         None => return Ok(None),
     };
-    read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await.map(Some)
+    let found = read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await?;
+    let is_open = !matches!(found, HistoryMatch::Differs | HistoryMatch::SameRows);
+    // etcd hashes a store without keys by other rules.
+    let can_hash = old.is_plain_file() && old.metadata.total_keys > 0;
+    let differs = is_open && can_hash && ctx.run_cancellable(has_other_keys(ctx, snapshot, old)).await?;
+    Ok(Some(if differs { HistoryMatch::Differs } else { found }))
+}
+
+/// Returns true if a snapshot still has the revision of an earlier backup, but other keys or values at it. This reads both files, and
+/// finds what a compaction hides from a digest.
+async fn has_other_keys(ctx: &CallContext<'_>, snapshot: &Path, old: &BackupFile) -> Result<bool> {
+    let read_range = |image: &BoltFile| read_revision_range(image, &read_applied_state(image)?);
+    if read_file(ctx, "folder", snapshot, read_range).await?.compacted_revision() > Some(old.metadata.revision.0) {
+        return Ok(false);
+    }
+    let revision = Some(read_file(ctx, "folder", &old.path, read_range).await?.newest_revision());
+    let hash_keys = move |image: &BoltFile| compute_hashkv(image, revision, revision).map(|it| it.hash);
+    Ok(read_file(ctx, "folder", &old.path, hash_keys).await? != read_file(ctx, "folder", snapshot, hash_keys).await?)
 }
 
 /// Assigns new snapshots of a cluster to the histories of a location.

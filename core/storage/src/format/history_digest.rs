@@ -181,13 +181,14 @@ impl HistoryDigest {
         for_each_put(image, |revision, sum, pair| {
             let at = later.partition_point(|span| span.last < revision);
             later.get_mut(at).into_iter().for_each(|span| span.add_row(revision, sum));
-            if (1..complete_before).contains(&pair.created) {
+            if (1..=complete_before).contains(&pair.created) {
                 let known = oldest.get(&hash_creation(pair));
                 same_keys.extend(known);
-                is_contradicted |= known.is_none() && (is_subset || revision > self.compacted);
+                is_contradicted |=
+                    known.is_none() && pair.created < complete_before && (is_subset || revision > self.compacted);
             }
         })?;
-        is_contradicted |= is_superset && oldest.iter().any(|key| key.0 < complete_before && !same_keys.contains(key));
+        is_contradicted |= is_superset && same_keys.len() < oldest.len();
         let firsts = std::iter::once(1).chain(own.iter().map(|(last, _)| last.saturating_add(1)));
         let mut found = if same_keys.is_empty() { HistoryMatch::NoEvidence } else { HistoryMatch::SameKeys };
         for ((first, (last, rows)), (span, text)) in firsts.zip(&own).zip(later.iter().zip(&self.spans)) {
@@ -296,6 +297,26 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn oldest_keys_of_one_transaction_are_compared() {
+        let row = |main: i64, sub: i64, key: &str| {
+            let pair = StoredKeyValue {
+                key: key.as_bytes(),
+                created: main,
+                modified: main,
+                version: 1,
+                value: b"v",
+                lease: 0,
+            };
+            (row_key(main, sub, false), row_value(&pair))
+        };
+        let meta = vec![(b"finishedCompactRev".to_vec(), row_key(60, 0, false))];
+        let rows = (0..40).map(|sub| row(2, sub, &format!("old{sub}"))).collect();
+        let old = write_temp_database(&fixture::database_file(&[("key", rows), ("meta", meta)]));
+        let digest = HistoryDigest::read(&BoltFile::open(&old.path).unwrap()).unwrap();
+        assert!(!with_store(&list_until(70), 0, 0, |new| digest.is_continued_by(new)));
     }
 
     fn list_until(last: i64) -> Vec<i64> {

@@ -75,6 +75,29 @@ fn the_last_backup_before_a_data_loss_is_kept() {
     assert!(warning.contains(good["path"].as_str().unwrap()) && !warning.contains("snapshot verify"), "{warning}");
 }
 
+/// The hashes in the metadata cannot tell this from a member that has not finished the compaction.
+#[test]
+fn a_compacted_backup_is_kept_if_the_same_keys_were_written_again() {
+    let cluster = start_plain_member("3.6");
+    let directory = cluster.home().join("backups");
+    let write =
+        |count, value| (0..count).for_each(|at| drop(cluster.run_etcdctl(&["put", &format!("/k/{}", at % 2), value])));
+    let save = || call_with_warnings(&cluster, "backup run", json!({ "folder": directory, "keep_last": 1 })).0;
+    write(8, "old");
+    let first = save();
+    cluster.run_etcdctl(&["compact", "--physical", "7"]);
+    let compacted = save();
+    assert_eq!(compacted["removed"], json!([first["saved"]]), "{compacted}");
+    cluster.kill(&["infra1"]);
+    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    cluster.wait_for_leader();
+    write(10, "new");
+    let report = save();
+    assert_eq!(report["kept"], json!([report["saved"], compacted["saved"]]), "{report}");
+    assert_eq!(report["verdict"], "warning", "{report}");
+}
+
 #[test]
 fn a_corrupt_backup_is_kept_with_a_warning() {
     let cluster = start_plain_member("3.6");
