@@ -21,9 +21,10 @@ pub(crate) use rules::RetentionRules;
 /// The largest difference between the clocks of this host and a bucket at which backups are deleted.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 
-const OTHER_HISTORY: &str = "its history differs from that of the new backup. Either the cluster has lost data, or one of the two is \
-                             from a member that had lost writes, so keep it while `hash` finds that the members differ; or it is from \
-                             another cluster with the same ID, which should have its own backup location";
+const OTHER_HISTORY: &str = "its history differs from that of the new backup: the cluster was restored or has lost data, or one of the two \
+                             is from a member that had lost writes. It may have the only copy of some writes, so keep it unless `hash` \
+                             finds that the members agree, and `snapshot diff keys FILE --live` shows nothing that you need. If it is \
+                             from another cluster with the same ID, keep it, and give that cluster its own backup location";
 const EARLIER_HISTORY: &str = "it belongs to an earlier history of this cluster in this location";
 const NO_EVIDENCE: &str =
     "it has no data in common with the new backup, so it may be from another cluster with the same ID";
