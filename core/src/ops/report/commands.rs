@@ -6,7 +6,7 @@ use crate::units::quote_argument;
 
 /// The first words of the commands that findings and remedies quote.
 const FIRST_WORDS: &str = "alarm backup change cluster compact defrag doctor downgrade hash health history keys leader \
-                           lease maintain member profile quorum restore rolling-restart snapshot space status usage";
+                           lease maintain member profile quorum restore rolling-restart snapshot space status undelete usage";
 /// The commands among them that take no connection settings.
 const OFFLINE_COMMANDS: [&str; 5] =
     ["change list", "change show", "snapshot drill", "snapshot restore", "snapshot status"];
