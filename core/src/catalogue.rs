@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 
-use crate::change::ChangeOperation;
-use crate::change::hosts::{HostTask, RestartTask};
-use crate::error::find_similar_name;
-use crate::operation::{CatalogueEntry, OperationList, make_entry};
+use etcdsh_base::error::find_similar_name;
+use etcdsh_base::report::{Column, Row};
+use etcdsh_change::ChangeOperation;
+use etcdsh_change::hosts::{HostTask, RestartTask};
+use etcdsh_observe::call::operation::{CatalogueEntry, OperationList, make_entry};
+use etcdsh_observe::call::spec::{Capability, OperationEffect, OperationSpec};
+
 use crate::ops;
-use crate::report::{Column, Row};
-use crate::spec::{Capability, OperationEffect, OperationSpec};
 
 /// All operations, in the order of the reference pages.
 pub static CATALOGUE: &[CatalogueEntry] = &[

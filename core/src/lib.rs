@@ -2,7 +2,7 @@
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 //!
-//! A front end takes an entry of the [`catalogue`], which has a [`spec`], parameters and columns, and runs it in [`blocking`]. The
+//! A front end takes an entry of the [`catalogue`], which has a [`spec`], parameters and columns, and runs it in [`frontend::blocking`]. The
 //! operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns rows, or it plans a [`change`], whose
 //! steps send requests or act on a [`host`].
 //!
@@ -11,7 +11,7 @@
 //! A call of `health`, here on a recording so that it needs no cluster:
 //!
 //! ```
-//! use etcdsh_core::blocking::{OperationCall, OperationRunner};
+//! use etcdsh_core::frontend::blocking::{OperationCall, OperationRunner};
 //! use etcdsh_core::caller_dirs::CallerDirs;
 //! use etcdsh_core::catalogue::find_entry;
 //! use etcdsh_core::data_source::DataSource;
@@ -32,37 +32,19 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
-mod backup;
-pub mod blocking;
 pub mod catalogue;
-pub mod change;
-pub mod context;
-pub mod data_source;
-mod fetch;
-pub mod file_source;
-pub mod foreign_words;
-pub mod host;
-mod key_rows;
-mod line_file;
-pub mod logging;
-pub mod monitoring;
-pub mod multi_cluster;
-pub mod observe;
-pub mod operation;
+pub mod frontend;
 pub mod ops;
-pub mod piped_input;
-pub mod process_tree;
-pub mod releases;
-pub mod result_level;
-pub mod rule;
-pub mod sandbox;
-pub mod spec;
-pub mod standard_streams;
+pub mod output;
 #[cfg(test)]
 mod tests;
-pub mod text_commands;
 
+pub use etcdsh_backup as backup;
 pub use etcdsh_base::*;
+pub use etcdsh_change as change;
 pub use etcdsh_client::{location, profile, rpc};
+pub use etcdsh_host::{self as host, process_tree, releases, sandbox};
+pub use etcdsh_observe::call::{context, data_source, operation, spec};
+pub use etcdsh_observe::replay::Replay;
+pub use etcdsh_observe::{self as observe, file_source};
 pub use etcdsh_storage::{format, kube, restore};
-pub use observe::replay::Replay;

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use etcdsh_core::args::{DRY_RUN, Kind};
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::piped_input::PipedCall;
+use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::piped_input::PipedCall;
 use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::spec::OperationEffect;
-use etcdsh_core::text_commands::TextCommand;
 use etcdsh_core::value::Value;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::{ArgType, Closure};
@@ -34,6 +34,7 @@ use crate::secret_input::read_secret;
 use crate::settings::{CallerShell, wrap_shell_error};
 use crate::value::{NuValueReader, to_nu};
 use crate::{EtcdPlugin, complete, pipeline, signature, syntax};
+use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// The Nushell command of one operation.
 pub struct OperationCommand {
@@ -122,7 +123,7 @@ impl OperationCommand {
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
         pipeline::to_pipeline(
             answer,
-            self.entry.choose_shape(is_multi_cluster),
+            choose_shape(self.entry, is_multi_cluster),
             engine,
             spans,
             (interrupts, piped.streams),

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::{Args, Kind, Param};
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::change::engine::journal::{RunRecord, list_selectable};
 use etcdsh_core::change::overrides::list_overrides;
 use etcdsh_core::data_source::DataSource;
+use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::member::Member;
+use etcdsh_core::observe::local_history::runs::{RunRecord, list_selectable};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::{self, ConnectionSettings, Profile};
 use etcdsh_core::report::OperationOutput;
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn cached_members_are_suggested_without_a_response() {
-        let driver = etcdsh_core::blocking::OperationRunner::new().unwrap();
+        let driver = etcdsh_core::frontend::blocking::OperationRunner::new().unwrap();
         let at = |endpoint: &str| {
             let flags = [("endpoints", Value::from(endpoint))].into_iter().collect();
             let dirs = etcdsh_core::caller_dirs::CallerDirs::from_env(std::path::PathBuf::from("/"), |_| None);

@@ -32,9 +32,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::error::Result;
+use etcdsh_core::frontend::blocking::OperationRunner;
 use etcdsh_core::operation::CatalogueEntry;
 use nu_plugin::{Plugin, PluginCommand};
 

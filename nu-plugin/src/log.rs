@@ -5,7 +5,7 @@ use std::io::Write;
 
 /// Starts logging if it is configured. Invalid settings must not keep the plugin from loading.
 pub fn start_logging() {
-    if let Err(problem) = etcdsh_core::logging::start_logging(read_env) {
+    if let Err(problem) = etcdsh_core::frontend::logging::start_logging(read_env) {
         let _ = writeln!(std::io::stderr(), "nu_plugin_etcd: {problem}; logging is off");
     }
 }

@@ -1,7 +1,7 @@
 //! Converts the pipeline input of a command for core, which decides what to do with it.
 
 use etcdsh_core::error::Result;
-use etcdsh_core::piped_input::PipedData;
+use etcdsh_core::frontend::piped_input::PipedData;
 use etcdsh_core::value::Value;
 use nu_plugin::EngineInterface;
 use nu_protocol::{PipelineData, Span, Value as NuValue};

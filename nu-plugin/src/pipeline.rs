@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::error::Result;
+use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::report::{Column, OperationOutput, ReportShape};
-use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::stream::ValueStream;
 use etcdsh_core::units::escape_text;
 use nu_plugin::EngineInterface;

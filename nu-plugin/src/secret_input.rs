@@ -3,7 +3,7 @@
 
 use etcdsh_core::context::refuse_secret;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
-use etcdsh_core::piped_input::PipedCall;
+use etcdsh_core::frontend::piped_input::PipedCall;
 use etcdsh_core::profile::SecretText;
 use etcdsh_core::text_file::decode_secret;
 use nu_plugin::{EngineInterface, EvaluatedCall};

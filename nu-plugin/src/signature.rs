@@ -18,6 +18,7 @@ of a stream. To make the pipeline fail if rows are missing, end it with `collect
 const NESTED_TABLE_HELP: &str = "\
 Nushell abbreviates tables and records inside a record. To show all of them, use `table --expand`. To show one, \
 use Nushell's get command with the name of the field.";
+use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// Help for commands that return a table.
 const COLUMN_ORDER_HELP: &str = "\
@@ -50,7 +51,7 @@ pub fn command_params(entry: &CatalogueEntry) -> impl Iterator<Item = &'static P
 /// Builds the signature of an operation.
 pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
     let output = match entry.spec.multi_cluster {
-        Some(_) => Type::one_of([output_type(entry.shape), output_type(entry.choose_shape(true))]),
+        Some(_) => Type::one_of([output_type(entry.shape), output_type(choose_shape(entry, true))]),
         None => output_type(entry.shape),
     };
     let to_types = |input| match input {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use etcdsh_core::args::Kind;
-use etcdsh_core::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
+use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
 use etcdsh_core::value::Value;
 
 /// Returns the flag name of a parameter, without dashes.

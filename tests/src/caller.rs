@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::context::{CancelToken, ClosureFn};
 use etcdsh_core::data_source::{DataSource, DbFile};
 use etcdsh_core::error::Result;
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::{Profile, SettingLayers, resolve_profile};
 use etcdsh_core::report::OperationOutput;

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use etcdsh_core::blocking::OperationRunner;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::error::Result;
+use etcdsh_core::frontend::blocking::OperationRunner;
 use etcdsh_core::observe::view::MemberView;
 use etcdsh_core::observe::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_core::profile::Profile;

@@ -10,6 +10,7 @@
 
 pub mod allocator;
 pub mod args;
+pub mod caller;
 pub mod caller_dirs;
 pub mod codes;
 pub mod endpoint;

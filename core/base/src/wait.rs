@@ -10,6 +10,8 @@ use crate::units::ElapsedTime;
 
 /// Longest pause between two checks of a condition.
 pub const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// The interval of progress events.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// First pause between two checks. The pauses grow from here, so that a quick success is noticed quickly.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 /// Interval between two events about the wait.

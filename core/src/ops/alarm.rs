@@ -1,9 +1,10 @@
 //! The operations `alarm list` and `alarm disarm`.
 
+use etcdsh_change::actions::check_space::refuse_full_database;
+use etcdsh_change::actions::{CompareHashes, DisarmAlarm};
+use etcdsh_client::rpc::{Alarm, AlarmKind};
+
 use super::prelude::*;
-use crate::change::actions::check_space::refuse_full_database;
-use crate::change::actions::{CompareHashes, DisarmAlarm};
-use crate::rpc::{Alarm, AlarmKind};
 
 record! {
     /// An active alarm.
@@ -152,11 +153,12 @@ pub(crate) fn check_quota(quota: Option<ByteSize>) -> Result<(), BadArgument> {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::error::Error;
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_change::guard::approve_plan;
+    use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+
     use super::*;
-    use crate::change::exhaustive::{TestMemberState, build_member, build_view};
-    use crate::change::guard::approve_plan;
-    use crate::error::Error;
-    use crate::tests::summarize_errors;
 
     /// A member with an alarm, and a database of this size.
     fn view(size: i64, quota: Option<i64>, kind: AlarmKind) -> ClusterView {

@@ -1,10 +1,11 @@
 //! Operations on authentication.
 
-use super::prelude::*;
-use crate::change::access::{
+use etcdsh_change::access::{
     add_access_inputs, add_lockout_inputs, check_login, refuse_api_server_lockout, refuse_certificate, refuse_lockout,
 };
-use crate::rpc::AccessChange;
+use etcdsh_client::rpc::AccessChange;
+
+use super::prelude::*;
 
 record! {
     /// Authentication status of a cluster.
@@ -123,11 +124,12 @@ impl ClusterChange for AuthDisable {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::error::Error;
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::access::LoginCheck;
+
     use super::*;
-    use crate::error::Error;
-    use crate::observe::inputs::LoginCheck;
     use crate::ops::user::tests::{approve, view_with_users};
-    use crate::tests::summarize_errors;
 
     fn enable(caller: &str, login: Option<LoginCheck>, change: impl Fn(&mut ClusterView)) -> Result<String> {
         let mut view = view_with_users(false, caller);

@@ -1,16 +1,17 @@
 //! The operation `can`.
 
-use crate::change::HostClosures;
-use crate::change::actions::RestartMember;
-use crate::change::guard::approve_plan;
-use crate::change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
-use crate::change::recovery::add_diagnosis;
-use crate::change::refusals::add_refusals;
-use crate::change::report::{PlannedStep, build_plan_table};
-use crate::observe::diagnosis::facts::links::BrokenLinks;
-use crate::observe::members::compare_statuses;
-use crate::observe::refusal::StepRefusal;
-use crate::observe::view::to_i64;
+use etcdsh_change::HostClosures;
+use etcdsh_change::actions::{RestartMember, predict_after};
+use etcdsh_change::guard::approve_plan;
+use etcdsh_change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
+use etcdsh_change::recovery::add_diagnosis;
+use etcdsh_change::refusals::add_refusals;
+use etcdsh_change::report::{PlannedStep, build_plan_table};
+use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
+use etcdsh_observe::members::compare_statuses;
+use etcdsh_observe::refusal::StepRefusal;
+use etcdsh_observe::view::to_i64;
+
 use crate::ops::defrag;
 use crate::ops::leader::{Args as MoveArgs, LeaderMove};
 use crate::ops::member::{self, replace};
@@ -71,7 +72,7 @@ record! {
         plan: Vec<PlannedStep>,
         /// Message of the first refusal; null if the change is allowed.
         #[role(Detail)]
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         reason: Option<String>,
     }
 }
@@ -122,7 +123,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
     let mut after = view.clone();
     for step in &plan.steps {
         server_accepts &= step.action.check_accepted(&after).is_ok();
-        after = after.predict_after(&step.action);
+        after = predict_after(&after, &step.action);
     }
     let label = table.last().map_or_else(String::new, |step| step.target.clone());
     let refusals = approve_plan(plan, view, &[]).err().map(|refused| refused.refusals).unwrap_or_default();

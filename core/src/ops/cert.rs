@@ -1,8 +1,9 @@
 //! The operation `cert list`.
 
+use etcdsh_base::units::escape_text;
+use etcdsh_observe::diagnosis::facts::certificates::{CertificateUse, gather_certificates};
+
 use super::prelude::*;
-use crate::observe::diagnosis::facts::certificates::{CertificateUse, gather_certificates};
-use crate::units::escape_text;
 
 record! {
     /// A certificate.

@@ -1,8 +1,8 @@
 //! The operation `compact`.
 
-use crate::change::actions::CompactHistory;
-use crate::observe::revision_samples;
-use crate::observe::revision_samples::resolve_time;
+use etcdsh_change::actions::CompactHistory;
+use etcdsh_observe::revision_samples::{self, resolve_time};
+
 use crate::ops::prelude::*;
 
 args! {
@@ -123,9 +123,10 @@ struct RevisionAgeUnknown {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+
     use super::*;
-    use crate::change::exhaustive::{TestMemberState, build_member, build_view};
-    use crate::tests::summarize_errors;
 
     fn view(revision: i64) -> ClusterView {
         let mut member = build_member(1, TestMemberState::Healthy, false, Some(1), 0);

@@ -1,16 +1,19 @@
 //! The operation `defrag`.
 
-use crate::change::actions::defragment::find_skip_reason;
-use crate::change::actions::{DefragmentMember, RestartMember};
-use crate::change::engine::journal::list_runs;
-use crate::change::hosts::NoHostDriver;
-use crate::change::{HostClosures, HostRequirements};
-use crate::host::defragment_flag;
+pub mod rule;
+
+use etcdsh_base::wait::sleep_cancellable;
+use etcdsh_change::actions::defragment::find_skip_reason;
+use etcdsh_change::actions::{DefragmentMember, RestartMember};
+use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::{HostClosures, HostRequirements};
+use etcdsh_host::defragment_flag;
+use etcdsh_observe::local_history::runs::list_runs;
+
 use crate::ops::alarm::check_quota;
+use crate::ops::defrag::rule::{MemberVariables, Rule};
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
-use crate::rule::{MemberVariables, Rule};
-use crate::wait::sleep_cancellable;
 
 args! {
     pub struct Args() {

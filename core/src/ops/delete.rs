@@ -1,15 +1,15 @@
 //! The operation `delete`.
 
+use etcdsh_base::text_file::decode_text;
+use etcdsh_change::actions::DeleteKeys;
+use etcdsh_change::actions::write_keys::check_mod_revision;
+use etcdsh_change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys};
+use etcdsh_observe::keys::{ObservedKeys, label_key};
 use serde::Deserialize;
 
-use crate::change::actions::DeleteKeys;
-use crate::change::actions::write_keys::check_mod_revision;
-use crate::change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys};
-use crate::key_rows::{KeyRow, RowInput};
-use crate::observe::keys::{ObservedKeys, label_key};
+use crate::ops::key_rows::{KeyRow, RowInput};
 use crate::ops::prelude::*;
 use crate::ops::put::read_input;
-use crate::text_file::decode_text;
 
 /// The largest size of keys and values that are deleted at once. The members load them into memory to compare their revisions.
 const MAX_DELETED_BYTES: i64 = 1 << 30;
@@ -241,10 +241,11 @@ struct TooMuchAtOnce {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_change::guard::approve_plan;
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+    use etcdsh_observe::refusal::RefusalCode;
+
     use super::*;
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::change::guard::approve_plan;
-    use crate::observe::refusal::RefusalCode;
 
     fn plan(count: i64, expect: Option<i64>) -> Result<ChangePlan> {
         let mut view = build_view(build_voters(3));

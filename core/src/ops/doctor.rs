@@ -1,25 +1,24 @@
 //! The operation `doctor`. It gathers facts about all members at once, and evaluates them with pure functions.
 
+use etcdsh_backup::status::read_backup_facts;
+use etcdsh_backup::{BackupLocation, recorded};
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
+use etcdsh_client::profile::{Profile, discover_endpoints};
+use etcdsh_client::rpc::{CertificateFacts, read_certificate_file};
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::diagnosis::checks::upgrade::list_upgrade_obstacles;
+use etcdsh_observe::diagnosis::facts::{self, BackupFacts, ClusterFacts};
+use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
+use etcdsh_observe::diagnosis::{DoctorRow, FindingCode, checks, samples};
+use etcdsh_observe::replay::{Recording, Replay};
+use etcdsh_observe::revision_samples::record_revision;
+use etcdsh_observe::unreachable_cluster::is_no_response;
 use tokio::time::timeout;
 
-use crate::backup::BackupLocation;
-use crate::backup::status::read_backup_facts;
-use crate::codes;
-use crate::endpoint::Endpoint;
-use crate::observe::diagnosis::checks::upgrade::check_upgrade;
-use crate::observe::diagnosis::facts::inspection::ClusterInspection;
-use crate::observe::diagnosis::facts::{BackupFacts, ClusterFacts};
-use crate::observe::diagnosis::finding::{ClusterFinding, build_rows};
-use crate::observe::diagnosis::{DoctorRow, FindingCode, checks, facts, samples};
-use crate::observe::replay::{Recording, Replay};
-use crate::observe::revision_samples::record_revision;
-use crate::observe::unreachable_cluster::is_no_response;
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
-use crate::profile::{Profile, discover_endpoints};
-use crate::reading::{ClusterReading, ReadingFinding, ReadingGauge};
-use crate::releases::{NEWEST_KNOWN_VERSION, ReleaseSeverity};
-use crate::rpc::{CertificateFacts, read_certificate_file};
 
 args! {
     pub struct Args() {
@@ -111,7 +110,7 @@ pub(super) async fn examine_cluster(
 ) -> Result<ClusterExamination> {
     let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
     if let Some(replay) = ctx.replay() {
-        backups.map(|directory| replay.choose_backup_dir(Some(&directory))).transpose()?;
+        backups.map(|directory| recorded::choose_backup_dir(replay, Some(&directory))).transpose()?;
         let facts = replay.lock().facts.clone();
         let (findings, facts) = assess_and_record(ctx, facts).await?;
         let reading = build_reading("the recording".to_owned(), list_gauges(&facts));
@@ -130,12 +129,12 @@ pub(super) async fn examine_cluster(
         }
     };
     let ctx = &ctx.with_cluster(cluster);
-    crate::observe::unreachable_cluster::find_other_members(ctx).await?;
+    etcdsh_observe::unreachable_cluster::find_other_members(ctx).await?;
     let cluster = ctx.require_cluster()?;
     let read_own_backups =
         async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
     let mut is_unreachable = false;
-    let findings = match crate::change::cluster_facts::gather_facts(ctx, sample, read_own_backups).await {
+    let findings = match etcdsh_change::cluster_facts::gather_facts(ctx, sample, read_own_backups).await {
         Ok(facts) => {
             let (findings, facts) = assess_and_record(ctx, facts).await?;
             let reading = build_reading(name, list_gauges(&facts));
@@ -292,21 +291,6 @@ pub(super) async fn read_backups(
         Some(directory) => read_backup_facts(ctx, &BackupLocation::parse(directory), view).await,
         None => BackupFacts::NoLocation,
     }
-}
-
-/// Lists the requirements for an upgrade to the next minor version that the cluster does not meet.
-pub(crate) fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
-    let Some(oldest) = view.oldest_version() else { return Vec::new() };
-    let next = Version::new(oldest.major, oldest.minor + 1, 0);
-    if next > NEWEST_KNOWN_VERSION || view.members.iter().filter_map(MemberView::etcd_version).any(|v| v >= next) {
-        return Vec::new();
-    }
-    let report = check_upgrade(
-        &ClusterFacts::from_view(view),
-        VersionSpec { version: next, exact: false },
-        &ClusterInspection::default(),
-    );
-    report.findings.into_iter().filter(|found| found.code == codes::PATCH_TOO_OLD).map(|found| found.message).collect()
 }
 
 /// Resolves the endpoints, and shortens the timeouts.

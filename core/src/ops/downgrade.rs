@@ -1,16 +1,16 @@
 //! The operations on a downgrade by one minor version: `downgrade status`, `validate`, `enable` and `cancel`.
 
+use etcdsh_base::codes;
+use etcdsh_change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
+use etcdsh_change::actions::{CancelDowngrade, EnableDowngrade};
+use etcdsh_host::releases::{FIRST_WITH_DOWNGRADE, ReleaseSeverity};
+use etcdsh_observe::diagnosis::checks::upgrade::{VersionFinding, check_members, check_settings, format_minor_version};
+use etcdsh_observe::diagnosis::facts::gather_ports_and_hosts;
+use etcdsh_observe::diagnosis::facts::inspection::inspect_cluster;
+use etcdsh_observe::members::compare_statuses;
+use etcdsh_observe::refusal::StepRefusal;
+
 use super::prelude::*;
-use crate::change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
-use crate::change::actions::{CancelDowngrade, EnableDowngrade};
-use crate::codes;
-use crate::observe::diagnosis::checks::upgrade::{VersionFinding, check_members, check_settings, format_minor_version};
-use crate::observe::diagnosis::facts::gather_ports_and_hosts;
-use crate::observe::diagnosis::facts::inspection::inspect_cluster;
-use crate::observe::members::compare_statuses;
-use crate::observe::refusal::StepRefusal;
-use crate::releases::FIRST_WITH_DOWNGRADE;
-use crate::releases::ReleaseSeverity;
 
 pub(crate) struct DowngradeStatus;
 
@@ -51,10 +51,10 @@ record! {
         /// Target version.
         to: String,
         /// Reason for a refusal. If the server was queried, this is its message.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         reason: Option<String>,
         /// Remedy for a refusal.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         remedy: Option<String>,
         /// Problems that the server does not check, such as unsupported settings; the most severe first.
         #[role(Verdict)]

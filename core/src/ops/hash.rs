@@ -1,8 +1,9 @@
 //! The operation `hash`.
 
-use crate::format::hashkv::compute_hashkv;
-use crate::observe::hash::keys::{KeyFallback, compare_data, compare_keys};
-use crate::observe::hash::{DataConsistency, HashReport, HashRow, compare_members};
+use etcdsh_observe::hash::keys::{KeyFallback, compare_data, compare_keys};
+use etcdsh_observe::hash::{DataConsistency, HashReport, HashRow, compare_members};
+use etcdsh_storage::format::hashkv::compute_hashkv;
+
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
 

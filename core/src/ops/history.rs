@@ -7,31 +7,32 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::OnceLock;
 
+use etcdsh_backup::hints::{EarlierBackups, find_earlier_backups};
+use etcdsh_backup::point_in_time::{
+    find_profile_log, is_location, read_catalog_of, refuse_parent_location, warn_not_read,
+};
+use etcdsh_backup::selection::RestoreLimitError;
+use etcdsh_base::args::{Kind, Typed};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
+use etcdsh_base::stream::PageSender;
+use etcdsh_base::units::format_minutes;
+use etcdsh_base::wait::MAX_PAUSE;
+use etcdsh_change::observe_keys::select_keys;
+use etcdsh_client::rpc::{KeyChange, WatchEvent, WatchScope};
+use etcdsh_observe::call::data_source::{DbFile, split_point_in_time};
+use etcdsh_observe::keys::{ChangeSink, KeyScan};
+use etcdsh_observe::revision_samples::{find_time_of, list_revision_times, resolve_time};
+use etcdsh_storage::format::changes::PastLimit;
+use etcdsh_storage::format::leases::{LeaseKeyCount, read_leases};
+use etcdsh_storage::format::mvcc;
+use etcdsh_storage::format::snapshot_stats::read_applied_state;
+use etcdsh_storage::format::view::read_key_history;
+use etcdsh_storage::kube::object::read_object;
+
 use self::segments::{HistoryOutput, StoredHistory, add_skip_advice, list_location_routes};
 use super::keys::check_limit;
 use super::prelude::*;
-use crate::args::{Kind, Typed};
-use crate::backup::hints::{EarlierBackups, find_earlier_backups};
-use crate::backup::point_in_time::{
-    find_profile_log, is_location, read_catalog_of, refuse_parent_location, warn_not_read,
-};
-use crate::backup::selection::RestoreLimitError;
-use crate::caller_dirs::CallerDirs;
-use crate::change::observe_keys::select_keys;
-use crate::codes;
-use crate::data_source::{DbFile, split_point_in_time};
-use crate::format::changes::PastLimit;
-use crate::format::leases::{LeaseKeyCount, read_leases};
-use crate::format::mvcc;
-use crate::format::snapshot_stats::read_applied_state;
-use crate::format::view::read_key_history;
-use crate::kube::object::read_object;
-use crate::observe::keys::{ChangeSink, KeyScan};
-use crate::observe::revision_samples::{find_time_of, list_revision_times, resolve_time};
-use crate::rpc::{KeyChange, WatchEvent, WatchScope};
-use crate::stream::PageSender;
-use crate::units::format_minutes;
-use crate::wait::MAX_PAUSE;
 
 /// Approximate size in bytes of a page of rows from a file.
 const PAGE_BYTES: usize = 1 << 20;
@@ -863,8 +864,9 @@ fn build_version_query(key: &[u8], revision: i64) -> RangeQuery {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::extract_data;
+
     use super::*;
-    use crate::tests::extract_data;
 
     #[test]
     fn compaction_during_the_read_can_be_retried() {

@@ -1,18 +1,19 @@
 //! The operation `import`.
 
-use crate::change::actions::edit_keys::list_keys;
-use crate::change::actions::write_keys::read_revision;
-use crate::change::engine::lock::LOCK_KEY;
-use crate::change::observe_keys::{
+use etcdsh_change::actions::edit_keys::list_keys;
+use etcdsh_change::actions::write_keys::read_revision;
+use etcdsh_change::engine::lock::LOCK_KEY;
+use etcdsh_change::observe_keys::{
     find_kubernetes_use, find_storage_prefixes, find_use_below, find_use_by_value, refuse_kubernetes_key,
     refuse_unexpected_count,
 };
-use crate::key_rows::{KeyRow, RowInput};
-use crate::observe::edits::{DifferenceBuilder, EditFile, EditWriter};
-use crate::observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
-use crate::observe::refusal::{RefusalCode, refusal};
+use etcdsh_client::rpc::KeyEdit;
+use etcdsh_observe::edits::{DifferenceBuilder, EditFile, EditWriter};
+use etcdsh_observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
+use etcdsh_observe::refusal::{RefusalCode, refusal};
+
+use crate::ops::key_rows::{KeyRow, RowInput};
 use crate::ops::prelude::*;
-use crate::rpc::KeyEdit;
 
 /// The number of keys and of bytes of the input that are compared with the cluster at once.
 const COMPARED: (usize, usize) = (5_000, 8 << 20);

@@ -1,9 +1,10 @@
 //! The operations `get` and `keys`, and the checks of arguments that all reads of keys share.
 
+use etcdsh_base::stream::PageSender;
+use etcdsh_client::rpc::{NO_RANGE_END, name_revision_argument, prefix_end};
+use etcdsh_storage::format::view::{self, KeyQuery, KeyView, StoredKey};
+
 use super::prelude::*;
-use crate::format::view::{self, KeyQuery, KeyView, StoredKey};
-use crate::rpc::{NO_RANGE_END, name_revision_argument, prefix_end};
-use crate::stream::PageSender;
 
 args! {
     pub struct GetArgs(

@@ -1,7 +1,8 @@
 //! The operation `leader move`.
 
+use etcdsh_change::actions::MoveLeader;
+
 use super::prelude::*;
-use crate::change::actions::MoveLeader;
 
 args! {
     pub struct Args(

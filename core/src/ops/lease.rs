@@ -1,13 +1,13 @@
 //! The operations `lease list`, `lease grant` and `lease revoke`.
 
+use etcdsh_change::actions::revoke_lease::{LeaseNotFound, describe_loss, observe_lease, refuse_if_needed};
+use etcdsh_change::actions::{GrantLease, RevokeLease};
+use etcdsh_client::rpc::LiveLease;
+use etcdsh_storage::format::leases::{LeaseKeyCount, read_leases};
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 
 use super::prelude::*;
-use crate::change::actions::revoke_lease::{LeaseNotFound, observe_lease};
-use crate::change::actions::{GrantLease, RevokeLease};
-use crate::format::leases::{LeaseKeyCount, read_leases};
-use crate::rpc::LiveLease;
 
 /// Limit for parallel queries, because the leader handles all of them.
 const MAX_PARALLEL_QUERIES: usize = 32;
@@ -130,7 +130,7 @@ impl ClusterChange for LeaseGrant {
             return Err(BadArgument::invalid("ttl", "is less than a second", "pass a duration such as 60s").into());
         }
         // etcd reads an ID as a signed number, and chooses one itself for 0.
-        let id = args.id.unwrap_or_else(|| LeaseId((crate::random::random_number() >> 1).max(1)));
+        let id = args.id.unwrap_or_else(|| LeaseId((etcdsh_base::random::random_number() >> 1).max(1)));
         let lease = view.inputs.lease.insert(observe_lease(ctx.require_cluster()?, id).await?);
         if id.0 == 0 || lease.keys.is_some() && ctx.resume_state().is_none() {
             return Err(BadArgument::invalid(
@@ -189,17 +189,18 @@ impl ClusterChange for LeaseRevoke {
             return Err(LeaseNotFound(id).into());
         }
         let plan = ChangePlan::new(Self::SPEC.name, view);
-        let mut plan = plan.with_step(RevokeLease { id }, lease.describe_loss());
-        plan.refusals.extend(lease.refuse_if_needed());
+        let mut plan = plan.with_step(RevokeLease { id }, describe_loss(lease));
+        plan.refusals.extend(refuse_if_needed(lease));
         Ok(plan)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+    use etcdsh_observe::inputs::LeaseView;
+
     use super::*;
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::observe::inputs::LeaseView;
     use crate::ops::user::tests::approve;
 
     #[test]

@@ -1,9 +1,10 @@
 //! The operation `lock`.
 
+use etcdsh_base::units::ClosureId;
+use etcdsh_change::engine::named_lock::NamedLock;
+use etcdsh_observe::call::context::ClosureStop;
+
 use super::prelude::*;
-use crate::change::engine::named_lock::NamedLock;
-use crate::context::ClosureStop;
-use crate::units::ClosureId;
 
 args! {
     pub struct Args(

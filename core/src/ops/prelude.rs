@@ -8,30 +8,33 @@ pub(crate) use std::path::{Path, PathBuf};
 pub(crate) use std::sync::Arc;
 pub(crate) use std::time::{Duration, Instant};
 
-pub(crate) use crate::args::{BadArgument, NoArgs};
-pub(crate) use crate::change::actions::SaveSnapshot;
-pub(crate) use crate::change::observe_keys::observe_keys;
-pub(crate) use crate::change::{ChangeAction, ChangePlan, ClusterChange};
-pub(crate) use crate::context::{CallContext, ReadSource};
-pub(crate) use crate::error::{Error, ErrorInfo, Result, SendState};
-pub(crate) use crate::event::OperationEvent;
-pub(crate) use crate::format::bolt::BoltFile;
-pub(crate) use crate::format::schema::ClusterRecords;
-pub(crate) use crate::id::{ClusterId, LeaseId, MemberId, Revision};
-pub(crate) use crate::member::{Member, MemberRef};
-pub(crate) use crate::observe::keys::KeySelection;
-pub(crate) use crate::observe::revision_samples::resolve_revision;
-pub(crate) use crate::observe::view::MemberView;
-pub(crate) use crate::observe::{ClusterView, ObserveDepth, observe_cluster, observe_members};
-pub(crate) use crate::operation::Operation;
-pub(crate) use crate::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys};
-pub(crate) use crate::spec::{Capability, ClusterPace, OperationSpec, OperationTarget, PipedInput};
-use crate::spec::{ExampleValue, MultiCluster, OperationEffect};
-pub(crate) use crate::stream::RowStream;
-pub(crate) use crate::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, escape_word};
-pub(crate) use crate::value::{Record, Value};
-pub(crate) use crate::version::{Version, VersionSpec};
-pub(crate) use crate::{args, choice, file_source, record};
+pub(crate) use etcdsh_base::args::{BadArgument, NoArgs};
+pub(crate) use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+pub(crate) use etcdsh_base::event::OperationEvent;
+pub(crate) use etcdsh_base::id::{ClusterId, LeaseId, MemberId, Revision};
+pub(crate) use etcdsh_base::member::{Member, MemberRef};
+pub(crate) use etcdsh_base::stream::RowStream;
+pub(crate) use etcdsh_base::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, escape_word};
+pub(crate) use etcdsh_base::value::{Record, Value};
+pub(crate) use etcdsh_base::version::{Version, VersionSpec};
+pub(crate) use etcdsh_base::{args, choice, record};
+pub(crate) use etcdsh_change::actions::SaveSnapshot;
+pub(crate) use etcdsh_change::observe_keys::observe_keys;
+pub(crate) use etcdsh_change::{ChangeAction, ChangePlan, ClusterChange};
+pub(crate) use etcdsh_client::rpc::{
+    Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys,
+};
+pub(crate) use etcdsh_observe::call::context::{CallContext, ReadSource};
+pub(crate) use etcdsh_observe::call::operation::Operation;
+pub(crate) use etcdsh_observe::call::spec::{Capability, ClusterPace, OperationSpec, OperationTarget, PipedInput};
+use etcdsh_observe::call::spec::{ExampleValue, MultiCluster, OperationEffect};
+pub(crate) use etcdsh_observe::file_source;
+pub(crate) use etcdsh_observe::keys::KeySelection;
+pub(crate) use etcdsh_observe::revision_samples::resolve_revision;
+pub(crate) use etcdsh_observe::view::MemberView;
+pub(crate) use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster, observe_members};
+pub(crate) use etcdsh_storage::format::bolt::BoltFile;
+pub(crate) use etcdsh_storage::format::schema::ClusterRecords;
 
 /// The remaining spec fields of an operation that only reads a running cluster.
 pub(crate) const READS: OperationSpec = OperationSpec {
@@ -74,7 +77,7 @@ pub(crate) const fn on_multiple_clusters(
 /// integer, `true`, a list of strings as `&["a", "b"]`, or `CLOSURE`.
 macro_rules! example {
     ($about:expr $(, $name:ident = $value:expr)* $(,)?) => {
-        $crate::spec::OperationExample {
+        etcdsh_observe::call::spec::OperationExample {
             about: $about,
             args: &[$((stringify!($name), $crate::ops::prelude::ExampleLiteral($value).into_value())),*],
         }

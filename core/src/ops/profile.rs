@@ -1,7 +1,8 @@
 //! The operations `profile list`, `profile show` and `profile env`.
 
+use etcdsh_client::profile::{Profile, describe_profiles};
+
 use super::prelude::*;
-use crate::profile::{Profile, describe_profiles};
 
 record! {
     /// A profile.
@@ -15,7 +16,7 @@ record! {
         /// Where the profile is defined: a file, the shell's configuration, or a sandbox.
         source: String,
         /// Problem that makes the profile unusable; null if there is none.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
     }
 }
@@ -39,7 +40,7 @@ impl Operation for ProfileList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ProfileRow>> {
         let settings = ctx.require_settings()?;
         let profiles = describe_profiles(&settings.shell_profiles, ctx.caller_dirs())?;
-        let build_row = |profile: crate::profile::ProfileSummary| ProfileRow {
+        let build_row = |profile: etcdsh_client::profile::ProfileSummary| ProfileRow {
             selected: settings.name.as_ref() == Some(&profile.name),
             name: profile.name,
             endpoints: profile.endpoints,
@@ -83,7 +84,7 @@ impl Operation for ProfileShow {
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<SettingRow>> {
         let settings = ctx.require_settings()?.settings.iter();
-        let build_row = |setting: &crate::profile::EffectiveSetting| SettingRow {
+        let build_row = |setting: &etcdsh_client::profile::EffectiveSetting| SettingRow {
             setting: setting.name.clone(),
             value: escape_word(&setting.value),
             source: escape_word(&setting.source),
@@ -158,7 +159,7 @@ fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, S
     let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
     let discovery = profile.discovery.as_ref();
     let endpoints: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();
-    let read_secret = |secret: Option<&crate::profile::SecretText>| {
+    let read_secret = |secret: Option<&etcdsh_client::profile::SecretText>| {
         secret.filter(|_| with_secrets).map(|secret| secret.expose_secret().to_owned())
     };
     let mut variables = vec![

@@ -3,12 +3,12 @@
 use std::fs::File;
 use std::io::Read;
 
-use crate::change::actions::PutKey;
-use crate::change::actions::write_keys::{check_mod_revision, refuse_large_value};
-use crate::change::observe_keys::{is_kubernetes_value, refuse_kubernetes_key};
-use crate::context::ResumeState;
-use crate::observe::keys::KubernetesUse;
-use crate::observe::keys::NewValue;
+use etcdsh_change::actions::PutKey;
+use etcdsh_change::actions::write_keys::{check_mod_revision, refuse_large_value};
+use etcdsh_change::observe_keys::{is_kubernetes_value, refuse_kubernetes_key};
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::keys::{KubernetesUse, NewValue};
+
 use crate::ops::keys::check_key;
 use crate::ops::prelude::*;
 
@@ -226,10 +226,11 @@ struct InputUnreadable {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+    use etcdsh_observe::keys::ObservedKeys;
+
     use super::*;
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::observe::keys::ObservedKeys;
-    use crate::tests::summarize_errors;
 
     fn build_args(key: &str) -> Args {
         let (key, value) = (KeyBytes(key.as_bytes().to_vec()), Some(KeyBytes(b"secret".to_vec())));
@@ -257,7 +258,7 @@ mod tests {
     fn resumed_write_never_overwrites_another_one() {
         let planned = vec![serde_json::json!({ "action": "put_key", "key": "/a", "unchanged": 7, "revision": 9 })];
         let state =
-            ResumeState { run: "a".to_owned(), cluster_id: crate::id::ClusterId(1), planned, steps: Vec::new() };
+            ResumeState { run: "a".to_owned(), cluster_id: etcdsh_base::id::ClusterId(1), planned, steps: Vec::new() };
         let current = |revision: i64, value: &[u8]| KeyValue {
             key: b"/a".to_vec(),
             value: value.to_vec(),

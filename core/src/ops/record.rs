@@ -1,20 +1,20 @@
 //! The operation `record`.
 
+use etcdsh_backup::recorded::record_backups;
+use etcdsh_base::file::NewFile;
+use etcdsh_change::access::{USERS_AND_ROLES, observe_lockout};
+use etcdsh_change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
+use etcdsh_change::cluster_facts::gather_facts;
+use etcdsh_change::replay::name_host_check;
+use etcdsh_host::MemberDriver;
+use etcdsh_observe::diagnosis::DoctorRow;
+use etcdsh_observe::diagnosis::facts::ClusterFacts;
+use etcdsh_observe::hash::{DATA_COMPARISON, compare_for_plan};
+use etcdsh_observe::replay::{RECORDING_FORMAT, Recording};
+use etcdsh_observe::{HostAccess, observe_hosts};
 use futures_util::future::{join_all, join4};
 use tokio::time::timeout;
 
-use crate::backup::recorded::record_backups;
-use crate::change::access::{USERS_AND_ROLES, observe_lockout};
-use crate::change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
-use crate::change::cluster_facts::gather_facts;
-use crate::change::replay::name_host_check;
-use crate::file::NewFile;
-use crate::host::MemberDriver;
-use crate::observe::diagnosis::DoctorRow;
-use crate::observe::diagnosis::facts::ClusterFacts;
-use crate::observe::hash::{DATA_COMPARISON, compare_for_plan};
-use crate::observe::replay::{RECORDING_FORMAT, Recording};
-use crate::observe::{HostAccess, observe_hosts};
 use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
 use crate::ops::doctor::{assess_recording, check_sample, read_backups};
 use crate::ops::prelude::*;
@@ -37,7 +37,7 @@ record! {
     /// A recording that was written.
     pub struct RecordReport {
         /// One-line summary of the result.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// Path of the recording.
         #[role(Detail)]

@@ -1,13 +1,12 @@
 //! Operations on roles.
 
+use etcdsh_change::access::{add_access_inputs, add_lockout_inputs};
+use etcdsh_client::rpc::{AccessChange, prefix_end};
+use etcdsh_storage::format::schema::{self, KeyAccess, PermissionRecord};
 use futures_util::future::try_join_all;
 
 use super::prelude::*;
 use super::user::check_new_name;
-use crate::change::access::{add_access_inputs, add_lockout_inputs};
-use crate::format::schema;
-use crate::format::schema::{KeyAccess, PermissionRecord};
-use crate::rpc::{AccessChange, prefix_end};
 
 choice! {
     /// Keys that a permission covers.
@@ -67,7 +66,7 @@ fn to_role_permission(record: schema::PermissionRecord) -> RolePermission {
     let scope = match range_end.as_slice() {
         [] => PermissionScope::Key,
         [0] => PermissionScope::From,
-        end if !key.is_empty() && crate::rpc::prefix_end(&key) == end => PermissionScope::Prefix,
+        end if !key.is_empty() && etcdsh_client::rpc::prefix_end(&key) == end => PermissionScope::Prefix,
         _ => PermissionScope::Range,
     };
     let range_end = (scope == PermissionScope::Range).then_some(KeyBytes(range_end));
@@ -96,7 +95,7 @@ impl Operation for RoleList {
             ReadSource::File(path) => file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?.roles,
             ReadSource::Cluster(cluster) => {
                 let deadline = cluster.call_deadline();
-                let read = |node: std::sync::Arc<crate::rpc::Node>| async move {
+                let read = |node: std::sync::Arc<etcdsh_client::rpc::Node>| async move {
                     let names = node.role_names(deadline).await?;
                     try_join_all(names.iter().map(|name| node.role_permissions(name, deadline))).await
                 };

@@ -1,11 +1,12 @@
 //! The operation `rolling-restart`.
 
-use crate::change::actions::{MoveLeader, RestartMember};
-use crate::change::hosts::NoHostDriver;
-use crate::change::refusals::EXPECTED_VERSION;
-use crate::change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
+use etcdsh_base::units::ClosureId;
+use etcdsh_change::actions::{MoveLeader, RestartMember};
+use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::refusals::EXPECTED_VERSION;
+use etcdsh_change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
+
 use crate::ops::prelude::*;
-use crate::units::ClosureId;
 
 args! {
     pub struct Args(
@@ -171,9 +172,10 @@ pub(crate) fn plan_member_steps(
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+
     use super::*;
-    use crate::change::exhaustive::{TestMemberState, build_member, build_view};
-    use crate::tests::summarize_errors;
 
     #[test]
     fn unstarted_members_are_not_restarted() {

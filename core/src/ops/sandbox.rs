@@ -2,8 +2,9 @@
 
 use std::pin::pin;
 
+use etcdsh_host::sandbox::{Breakage, MemberRow, Sandbox, SandboxMemberName, SandboxName, SandboxOptions};
+
 use crate::ops::prelude::*;
-use crate::sandbox::{Breakage, MemberRow, Sandbox, SandboxMemberName, SandboxName, SandboxOptions};
 
 const ON_SANDBOX: OperationSpec = OperationSpec { target: OperationTarget::Nothing, ..changes(Capability::Sandbox) };
 

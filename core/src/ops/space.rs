@@ -1,19 +1,20 @@
 //! The operation `space recover`, and the breakdown of what takes the space.
 
+use etcdsh_base::error::CallInterrupted;
+use etcdsh_base::units::printable_text;
+use etcdsh_change::actions::check_space::{refuse_unknown_space, suggest_remedy};
+use etcdsh_change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, add_quotas};
+use etcdsh_observe::diagnosis::finding::is_nearly_full;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::revision_samples::resolve_time;
+use etcdsh_storage::format::prefix::KeyGrouping;
+
 use super::alarm::check_quota;
 use super::defrag::{describe_downtime, find_copy_speed};
 use super::prelude::*;
 use super::rolling_restart::{order_members, plan_member_steps};
-use crate::change::actions::check_space::{refuse_unknown_space, suggest_remedy};
-use crate::change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite};
-use crate::error::CallInterrupted;
-use crate::format::prefix::KeyGrouping;
-use crate::observe::diagnosis::facts::{ClusterFacts, add_quotas};
-use crate::observe::diagnosis::finding::is_nearly_full;
-use crate::observe::refusal::{RefusalCode, StepRefusal};
-use crate::observe::revision_samples::resolve_time;
-use crate::rpc::AlarmKind;
-use crate::units::printable_text;
 
 args! {
     pub struct Args() {
@@ -316,13 +317,14 @@ fn prefix_of_key(item: &KeyValue) -> String {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::id::MemberId;
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_change::guard::approve_plan;
+    use etcdsh_client::rpc::Alarm;
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+
     use super::*;
     use super::{SpaceScan, describe_space, next_limit};
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::change::guard::approve_plan;
-    use crate::id::MemberId;
-    use crate::rpc::Alarm;
-    use crate::tests::summarize_errors;
 
     fn planned(alarmed: &[u64]) -> ChangePlan {
         let (plan, view) = plan(alarmed, Some(ByteSize(1 << 31)));
@@ -354,7 +356,7 @@ mod tests {
     #[test]
     fn alarms_raised_during_the_recovery_are_disarmed() {
         let disarmed = |alarmed: &[u64]| -> Vec<u64> {
-            let id = |step: crate::change::PlanStep| match step.action {
+            let id = |step: etcdsh_change::PlanStep| match step.action {
                 ChangeAction::DisarmAlarm(DisarmAlarm { id, .. }) => Some(id.0),
                 _ => None,
             };

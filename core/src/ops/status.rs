@@ -1,27 +1,27 @@
 //! The operations that show the state of the members: `status`, `health` and `quorum`.
 
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::units::ShareOfWhole;
+use etcdsh_change::recovery::observe_and_diagnose;
+use etcdsh_change::report::{QuorumReport, QuorumVerdict};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::diagnosis::checks::run_checks;
+use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
+use etcdsh_observe::diagnosis::facts::{
+    ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
+};
+use etcdsh_observe::diagnosis::finding::ClusterFinding;
+use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
+use etcdsh_observe::members::compare_statuses;
+use etcdsh_observe::observe_servers;
+use etcdsh_observe::state::MemberState;
+use etcdsh_observe::unreachable_cluster::{
+    add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
+};
+use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
 use futures_util::future::join_all;
 
 use super::prelude::*;
-use crate::change::recovery::observe_and_diagnose;
-use crate::change::report::{QuorumReport, QuorumVerdict};
-use crate::endpoint::Endpoint;
-use crate::observe::diagnosis::checks::run_checks;
-use crate::observe::diagnosis::facts::links::BrokenLinks;
-use crate::observe::diagnosis::facts::{
-    ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
-};
-use crate::observe::diagnosis::finding::ClusterFinding;
-use crate::observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
-use crate::observe::members::compare_statuses;
-use crate::observe::observe_servers;
-use crate::observe::state::MemberState;
-use crate::observe::unreachable_cluster::{
-    add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
-};
-use crate::observe::view::{MemberRole, MemberVerdict, shorten_failure};
-use crate::rpc::AlarmKind;
-use crate::units::ShareOfWhole;
 
 record! {
     /// The status that a member reports.
@@ -31,7 +31,7 @@ record! {
         /// Role: leader, follower, learner, unstarted or unknown.
         role: MemberRole,
         /// Reason why the member did not respond, or an error that the member reports.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
         /// Number of Raft entries that the member has yet to apply, compared with the newest entry of any member.
         lag: Option<i64>,
@@ -98,14 +98,14 @@ impl Operation for StatusOperation {
 fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>) -> StatusRow {
     let status = member.known_status();
     let reported_error =
-        status.and_then(|status| status.errors.iter().find(|e| crate::observe::members::parse_alarm(e).is_none()));
+        status.and_then(|status| status.errors.iter().find(|e| etcdsh_observe::members::parse_alarm(e).is_none()));
     StatusRow {
         member_id: member.member.id,
         name: member.member.has_started().then(|| member.member.display_name()),
         role: view.member_role(member),
         endpoint: member.endpoint.clone(),
-        version: status.map(|s| crate::units::escape_word(&s.version)),
-        storage_version: status.and_then(|s| s.storage_version.as_deref()).map(crate::units::escape_word),
+        version: status.map(|s| etcdsh_base::units::escape_word(&s.version)),
+        storage_version: status.and_then(|s| s.storage_version.as_deref()).map(etcdsh_base::units::escape_word),
         db_size: status.map(|s| ByteSize(s.db_size)),
         db_in_use: status.map(|s| ByteSize(s.db_in_use)),
         db_free: status.map(|s| ByteSize((s.db_size - s.db_in_use).max(0))),
@@ -119,7 +119,7 @@ fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>)
         latency: member.latency.map(ElapsedTime::from),
         error: describe_failure(view, member)
             .map(|why| shorten_failure(member, &why))
-            .or_else(|| reported_error.map(|text| crate::units::escape_word(text))),
+            .or_else(|| reported_error.map(|text| etcdsh_base::units::escape_word(text))),
     }
 }
 
@@ -139,7 +139,7 @@ record! {
         #[role(Detail)]
         state: MemberState,
         /// Problem that was found; null if there is none.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
         /// Slowest response time.
         latency: Option<ElapsedTime>,
@@ -300,9 +300,10 @@ fn correct_verdict(counted: QuorumReport) -> QuorumReport {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_client::rpc::Alarm;
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+
     use super::*;
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::rpc::Alarm;
 
     /// An alarm of a removed member still blocks writes in the cluster.
     #[test]

@@ -1,12 +1,13 @@
 //! The operation `undelete`.
 
-use crate::backup::hints::{EarlierBackups, find_backup, find_earlier_backups};
-use crate::backup::point_in_time::describe_point_in_time;
-use crate::change::actions::RestoreKeys;
-use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
-use crate::codes;
-use crate::observe::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
-use crate::observe::revision_samples::resolve_time;
+use etcdsh_backup::hints::{EarlierBackups, find_backup, find_earlier_backups};
+use etcdsh_backup::point_in_time::describe_point_in_time;
+use etcdsh_base::codes;
+use etcdsh_change::actions::RestoreKeys;
+use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
+use etcdsh_observe::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
+use etcdsh_observe::revision_samples::resolve_time;
+
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
 
@@ -92,7 +93,7 @@ impl ClusterChange for UndeleteOperation {
             let backups = find_earlier_backups(ctx, view.cluster_id, last, None).await;
             return Err(HistoryCompacted { keys, backups }.into());
         }
-        let missing = missing.map_err(crate::rpc::name_revision_argument)?;
+        let missing = missing.map_err(etcdsh_client::rpc::name_revision_argument)?;
         if missing.count == 0 && observed.count == 0 {
             ctx.warn(format!(
                 "neither the cluster nor the chosen state has {}; choose a state from before the deletion. {}",
@@ -254,9 +255,10 @@ struct HistoryCompacted {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+
     use super::*;
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::tests::summarize_errors;
 
     #[test]
     fn plan_restores_the_missing_keys_only() {

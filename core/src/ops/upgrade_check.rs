@@ -1,11 +1,12 @@
 //! The operation `cluster upgrade-check`.
 
+use etcdsh_host::releases::NEWEST_KNOWN_VERSION;
+use etcdsh_observe::diagnosis::checks::upgrade::{UpgradeReport, check_upgrade};
+use etcdsh_observe::diagnosis::facts::gather_ports_and_hosts;
+use etcdsh_observe::diagnosis::facts::inspection::{ClusterInspection, inspect_cluster};
+use etcdsh_observe::members::compare_statuses;
+
 use super::prelude::*;
-use crate::observe::diagnosis::checks::upgrade::{UpgradeReport, check_upgrade};
-use crate::observe::diagnosis::facts::gather_ports_and_hosts;
-use crate::observe::diagnosis::facts::inspection::{ClusterInspection, inspect_cluster};
-use crate::observe::members::compare_statuses;
-use crate::releases::NEWEST_KNOWN_VERSION;
 
 args! {
     pub struct Args(

@@ -2,16 +2,16 @@
 
 use std::cmp::Reverse;
 
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::file::to_hex;
+use etcdsh_base::units::ShareOfWhole;
+use etcdsh_observe::local_history::line_file::LineFile;
+use etcdsh_storage::format::prefix::KeyGrouping;
+use etcdsh_storage::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
 use serde::{Deserialize, Serialize};
 
 use super::keys::build_prefix_query;
 use super::prelude::*;
-use crate::caller_dirs::CallerDirs;
-use crate::file::to_hex;
-use crate::format::prefix::KeyGrouping;
-use crate::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
-use crate::line_file::LineFile;
-use crate::units::ShareOfWhole;
 
 args! {
     pub struct Args() {
@@ -172,7 +172,7 @@ impl KeySink for UsageSum {
         for item in items {
             let lease = item.lease.map_or(0, |lease| lease.0.cast_signed());
             let (created, modified) = (item.create_revision.0, item.mod_revision.0);
-            let pair = crate::format::mvcc::StoredKeyValue {
+            let pair = etcdsh_storage::format::mvcc::StoredKeyValue {
                 key: &item.key,
                 created,
                 modified,

@@ -1,15 +1,14 @@
 //! Operations on users.
 
+use etcdsh_base::units::quote_argument;
+use etcdsh_change::PasswordRequest;
+use etcdsh_change::access::{UserExists, UserWithoutPassword, add_access_inputs, add_lockout_inputs, lacks_password};
+use etcdsh_change::actions::access::SecretFile;
+use etcdsh_client::rpc::AccessChange;
+use etcdsh_observe::access::ROOT;
 use futures_util::future::try_join_all;
 
 use super::prelude::*;
-use crate::change::PasswordRequest;
-use crate::change::access::{
-    ROOT, UserExists, UserWithoutPassword, add_access_inputs, add_lockout_inputs, lacks_password,
-};
-use crate::change::actions::access::SecretFile;
-use crate::rpc::AccessChange;
-use crate::units::quote_argument;
 
 /// Checks the name of a new user or role.
 pub(crate) fn check_new_name(argument: &str, name: &str) -> Result<(), BadArgument> {
@@ -68,7 +67,7 @@ impl Operation for UserList {
             }
         };
         let deadline = cluster.call_deadline();
-        let read = |node: std::sync::Arc<crate::rpc::Node>| async move {
+        let read = |node: std::sync::Arc<etcdsh_client::rpc::Node>| async move {
             let users = node.user_names(deadline).await?;
             let roles = users.iter().map(|user| node.user_roles(user, deadline));
             let roles = try_join_all(roles).await?;
@@ -331,15 +330,16 @@ impl ClusterChange for UserRevoke {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use etcdsh_base::error::{Error, Result};
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_change::ChangePlan;
+    use etcdsh_change::guard::approve_plan;
+    use etcdsh_observe::ClusterView;
+    use etcdsh_observe::access::AccessView;
+    use etcdsh_observe::fixtures::{build_view, build_voters};
+    use etcdsh_storage::format::schema::{KeyAccess, PermissionRecord};
+
     use super::*;
-    use crate::change::ChangePlan;
-    use crate::change::exhaustive::{build_view, build_voters};
-    use crate::change::guard::approve_plan;
-    use crate::error::{Error, Result};
-    use crate::format::schema::{KeyAccess, PermissionRecord};
-    use crate::observe::ClusterView;
-    use crate::observe::inputs::AccessView;
-    use crate::tests::summarize_errors;
 
     /// Builds a cluster with the users root and ann, and the role reader, which ann has.
     pub(crate) fn view_with_users(auth_enabled: bool, caller: &str) -> ClusterView {

@@ -1,8 +1,9 @@
 //! The operation `wal list`.
 
+use etcdsh_storage::format::wal::{RecordUsage, WalSummary, summarize_wal};
+
 use super::prelude::*;
 use super::usage::to_signed;
-use crate::format::wal::{RecordUsage, WalSummary, summarize_wal};
 
 args! {
     pub struct Args(
@@ -59,7 +60,7 @@ record! {
         /// Offset in the file, in bytes.
         offset: i64,
         /// Description of the problem.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         message: String,
     }
 }
@@ -151,13 +152,13 @@ fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
         kinds.sort_by_key(|kind| std::cmp::Reverse(kind.size));
         kinds
     };
-    let convert_segment = |segment: &crate::format::wal::WalSegment| WalFile {
+    let convert_segment = |segment: &etcdsh_storage::format::wal::WalSegment| WalFile {
         name: file_name(&segment.path),
         sequence: to_signed(segment.sequence),
         first_index: to_signed(segment.index),
         size: ByteSize::new(segment.path.metadata().map_or(0, |meta| meta.len())),
     };
-    let convert_snapshot = |mark: &crate::format::wal::WalSnapshotRecord| WalSnapshot {
+    let convert_snapshot = |mark: &etcdsh_storage::format::wal::WalSnapshotRecord| WalSnapshot {
         index: to_signed(mark.index),
         term: to_signed(mark.term),
         valid: mark.index <= hard_state.commit,
@@ -192,8 +193,9 @@ fn file_name(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+
     use super::*;
-    use crate::tests::summarize_errors;
 
     #[test]
     fn missing_directory_and_file_are_rejected() {

@@ -1,15 +1,15 @@
 //! The operation `watch`.
 
+use etcdsh_base::codes;
+use etcdsh_base::stream::PageSender;
+use etcdsh_base::wait::{MAX_PAUSE, sleep};
+use etcdsh_client::rpc::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, prefix_end};
+use etcdsh_storage::format::schema::KeyAccess;
 use tokio::time::timeout_at;
 
 use super::history::KeyChangeKind;
 use super::keys::{check_key, check_limit};
 use super::prelude::*;
-use crate::codes;
-use crate::format::schema::KeyAccess;
-use crate::rpc::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, prefix_end};
-use crate::stream::PageSender;
-use crate::wait::{MAX_PAUSE, sleep};
 
 args! {
     pub struct Args(
@@ -460,10 +460,11 @@ fn describe_compacted(compacted: Option<Revision>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::args::from_record;
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_base::value::{Record, Value};
+
     use super::*;
-    use crate::args::from_record;
-    use crate::tests::summarize_errors;
-    use crate::value::{Record, Value};
 
     fn query(key: Option<&str>, prefix: Option<&str>) -> Result<WatchQuery> {
         let mut given: Record = [("previous", Value::Bool(false)), ("wait", Value::from("1min"))].into_iter().collect();

@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-use super::{format_errors, summarize_errors};
-use crate::args::BadArgument;
-use crate::caller_dirs::CallerDirs;
-use crate::endpoint::Endpoint;
-use crate::error::{CallInterrupted, Error};
-use crate::member::NoSuchMember;
-use crate::profile::{SettingLayers, resolve_profile};
-use crate::value::{Record, Value};
+use etcdsh_base::args::BadArgument;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{CallInterrupted, Error};
+use etcdsh_base::member::NoSuchMember;
+use etcdsh_base::test_errors::{format_errors, summarize_errors};
+use etcdsh_base::value::{Record, Value};
+use etcdsh_client::profile::{SettingLayers, resolve_profile};
 
 #[test]
 fn invalid_arguments() {
@@ -200,7 +200,7 @@ fn invalid_settings() {
 fn dry_run_is_refused_as_value_of_another_option() {
     let restart = crate::catalogue::find_entry("rolling-restart").unwrap();
     let read = |name: &'static str, value: Value| {
-        crate::args::complete_args(&restart.param_list.params, [(name, value)].into_iter().collect(), &|path| {
+        etcdsh_base::args::complete_args(&restart.param_list.params, [(name, value)].into_iter().collect(), &|path| {
             path.into()
         })
     };

@@ -2,21 +2,22 @@
 
 use std::path::Path;
 
-use super::{format_errors, summarize_errors};
-use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, StopMember, UpdatePeerUrls};
-use crate::change::engine::journal::RunJournal;
-use crate::change::engine::{AlreadyResumed, ClusterChanged, NoHealthyVoter, OutcomeUnknown};
-use crate::change::exhaustive::{TestMemberState, build_member, build_view};
-use crate::change::guard::check_action;
-use crate::change::report::ChangeStopped;
-use crate::change::{ChangeAction, ClusterChange};
-use crate::error::{CallInterrupted, Error, SendState};
-use crate::id::{ClusterId, MemberId};
-use crate::member::MemberRef;
-use crate::observe::view::{ClusterView, DataComparison, MemberView};
+use etcdsh_base::error::{CallInterrupted, Error, SendState};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::MemberRef;
+use etcdsh_base::test_errors::{format_errors, summarize_errors};
+use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, StopMember, UpdatePeerUrls};
+use etcdsh_change::engine::journal::RunJournal;
+use etcdsh_change::engine::{AlreadyResumed, ClusterChanged, NoHealthyVoter, OutcomeUnknown};
+use etcdsh_change::guard::check_action;
+use etcdsh_change::report::ChangeStopped;
+use etcdsh_change::{ChangeAction, ClusterChange};
+use etcdsh_client::rpc::{Alarm, AlarmKind};
+use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+use etcdsh_observe::view::{ClusterView, DataComparison, MemberView};
+
 use crate::ops::leader::{Args as Move, LeaderMove};
 use crate::ops::member;
-use crate::rpc::{Alarm, AlarmKind};
 
 fn voters(states: &[TestMemberState]) -> ClusterView {
     let members = states.iter().zip(1..).map(|(state, id)| build_member(id, *state, false, Some(1), 0)).collect();
@@ -225,7 +226,7 @@ fn stopped_changes_name_cause_and_next_command() {
         report: None,
         source,
     };
-    let lost = crate::observe::view::MemberFailure {
+    let lost = etcdsh_observe::view::MemberFailure {
         code: "connection_lost",
         message: "http://10.0.0.1:2379: the connection was lost before the response".to_owned(),
         help: None,
@@ -244,7 +245,7 @@ fn stopped_changes_name_cause_and_next_command() {
     ];
     let outcomes: Vec<_> = [SendState::Never, SendState::Maybe, SendState::Answered]
         .map(|sent| {
-            Error::from(crate::observe::view::MemberFailure { code: "x", message: "x".to_owned(), help: None, sent })
+            Error::from(etcdsh_observe::view::MemberFailure { code: "x", message: "x".to_owned(), help: None, sent })
         })
         .map(|error| error.mark_as_change().outcome_text())
         .into_iter()
@@ -283,13 +284,13 @@ fn journal_cannot_be_created() {
 
 #[test]
 fn errors_of_steps_have_codes() {
-    use crate::change::actions::check_space::SpaceNotFreed;
-    use crate::change::actions::checks::DataMayDiffer;
-    use crate::change::actions::restart_member::RestartNotSeen;
-    use crate::change::actions::save_snapshot::{SnapshotFailed, SnapshotFileExists};
-    use crate::change::actions::start_member::StartNotSeen;
-    use crate::change::hosts::{MemberExited, NoHostDriver};
-    let full = || crate::observe::view::MemberFailure {
+    use etcdsh_change::actions::check_space::SpaceNotFreed;
+    use etcdsh_change::actions::checks::DataMayDiffer;
+    use etcdsh_change::actions::restart_member::RestartNotSeen;
+    use etcdsh_change::actions::save_snapshot::{SnapshotFailed, SnapshotFileExists};
+    use etcdsh_change::actions::start_member::StartNotSeen;
+    use etcdsh_change::hosts::{MemberExited, NoHostDriver};
+    let full = || etcdsh_observe::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 5s until every database is below nine tenths of its quota".to_owned(),
         help: None,

@@ -6,19 +6,22 @@ mod model_cluster;
 
 use std::path::PathBuf;
 
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::Result;
+use etcdsh_base::event::StepOutcome;
+use etcdsh_base::units::{ClosureId, ElapsedTime};
+use etcdsh_base::value::Record;
+use etcdsh_change::actions::find_reason_to_skip;
+use etcdsh_change::engine::journal::JournalEntry;
+use etcdsh_change::guard::{ApprovedPlan, approve_after_catch_up};
+use etcdsh_change::resume::find_completion;
+use etcdsh_change::{ChangeAction, ChangeOptions, PlanStep};
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::local_history::runs::{RunState, find_run};
 use rstest::rstest;
 
-use crate::caller_dirs::CallerDirs;
 use crate::catalogue::find_entry;
-use crate::change::engine::journal::{JournalEntry, RunState, find_run};
-use crate::change::guard::{ApprovedPlan, approve_after_catch_up};
-use crate::change::{ChangeAction, ChangeOptions, PlanStep};
-use crate::context::ResumeState;
-use crate::error::Result;
-use crate::event::StepOutcome;
 use crate::ops::change::restore_arguments;
-use crate::units::{ClosureId, ElapsedTime};
-use crate::value::Record;
 use cases::{
     ADD, ADD_ROLE, ADD_USER, CANCEL_DOWNGRADE, COMPACT, CrashCase, DEFRAG, DELETE, DELETE_ROLE, DELETE_USER,
     DISABLE_AUTH, DISARM, ENABLE_DOWNGRADE, GRANT_PERMISSION, GRANT_ROLE, MOVE_LEADER, MOVE_MEMBER,
@@ -103,8 +106,8 @@ impl ModelRun {
         resumed: Option<&ResumeState>,
     ) -> StepOutcome {
         let (view, action) = (self.current.cluster.observe(), &step.action);
-        let is_done = resumed.is_some_and(|state| state.find_completion(action).is_some());
-        if is_done || view.find_reason_to_skip(action).is_some() {
+        let is_done = resumed.is_some_and(|state| find_completion(state, action).is_some());
+        if is_done || find_reason_to_skip(&view, action).is_some() {
             return StepOutcome::Already;
         }
         if let Err(refused) = approved.check_step_again(step, &view) {

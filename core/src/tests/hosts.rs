@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{format_errors, summarize_errors};
-use crate::caller_dirs::CallerDirs;
-use crate::error::{Error, Result};
-use crate::host::HostError;
-use crate::profile::{HostsConfig, Profile, SettingLayers, resolve_profile};
-use crate::value::Value;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::test_errors::{format_errors, summarize_errors};
+use etcdsh_base::value::Value;
+use etcdsh_client::profile::{HostsConfig, Profile, SettingLayers, resolve_profile};
+use etcdsh_host::HostError;
 
 /// Resolves the profile from this config.toml, these flags and these variables.
 fn resolve_config(config: &str, flags: &[(&'static str, &str)], env: &[(&str, &str)]) -> Result<Profile> {
@@ -220,11 +220,11 @@ fn invalid_commands() {
 fn errors_of_hosts_have_codes() {
     let (place, command) = ("root@10.0.0.1".to_owned(), "systemctl stop etcd.service".to_owned());
     let (member, by) = ("infra1".to_owned(), "the systemd unit etcd.service on 10.0.0.1".to_owned());
-    let late = crate::observe::view::MemberFailure {
+    let late = etcdsh_observe::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 6s until the unit has ended".to_owned(),
         help: None,
-        sent: crate::error::SendState::Answered,
+        sent: etcdsh_base::error::SendState::Answered,
     };
     let ended = |lines: &[&str]| HostError::ExitedAfterStart {
         member: member.clone(),

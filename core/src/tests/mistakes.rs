@@ -1,21 +1,22 @@
 //! Typical mistakes of operators, and the refusals that prevent damage. These tests need no cluster.
 
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::id::MemberId;
+use etcdsh_base::test_errors::{format_errors, summarize_errors};
+use etcdsh_base::units::{ByteSize, ElapsedTime};
+use etcdsh_change::actions::{RemoveMember, StopMember};
+use etcdsh_change::guard::{approve_plan, check_action};
+use etcdsh_change::{ChangeAction, ClusterChange};
+use etcdsh_host::{DataOwner, HostProcessState};
+use etcdsh_observe::fixtures::{TestMemberState, build_member};
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::view::ClusterView;
+
 use super::views::{args, data_of, host, url, with_second_member};
-use crate::change::actions::{RemoveMember, StopMember};
-use crate::change::exhaustive::{TestMemberState, build_member};
-use crate::change::guard::{approve_plan, check_action};
-use crate::change::{ChangeAction, ClusterChange};
-use crate::error::{Error, Result};
-use crate::host::{DataOwner, HostProcessState};
-use crate::id::MemberId;
-use crate::observe::refusal::{RefusalCode, StepRefusal};
-use crate::observe::view::ClusterView;
 use crate::ops::compact::{self, CompactOperation};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::rolling_restart::{self, RollingRestart};
 use crate::ops::space::{self, SpaceRecover};
-use crate::tests::{format_errors, summarize_errors};
-use crate::units::{ByteSize, ElapsedTime};
 
 fn replace_error(view: &ClusterView, args: Args) -> Result<()> {
     let plan = MemberReplace::plan(view, args)?;
@@ -32,7 +33,7 @@ fn three_members() -> ClusterView {
 #[test]
 fn replace_refuses_wrong_names_and_peer_urls() {
     let mut view = three_members();
-    let crate::observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
+    let etcdsh_observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
     hosts.push(host(4, HostProcessState::Stopped, data_of(0xdead)));
     let to = |name: &str, urls: &[u64]| Args {
         name: Some(name.to_owned()),
@@ -40,7 +41,7 @@ fn replace_refuses_wrong_names_and_peer_urls() {
         ..args("infra3")
     };
     let moved_twice = args("infra4");
-    let mistyped = Args { member: crate::member::MemberRef("infr2".to_owned()), ..to("infra4", &[4]) };
+    let mistyped = Args { member: etcdsh_base::member::MemberRef("infr2".to_owned()), ..to("infra4", &[4]) };
     let errors = [
         replace_error(&view, to("infra4", &[1])).unwrap_err(),
         replace_error(&view, Args { name: None, ..to("", &[1]) }).unwrap_err(),
@@ -76,7 +77,7 @@ fn replace_refuses_wrong_names_and_peer_urls() {
     // The replacement of an unstarted learner would be a voter, but no voter is missing.
     let mut waits = three_members();
     waits.members.push(build_member(4, TestMemberState::Unstarted, true, Some(1), 0));
-    let crate::observe::view::HostAccess::Drivers(hosts) = &mut waits.hosting else { unreachable!() };
+    let etcdsh_observe::view::HostAccess::Drivers(hosts) = &mut waits.hosting else { unreachable!() };
     hosts.push(host(4, HostProcessState::Stopped, DataOwner::None));
     let mut grows = args("4");
     grows.name = Some("infra4".to_owned());
@@ -98,7 +99,7 @@ fn another_members_process_is_not_stopped() {
     let stop = |id: u64| ChangeAction::from(StopMember { id: MemberId(id), name: "infra2".to_owned() });
     assert!(check_action(&stop(2), &view).is_empty());
     let refusals = check_action(&stop(9), &view).into_iter().map(|refusal| {
-        Error::from(crate::change::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
+        Error::from(etcdsh_change::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
     });
     insta::assert_snapshot!(format_errors(refusals), @"
     data_in_use: member replace was refused: the host of infra2 runs the member infra2 (2), not 9
@@ -123,7 +124,7 @@ fn missing_quorum_is_explained() {
     let refused = |view: &ClusterView| {
         let refusals =
             check_action(&remove, view).into_iter().filter(|refusal| refusal.code == RefusalCode::NoQuorum).collect();
-        Error::from(crate::change::guard::PlanRefused { operation: "member remove", refusals })
+        Error::from(etcdsh_change::guard::PlanRefused { operation: "member remove", refusals })
     };
     let unconfirmed = ClusterView { confirmed: false, ..three_members() };
     let mut down = with_second_member(
@@ -168,11 +169,11 @@ fn stopped_member_is_started_without_quorum() {
     let restart = |[second, third]: [HostProcessState; 2], members: &[&str]| {
         let (one, two) = (down(2, second), down(3, third));
         let mut view = with_second_member(Some(one.0), one.1);
-        let crate::observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
+        let etcdsh_observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
         hosts[2] = two.1;
         (view.members[0], view.members[1]) = (build_member(1, TestMemberState::Cut, false, None, 0), two.0);
         view.confirmed = false;
-        let members = members.iter().map(|name| crate::member::MemberRef((*name).to_owned())).collect();
+        let members = members.iter().map(|name| etcdsh_base::member::MemberRef((*name).to_owned())).collect();
         let args = rolling_restart::Args {
             allow_empty: false,
             restart: None,
@@ -278,9 +279,9 @@ fn invalid_numbers_are_refused() {
 
 #[test]
 fn stale_plan_and_alarms_have_codes() {
-    use crate::change::actions::checks::MemberHasAlarm;
-    use crate::change::guard::PlanRefused;
-    use crate::rpc::AlarmKind;
+    use etcdsh_change::actions::checks::MemberHasAlarm;
+    use etcdsh_change::guard::PlanRefused;
+    use etcdsh_client::rpc::AlarmKind;
     let alarmed = |alarm| MemberHasAlarm { member: "infra2".to_owned(), alarm };
     let errors: [Error; 3] = [
         PlanRefused::stale_plan("member replace").into(),

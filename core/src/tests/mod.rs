@@ -3,6 +3,7 @@
 mod arguments;
 mod changes;
 mod crash_points;
+mod files;
 mod hosts;
 mod mistakes;
 mod procedures;
@@ -10,5 +11,3 @@ mod refusals;
 mod remedies;
 mod sandboxes;
 mod views;
-
-pub(crate) use etcdsh_base::test_errors::*;

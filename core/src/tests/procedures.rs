@@ -1,24 +1,25 @@
 //! Plans of long changes, from every state in which they can start or resume. These tests need no cluster.
 
-use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
-use crate::change::actions::{
+use etcdsh_base::error::{Error, ErrorInfo};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::MemberRef;
+use etcdsh_base::test_errors::format_errors;
+use etcdsh_base::units::ElapsedTime;
+use etcdsh_change::actions::{
     ArchiveData, DefragmentMember, DisarmAlarm, EnableDowngrade, MemberSelector, PromoteMember, RestartMember,
     StartMember,
 };
-use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
-use crate::change::guard::{approve_plan, check_action};
-use crate::change::{ChangeAction, ClusterChange};
-use crate::error::{Error, ErrorInfo};
-use crate::host::{DataOwner, HostProcessState};
-use crate::id::{ClusterId, MemberId};
-use crate::member::MemberRef;
-use crate::observe::refusal::RefusalCode;
-use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use etcdsh_change::guard::{approve_plan, check_action};
+use etcdsh_change::{ChangeAction, ClusterChange};
+use etcdsh_client::rpc::{Alarm, AlarmKind};
+use etcdsh_host::{DataOwner, HostProcessState};
+use etcdsh_observe::fixtures::{TestMemberState, build_member, build_voters};
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+
+use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::rolling_restart::{self, RollingRestart};
-use crate::rpc::{Alarm, AlarmKind};
-use crate::tests::format_errors;
-use crate::units::ElapsedTime;
 
 fn plan_words(view: &ClusterView, args: Args) -> String {
     MemberReplace::plan(view, args).map_or_else(|error| error.code().to_owned(), |plan| step_words(&plan))

@@ -1,22 +1,23 @@
 //! Refusals with codes of their own, each in the state that causes it.
 
-use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
-use crate::change::actions::check_space::refuse_full_database;
-use crate::change::actions::{
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::units::ByteSize;
+use etcdsh_change::actions::check_space::refuse_full_database;
+use etcdsh_change::actions::{
     AddMember, ArchiveData, DefragmentMember, EnableDowngrade, RemoveMember, RestartMember, StartMember, StopMember,
 };
-use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
-use crate::change::guard::{approve_plan, check_action};
-use crate::change::{ChangeAction, ClusterChange};
-use crate::host::{DataOwner, HostProcessState};
-use crate::id::{ClusterId, MemberId};
-use crate::observe::refusal::StepRefusal;
-use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use etcdsh_change::guard::{approve_plan, check_action};
+use etcdsh_change::{ChangeAction, ChangePlan, ClusterChange};
+use etcdsh_client::rpc::{Alarm, AlarmKind};
+use etcdsh_host::{DataOwner, HostProcessState};
+use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view, build_voters};
+use etcdsh_observe::refusal::StepRefusal;
+use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+
+use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
 use crate::ops::member::replace::{Args, MemberReplace};
 use crate::ops::member::{self, MemberRemove};
 use crate::ops::space::{Args as Space, SpaceRecover};
-use crate::rpc::{Alarm, AlarmKind};
-use crate::units::ByteSize;
 
 fn healthy() -> Vec<MemberView> {
     build_voters(3)
@@ -342,4 +343,13 @@ fn second_learner_is_refused() {
     server_would_refuse: etcd would reject the request: etcdserver: too many learner members in cluster
       remedy: promote the existing learner with `member promote infra4`, or remove it with `member remove infra4`; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`
     ");
+}
+
+/// The check is in another crate, where `cfg(test)` is off during these tests.
+#[test]
+#[should_panic(expected = "overrides.rs lacks last_voter for lease grant")]
+fn refusal_that_completion_lacks_fails_a_test() {
+    let view = build_view(build_voters(1));
+    let plan = ChangePlan::new("lease grant", &view).with_step(RemoveMember { id: MemberId(1) }, "");
+    let _ = approve_plan(plan, &view, &[]);
 }

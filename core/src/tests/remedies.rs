@@ -2,22 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::id::MemberId;
+use etcdsh_change::ChangeAction;
+use etcdsh_change::actions::{CancelDowngrade, StopMember, predict_after};
+use etcdsh_change::guard::approve_after_catch_up;
+use etcdsh_client::rpc::{Alarm, AlarmKind, StatusResponse};
+use etcdsh_host::{DataOwner, HostProcessState};
+use etcdsh_observe::call::spec::OperationEffect;
+use etcdsh_observe::fixtures::{TestMemberState, build_member, build_voters};
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::view::{MemberFailure, MemberView};
+use etcdsh_observe::{ClusterView, HostAccess};
+
 use super::crash_points::cases::plan_from_record;
 use super::views::{data_of, host, view};
-use crate::caller_dirs::CallerDirs;
-use crate::change::ChangeAction;
-use crate::change::actions::{CancelDowngrade, StopMember};
-use crate::change::exhaustive::{TestMemberState, build_member, build_voters};
-use crate::change::guard::approve_after_catch_up;
-use crate::host::{DataOwner, HostProcessState};
-use crate::id::MemberId;
-use crate::observe::refusal::{RefusalCode, StepRefusal};
-use crate::observe::view::{MemberFailure, MemberView};
-use crate::observe::{ClusterView, HostAccess};
+use crate::frontend::text_commands::TextCommand;
 use crate::ops;
-use crate::rpc::{Alarm, AlarmKind, StatusResponse};
-use crate::spec::OperationEffect;
-use crate::text_commands::TextCommand;
 
 /// The refusals whose remedy is not carried out here, by reason.
 const NOT_CARRIED_OUT: [(&str, &str); 7] = [
@@ -84,7 +85,7 @@ const FAULTS: [(&str, ModelFault); 8] = [
 ];
 
 fn stop_member(view: &mut ClusterView, id: u64) {
-    *view = view.predict_after(&ChangeAction::from(StopMember { id: MemberId(id), name: format!("infra{id}") }));
+    *view = predict_after(view, &ChangeAction::from(StopMember { id: MemberId(id), name: format!("infra{id}") }));
 }
 
 fn set_host(view: &mut ClusterView, id: u64, process: HostProcessState, data: DataOwner) {
@@ -132,7 +133,7 @@ fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<Step
     for step in &approve_after_catch_up(plan, &view, &allow).map_err(|refused| refused.refusals)?.plan().steps {
         // A restart is predicted to bring back only the member that an interrupted run took down.
         view.inputs.taken_down = step.action.target_member();
-        view = view.predict_after(&step.action);
+        view = predict_after(&view, &step.action);
         if step.action == ChangeAction::from(CancelDowngrade) {
             edit_statuses(&mut view, |status| status.downgrade_target = None);
         }

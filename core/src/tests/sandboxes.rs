@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::summarize_errors;
-use crate::file::FileWriteError;
-use crate::sandbox::SandboxError;
+use etcdsh_base::file::FileWriteError;
+use etcdsh_base::test_errors::summarize_errors;
+use etcdsh_host::sandbox::SandboxError;
 
 fn permission_denied() -> io::Error {
     io::ErrorKind::PermissionDenied.into()

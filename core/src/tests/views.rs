@@ -1,11 +1,12 @@
 //! Clusters with access to the hosts of their members, and the arguments of a replacement, for tests of plans.
 
-use crate::change::ChangePlan;
-use crate::change::exhaustive::{TestMemberState, build_member, build_view, build_voters};
-use crate::host::{DataOwner, HostProcessState, HostView};
-use crate::id::{ClusterId, MemberId};
-use crate::member::MemberRef;
-use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::MemberRef;
+use etcdsh_change::ChangePlan;
+use etcdsh_host::{DataOwner, HostProcessState, HostView};
+use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view, build_voters};
+use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+
 use crate::ops::member::replace::Args;
 
 pub(super) fn url(id: u64) -> String {

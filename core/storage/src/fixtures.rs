@@ -342,3 +342,21 @@ pub fn for_each_corrupt_copy(bytes: &[u8], seed: u64, mut inspect: impl FnMut(&c
         file.replace_bytes(&before);
     }
 }
+
+/// Creates the data directory of a member whose WAL has three entries, of which the database has applied some.
+pub fn member_data_dir(applied: u8) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let (snap, wal) = (directory.path().join("member/snap"), directory.path().join("member/wal"));
+    std::fs::create_dir_all(&snap).unwrap();
+    std::fs::create_dir(&wal).unwrap();
+    std::fs::write(snap.join("db"), database_applied_to(applied)).unwrap();
+    let (first, second, _) = two_wal_files();
+    std::fs::write(wal.join(FIRST), first).unwrap();
+    std::fs::write(wal.join(SECOND), second).unwrap();
+    directory
+}
+
+pub fn database_applied_to(index: u8) -> Vec<u8> {
+    let meta = vec![(b"consistent_index".to_vec(), vec![0, 0, 0, 0, 0, 0, 0, index])];
+    database_file(&[("key", vec![]), ("meta", meta)])
+}

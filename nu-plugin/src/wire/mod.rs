@@ -10,7 +10,7 @@ use std::error::Error;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nu_plugin::{MsgPackSerializer, Plugin};
+use nu_plugin::Plugin;
 use nu_plugin_core::{ClientCommunicationIo, CommunicationMode, PluginRead, PluginWrite};
 use nu_plugin_protocol::{
     EngineCall, EngineCallResponse, PipelineDataHeader, PluginCall, PluginCallResponse, PluginInput, PluginOutput,
@@ -20,7 +20,7 @@ use nu_protocol::shell_error::io::IoError;
 use nu_protocol::{ShellError, Span, Type, Value};
 use rmpv::Value as Tree;
 
-use self::msgpack::encode_message;
+use self::msgpack::{EncodingName, encode_message};
 use self::translate::{decode_input, find, unseal_closures};
 pub use self::version::NushellVersion;
 
@@ -41,7 +41,7 @@ pub fn serve_nushell<P: Plugin>(make_plugin: impl FnOnce(NushellVersion) -> P) -
         [flag, socket] if flag == "--local-socket" => CommunicationMode::LocalSocket(socket.clone()),
         _ => {
             // It prints the help, or how to add the plugin.
-            nu_plugin::serve_plugin(&make_plugin(NushellVersion::new("")), MsgPackSerializer);
+            nu_plugin::serve_plugin(&make_plugin(NushellVersion::new("")), EncodingName);
             return Ok(());
         }
     };

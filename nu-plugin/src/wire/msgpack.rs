@@ -1,7 +1,9 @@
 //! MessagePack encoding of plugin messages.
 
-use std::io::Write;
+use std::io::{BufRead, Write};
 
+use nu_plugin_core::{Encoder, PluginEncoder};
+use nu_protocol::ShellError;
 use rmp_serde::config::BytesMode;
 use rmp_serde::encode::Error;
 use serde::Serialize;
@@ -12,11 +14,31 @@ pub(super) fn encode_message(message: &impl Serialize, writer: &mut impl Write) 
     message.serialize(&mut rmp_serde::Serializer::new(writer).with_struct_map().with_bytes(BytesMode::ForceIterables))
 }
 
+/// Names the encoding in the help that `nu-plugin` prints. Its own serializer would add two unused decoders of all messages to the
+/// binary.
+#[derive(Clone)]
+pub(super) struct EncodingName;
+
+impl PluginEncoder for EncodingName {
+    fn name(&self) -> &str {
+        "msgpack"
+    }
+}
+
+impl<T> Encoder<T> for EncodingName {
+    fn encode(&self, _message: &T, _writer: &mut impl Write) -> Result<(), ShellError> {
+        Err(ShellError::PluginFailedToEncode { msg: "no connection".to_owned() })
+    }
+
+    fn decode(&self, _reader: &mut impl BufRead) -> Result<Option<T>, ShellError> {
+        Ok(None)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use nu_plugin::MsgPackSerializer;
-    use nu_plugin_core::Encoder;
     use nu_plugin_protocol::{PluginOutput, StreamData};
     use nu_protocol::{Span, Value};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use etcdsh_core::foreign_words::find_advice;
+use etcdsh_core::frontend::foreign_words::find_advice;
 use etcdsh_core::report::Row;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::{Record, to_value};

@@ -15,7 +15,7 @@ use etcdsh_core::args::BadArgument;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::codes;
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
-use etcdsh_core::monitoring::NagiosState;
+use etcdsh_core::output::monitoring::NagiosState;
 use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::Record;
@@ -176,7 +176,7 @@ fn run_command(
     output: &Arc<OutputStreams>,
     exit_process: ExitFn,
 ) -> Result<i32, String> {
-    etcdsh_core::logging::start_logging(read_env)?;
+    etcdsh_core::frontend::logging::start_logging(read_env)?;
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
     let shell = terminal && matches!(&command, ParsedCommand::Program(CliArgs { command: None, .. }));

@@ -4,12 +4,12 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, ValueEnum};
 use etcdsh_core::args::{Args, BadArgument, is_dry_run_flag};
-use etcdsh_core::blocking::refuse_multiple_clusters;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::data_source::{SelectionArgs, selects_multiple_clusters};
+use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
+use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{Column, ColumnRole, ReportShape};
-use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Record;
 
 use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY, has_verdict};
@@ -18,6 +18,7 @@ use super::own_command::OwnCommand;
 use super::params::{ParamGroup, read_own_command};
 use super::template::CommandTemplate;
 use crate::render::result_output::OutputFormat;
+use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// The lowest verdict that causes a non-zero exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -77,7 +78,7 @@ impl CliCall {
 
     /// Returns the shape of the result.
     pub fn result_shape(&self) -> ReportShape {
-        self.entry.choose_shape(self.is_multi_cluster)
+        choose_shape(self.entry, self.is_multi_cluster)
     }
 
     /// Checks that the options fit the number of clusters.
@@ -121,7 +122,7 @@ impl CliCall {
             _ if output == OutputFormat::Raw && args.get("keys_only").is_some() => vec!["key"],
             _ => Vec::new(),
         };
-        let columns = entry.choose_shape(true).columns();
+        let columns = choose_shape(entry, true).columns();
         let chosen = names.iter().filter_map(|name| columns.iter().find(|column| column.name == *name));
         let show = |column: &Column| match column.role {
             ColumnRole::Exact => *column,

@@ -7,18 +7,18 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use etcdsh_core::args::{BadArgument, Column, Kind};
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::change::report::SAME_CLOSURE;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::monitoring::has_news;
-use etcdsh_core::multi_cluster::has_failure;
-use etcdsh_core::multi_cluster::overview::build_overview;
+use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::standard_streams::StandardStreams;
+use etcdsh_core::output::monitoring::has_news;
+use etcdsh_core::output::multi_cluster::has_failure;
+use etcdsh_core::output::multi_cluster::overview::build_overview;
+use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::report::{OperationOutput, ReportShape};
-use etcdsh_core::result_level::ResultLevel;
-use etcdsh_core::standard_streams::StandardStreams;
 use etcdsh_core::value::Value;
 
 use super::call::{CliCall, FailLevel};

@@ -5,10 +5,10 @@ use clap::{Arg, ArgAction, Command, CommandFactory, ValueEnum, value_parser};
 use etcdsh_core::args::Args;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::data_source::{SelectionArgs, list_source_params};
-use etcdsh_core::multi_cluster::ClusterColumns;
+use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::multi_cluster::ClusterColumns;
 use etcdsh_core::report::{ColumnRole, ReportShape, Row};
-use etcdsh_core::text_commands::TextCommand;
 
 use super::call::FailLevel;
 use super::help::{
@@ -20,6 +20,7 @@ use crate::commands::cli::CliArgs;
 use crate::render::cli_syntax::{format_command, translate_text};
 use crate::render::display::wrap_text;
 use crate::render::result_output::OutputFormat;
+use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// IDs of the options that all operations have.
 pub(super) const OUTPUT: &str = "output";
@@ -117,7 +118,7 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
     let command = command
         .args(build_output_options())
-        .args(build_choice_options(entry.choose_shape(true)))
+        .args(build_choice_options(choose_shape(entry, true)))
         .args(fail_on)
         .args(source);
     let about = entry.spec.summary.trim_end_matches('.');

@@ -230,7 +230,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use etcdsh_core::catalogue::CATALOGUE;
-    use etcdsh_core::text_commands::TextCommand;
+    use etcdsh_core::frontend::text_commands::TextCommand;
 
     use super::*;
     use crate::commands::grammar::build_grammar;

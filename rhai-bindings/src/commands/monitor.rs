@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, Result};
 use etcdsh_core::file::NewFile;
-use etcdsh_core::monitoring::{MonitorReport, NagiosState, UNNAMED_CLUSTER, has_news};
+use etcdsh_core::output::monitoring::{MonitorReport, NagiosState, UNNAMED_CLUSTER, has_news};
+use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::reading::ClusterReading;
-use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_core::value::Value;
 

@@ -9,8 +9,8 @@ use clap::{Arg, ArgAction, ArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter};
 use etcdsh_core::args::{BadArgument, Kind, Param};
 use etcdsh_core::catalogue::COMMAND_PARAM;
+use etcdsh_core::frontend::text_commands::parse_value;
 use etcdsh_core::spec::{OperationSpec, OperationTarget};
-use etcdsh_core::text_commands::parse_value;
 use etcdsh_core::value::{Record, Value};
 
 use super::help::CONNECTION_HEADING;

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::ArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use etcdsh_core::error::find_similar_name;
-use etcdsh_core::foreign_words::{WordTranslation, translate_words};
+use etcdsh_core::frontend::foreign_words::{WordTranslation, translate_words};
 use etcdsh_core::spec::OperationEffect;
 
 use super::PROGRAM;

@@ -1,6 +1,6 @@
 //! Formats commands as command lines of a shell, for examples and texts of core.
 
-use etcdsh_core::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
+use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
 use etcdsh_core::value::Value;
 
 /// Command line in examples, where other languages have a closure.

@@ -1,8 +1,8 @@
 //! Formats commands as Rhai source code, for examples and texts of core.
 
 use etcdsh_core::args::{Kind, Param};
+use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, rewrite_commands};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::text_commands::{CommandArgument, HOST_CLOSURE, rewrite_commands};
 use etcdsh_core::value::Value;
 
 /// Returns a text of core with its commands in Rhai's syntax.

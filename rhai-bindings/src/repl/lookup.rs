@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::data_source::DataSource;
+use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::list_next_level;
 use etcdsh_core::value::{Record, Value};

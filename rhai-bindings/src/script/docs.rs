@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN, suggest_operation};
-use etcdsh_core::multi_cluster::ClusterColumns;
+use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::multi_cluster::ClusterColumns;
 use etcdsh_core::report::Row;
 use etcdsh_core::report::{Column, ReportShape};
 use etcdsh_core::spec::{OperationExample, OperationSpec};
-use etcdsh_core::text_commands::TextCommand;
 use rhai::Engine;
 
 use crate::render::rhai_syntax::{format_call, translate_text};

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use etcdsh_core::Replay;
 use etcdsh_core::args::{Args, BadArgument};
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::codes;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, ErrorInfo, Result};
+use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::rpc::AlarmKind;
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
 use etcdsh_core::value::{Record, Value};
@@ -24,6 +24,8 @@ use crate::script::script_io::ScriptIo;
 use crate::script::session::{PrintFn, ScriptSession};
 use crate::script::value::{from_dynamic, to_dynamic};
 use crate::script::webhook::WebhookUrl;
+use etcdsh_core::backup::recorded::set_backup_age;
+use etcdsh_core::change::replay_faults;
 
 /// The cluster of a simulation.
 #[derive(Clone)]
@@ -128,7 +130,9 @@ impl Simulation {
         let due: Vec<_> = lock(&self.added).extract_if(.., |added| added.earlier_runs < self.count_runs()).collect();
         for AddedMember { cluster, name, initial_cluster, .. } in due {
             match (cluster, self.replay()) {
-                (DataSource::Recording(path), Some(replay)) => drop(replay.select_recording(&path).start_added(&name)),
+                (DataSource::Recording(path), Some(replay)) => {
+                    drop(replay_faults::start_added(&replay.select_recording(&path), &name))
+                }
                 (DataSource::Cluster(profile), None) => {
                     let sandbox = profile.name.map_or(Value::Null, Value::Text);
                     let args = [("name", sandbox), ("member", name.into()), ("initial_cluster", initial_cluster)];
@@ -282,18 +286,18 @@ const FUNCTIONS: &[SimulationFunction] = &[
         "assume_down",
         &["member: string"],
         "Marks a member as down in the recording, or kills it in the test's sandbox.",
-        |call| call.change_member("sandbox kill", Replay::stop_member),
+        |call| call.change_member("sandbox kill", replay_faults::stop_member),
     ),
     ("assume_up", &["member: string"], "Restarts a member in the recording or in the test's sandbox.", |call| {
-        call.change_member("sandbox restart", Replay::start_member)
+        call.change_member("sandbox restart", replay_faults::start_member)
     }),
     ("assume_cluster", &["name: string"], ASSUME_CLUSTER, add_cluster),
     ("assume_cluster", &["name: string", "recording: string"], ASSUME_CLUSTER, add_cluster),
     ("assume_no_quorum", &[], "Marks enough voters in the recording as down to lose quorum.", |call| {
-        call.require_replay()?.break_quorum().map(|()| Value::Null)
+        replay_faults::break_quorum(call.require_replay()?).map(|()| Value::Null)
     }),
     ("assume_disk_full", &["member: string"], "Simulates a full disk on a member in the recording.", |call| {
-        call.require_replay()?.fill_disk(call.read_text("member")?).map(|()| Value::Null)
+        replay_faults::fill_disk(call.require_replay()?, call.read_text("member")?).map(|()| Value::Null)
     }),
     (
         "assume_alarm",
@@ -301,7 +305,7 @@ const FUNCTIONS: &[SimulationFunction] = &[
         "Raises a `nospace` or `corrupt` alarm for a member in the recording.",
         |call| {
             let kind = call.read_fault()?.kind.unwrap_or(AlarmKind::NoSpace);
-            call.require_replay()?.raise_alarm(call.read_text("member")?, kind).map(|()| Value::Null)
+            replay_faults::raise_alarm(call.require_replay()?, call.read_text("member")?, kind).map(|()| Value::Null)
         },
     ),
     (
@@ -310,7 +314,7 @@ const FUNCTIONS: &[SimulationFunction] = &[
         "Shifts the times of the backups in the recording, so that the newest has this age.",
         |call| {
             let age = call.read_fault()?.age.unwrap_or_default();
-            call.require_replay()?.set_backup_age(age).map(|()| Value::Null)
+            set_backup_age(call.require_replay()?, age).map(|()| Value::Null)
         },
     ),
     (

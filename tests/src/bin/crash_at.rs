@@ -11,11 +11,11 @@
 use std::cell::RefCell;
 use std::process::ExitCode;
 
-use etcdsh_core::blocking::{OperationCall, OperationRunner};
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::Result;
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::frontend::blocking::{OperationCall, OperationRunner};
 use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::value::{Record, Value};

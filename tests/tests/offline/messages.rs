@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::report::Column;
-use etcdsh_core::text_commands::TextCommand;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 use etcdsh_tests::pages::{compare_page, read_product_sources};

@@ -1,14 +1,15 @@
 //! `backup copy`: copies the backups that another location lacks.
 
+use etcdsh_backup::catalog::BackupCatalog;
+use etcdsh_backup::copy::BackupCopier;
+use etcdsh_backup::history_map::HistoryMap;
+use etcdsh_backup::log::ChangeLog;
+use etcdsh_backup::log::copy::LogCopy;
+use etcdsh_backup::target::choose_recipients;
+use etcdsh_backup::{BackupLocation, BackupRepository};
+use etcdsh_observe::call::context::NotRecorded;
+
 use super::list::{BackupRow, SAVED_CORRUPT, build_row};
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::copy::BackupCopier;
-use crate::backup::history_map::HistoryMap;
-use crate::backup::log::ChangeLog;
-use crate::backup::log::copy::LogCopy;
-use crate::backup::target::choose_recipients;
-use crate::backup::{BackupLocation, BackupRepository};
-use crate::context::NotRecorded;
 use crate::ops::prelude::*;
 
 args! {
@@ -32,7 +33,7 @@ record! {
     /// The result of `backup copy`.
     pub struct BackupCopyReport {
         /// The result in a few lines.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// The new copies, newest first; for a dry run, the backups that would be copied.
         #[role(Detail)]

@@ -2,18 +2,19 @@
 
 use std::io::Read;
 
-use crate::backup::BackupLocation;
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::log::RecoveryRoute;
-use crate::backup::point_in_time::{read_catalog_of, read_state, refuse_parent_location, repeat_if_moved, write_route};
-use crate::backup::selection::StateQuery;
-use crate::data_source::split_point_in_time;
-use crate::file::{FileWriteError, NewFile};
-use crate::format::archive::DatabaseFile;
-use crate::format::changes::{PastCompaction, PastLimit};
+use etcdsh_backup::BackupLocation;
+use etcdsh_backup::catalog::BackupCatalog;
+use etcdsh_backup::log::RecoveryRoute;
+use etcdsh_backup::point_in_time::{read_catalog_of, read_state, refuse_parent_location, repeat_if_moved, write_route};
+use etcdsh_backup::selection::StateQuery;
+use etcdsh_base::file::{FileWriteError, NewFile};
+use etcdsh_base::units::format_with_local_time;
+use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_storage::format::archive::DatabaseFile;
+use etcdsh_storage::format::changes::{PastCompaction, PastLimit};
+
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
-use crate::units::format_with_local_time;
 
 args! {
     /// Parameters of `backup extract`.
@@ -59,7 +60,7 @@ record! {
         #[role(Detail)]
         data_sha256: String,
         /// The things that the file may not have exactly as they were.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         advice: Vec<String>,
         /// The duration.
         took: ElapsedTime,
@@ -153,11 +154,11 @@ impl Args {
     fn resolve(&self, ctx: &CallContext<'_>) -> Result<(PathBuf, PathBuf, PastLimit)> {
         let missing = BadArgument::invalid("file", "is missing", "give the file to write, after the backup location");
         let (location, file) = match (self.folder.clone(), self.file.clone()) {
-            (Some(file), None) if !file.is_dir() && !crate::caller_dirs::is_bucket_url(&file) => (None, file),
+            (Some(file), None) if !file.is_dir() && !etcdsh_base::caller_dirs::is_bucket_url(&file) => (None, file),
             (_, None) => return Err(missing.into()),
             (location, Some(file)) => (location, file),
         };
-        if crate::caller_dirs::is_bucket_url(&file) {
+        if etcdsh_base::caller_dirs::is_bucket_url(&file) {
             return Err(BadArgument::invalid("file", "is in object storage", "give a file on this host").into());
         }
         let location = BackupLocation::choose(ctx, location)?.path().to_owned();

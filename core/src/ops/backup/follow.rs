@@ -1,9 +1,10 @@
 //! `backup follow`: saves a base snapshot, and then every event of a cluster.
 
-use crate::backup::follow::settings::{FollowOptions, check_period};
-use crate::backup::follow::{follow_cluster, plan_follow};
-use crate::backup::retention::RetentionRules;
-use crate::backup::{BackupLocation, BackupRepository};
+use etcdsh_backup::follow::settings::{FollowOptions, check_period};
+use etcdsh_backup::follow::{follow_cluster, plan_follow};
+use etcdsh_backup::retention::RetentionRules;
+use etcdsh_backup::{BackupLocation, BackupRepository};
+
 use crate::ops::prelude::*;
 
 args! {
@@ -51,7 +52,7 @@ record! {
     /// The result of `backup follow`.
     pub struct FollowReport {
         /// The result in a few lines.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// Start of the recovery window after the last gap; null if there is none.
         #[role(Detail)]
@@ -116,7 +117,7 @@ impl Operation for BackupFollow {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<FollowReport> {
         let (start, options) = (Instant::now(), parse_options(ctx, &args)?);
-        crate::allocator::return_freed_memory();
+        etcdsh_base::allocator::return_freed_memory();
         ctx.require_cluster()?;
         let repository = BackupRepository::open(ctx, &BackupLocation::choose(ctx, args.folder)?)?;
         let (outcome, expired) = match args.dry_run {

@@ -5,19 +5,18 @@ mod others;
 use std::collections::BTreeSet;
 
 use chrono::{DateTime, Utc};
+use etcdsh_backup::catalog::{BackupCatalog, UnsentEvents};
+use etcdsh_backup::check::find_problem;
+use etcdsh_backup::gaps::describe_gaps;
+use etcdsh_backup::log::ChangeLogs;
+use etcdsh_backup::metadata::{BackupFile, InvalidBackup, file_name};
+use etcdsh_backup::retention::describe_future_times;
+use etcdsh_backup::{BackupLocation, BackupRepository, recorded};
+use etcdsh_base::units::escape_text;
+use etcdsh_observe::call::context::NotRecorded;
+use etcdsh_storage::format::changes::PastLimit;
 
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::catalog::UnsentEvents;
-use crate::backup::check::find_problem;
-use crate::backup::gaps::describe_gaps;
-use crate::backup::log::ChangeLogs;
-use crate::backup::metadata::{BackupFile, InvalidBackup, file_name};
-use crate::backup::retention::describe_future_times;
-use crate::backup::{BackupLocation, BackupRepository};
-use crate::context::NotRecorded;
-use crate::format::changes::PastLimit;
 use crate::ops::prelude::*;
-use crate::units::escape_text;
 
 args! {
     /// Parameters of `backup list`.
@@ -61,7 +60,7 @@ record! {
         /// True if it was valid when it was saved. For snapshots of other tools, true if `--check` found no corruption.
         verified: bool,
         /// The reason why it does not count as a backup: its metadata file is missing, the file has changed, or its time is in the future.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
         /// The file.
         path: String,
@@ -145,7 +144,7 @@ impl Operation for BackupList {
                 return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into());
             }
             Some(replay) => {
-                let (snapshots, now) = replay.read_backups()?;
+                let (snapshots, now) = recorded::read_backups(replay)?;
                 (BackupCatalog { location, snapshots, logs: ChangeLogs::default() }, now, Vec::new())
             }
             None => {
@@ -264,7 +263,7 @@ async fn add_change_logs(
     }
     for problem in problems {
         ctx.warn(problem.clone());
-        let path = catalog.location.path().join(crate::backup::log::LOG_DIR).to_string_lossy().into_owned();
+        let path = catalog.location.path().join(etcdsh_backup::log::LOG_DIR).to_string_lossy().into_owned();
         let (error, verdict) = (Some(escape_text(&problem)), Some(BackupCheckVerdict::Corrupt));
         rows.extend(check.then(|| BackupRow { path, error, verdict, ..BackupRow::default() }));
     }

@@ -1,4 +1,4 @@
-//! The commands for backups. Their work is done by `crate::backup`.
+//! The commands for backups. Their work is done by `etcdsh_backup`.
 
 pub mod copy;
 pub mod extract;

@@ -1,25 +1,25 @@
 //! `backup run`: saves a verified snapshot to a backup location, and deletes expired ones.
 
 use chrono::Utc;
+use etcdsh_backup::attempts::record_attempt;
+use etcdsh_backup::catalog::BackupCatalog;
+use etcdsh_backup::copy::BackupCopier;
+use etcdsh_backup::directory::{BackupDirError, BackupJob};
+use etcdsh_backup::follow::settings::read_rule;
+use etcdsh_backup::history_map::{HistoryMap, NewBackup};
+use etcdsh_backup::identity::{BackupLineage, ClusterOrigin, HistoryFinder, HistoryId, LiveCluster};
+use etcdsh_backup::log::copy::{expire_copy, plan_copy_expiry};
+use etcdsh_backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
+use etcdsh_backup::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
+use etcdsh_backup::target::{BackupTarget, CheckedSnapshot, choose_recipients};
+use etcdsh_backup::{BackupLocation, BackupRepository, recorded};
+use etcdsh_base::codes;
+use etcdsh_observe::replay::Replay;
+use etcdsh_observe::revision_samples::record_revision;
+use etcdsh_observe::snapshot::choose_member;
+use etcdsh_storage::format::encryption::Recipients;
 
 use super::list::{BackupRow, build_invalid_row, build_row};
-use crate::backup::attempts::record_attempt;
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::copy::BackupCopier;
-use crate::backup::directory::{BackupDirError, BackupJob};
-use crate::backup::follow::settings::read_rule;
-use crate::backup::history_map::{HistoryMap, NewBackup};
-use crate::backup::identity::{BackupLineage, ClusterOrigin, HistoryFinder, HistoryId, LiveCluster};
-use crate::backup::log::copy::{expire_copy, plan_copy_expiry};
-use crate::backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
-use crate::backup::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
-use crate::backup::target::{BackupTarget, CheckedSnapshot, choose_recipients};
-use crate::backup::{BackupLocation, BackupRepository};
-use crate::change::actions::save_snapshot::choose_member;
-use crate::codes;
-use crate::format::encryption::Recipients;
-use crate::observe::replay::Replay;
-use crate::observe::revision_samples::record_revision;
 use crate::ops::prelude::*;
 
 args! {
@@ -67,7 +67,7 @@ record! {
     /// The result of `backup run`.
     pub struct BackupReport {
         /// The result in a few lines.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a different history,
         /// or the new one lacks revisions.
@@ -422,8 +422,8 @@ fn replay_run(
     rules: RetentionRules,
     (dry_run, predicts): (bool, bool),
 ) -> Result<BackupReport> {
-    let (mut contents, now) = replay.read_backups()?;
-    let newest = replay.predict_backup(directory, now);
+    let (mut contents, now) = recorded::read_backups(replay)?;
+    let newest = recorded::predict_backup(replay, directory, now);
     contents.backups.retain(|backup| backup.path != newest.path);
     contents.backups.insert(contents.backups.partition_point(|backup| backup.metadata.time > now), newest.clone());
     let is_own = |backup: &&BackupFile| backup.metadata.cluster_id == newest.metadata.cluster_id;
@@ -432,7 +432,7 @@ fn replay_run(
         rules.select_expired(&own, to_timestamp(now)).into_iter().filter(|backup| **backup != newest).collect();
     contents.backups.retain(|backup| !removed.contains(&backup));
     if !dry_run {
-        replay.replace_backups(directory, &contents, now);
+        recorded::replace_backups(replay, directory, &contents, now);
     }
     let kept = contents.backups.iter().filter(is_own).filter(|backup| !dry_run || **backup != newest);
     let report = BackupReport {

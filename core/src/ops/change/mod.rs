@@ -4,24 +4,25 @@ pub(crate) mod undo;
 
 use std::marker::PhantomData;
 
-use super::prelude::*;
-use super::recover::ClusterRecover;
-use crate::args::Kind;
-use crate::backup::point_in_time::open_points_in_time;
-use crate::caller_dirs::CallerDirs;
-use crate::change::actions::check_space::SpaceNotFreed;
-use crate::change::engine::journal::{
+use etcdsh_backup::point_in_time::open_points_in_time;
+use etcdsh_base::args::Kind;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::report::{ForwardedReport, OperationOutput};
+use etcdsh_base::units::ClosureId;
+use etcdsh_base::value::to_value;
+use etcdsh_change::actions::check_space::SpaceNotFreed;
+use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::call::operation::{CatalogueEntry, OperationList};
+use etcdsh_observe::local_history::runs::{
     RunName, RunRecord, RunState, find_last_resume, find_run, list_runs, list_unreadable,
 };
-use crate::change::{ChangeArgs, ChangeOptions, ChangeReport};
-use crate::context::ResumeState;
-use crate::observe::refusal::RefusalCode;
-use crate::observe::view::to_i64;
-use crate::operation::{CatalogueEntry, OperationList};
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::view::to_i64;
+
+use super::prelude::*;
+use super::recover::ClusterRecover;
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
-use crate::report::{ForwardedReport, OperationOutput};
-use crate::units::ClosureId;
-use crate::value::to_value;
 
 record! {
     /// A run of a change.
@@ -62,7 +63,7 @@ impl Operation for ChangeList {
     type Report = Vec<ChangeRunRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ChangeRunRow>> {
-        let build_row = |run: crate::change::engine::journal::RunRecord| ChangeRunRow {
+        let build_row = |run: etcdsh_observe::local_history::runs::RunRecord| ChangeRunRow {
             started: parse_journal_time(&run.started),
             done: to_i64(run.count_finished_steps()),
             steps: to_i64(run.planned.len()),
@@ -82,7 +83,7 @@ impl Operation for ChangeList {
 
 /// Returns the warning about journals that cannot be read.
 fn describe_unreadable(unreadable: &[String]) -> String {
-    let names = unreadable.iter().map(|name| crate::units::escape_word(name)).collect::<Vec<_>>().join(", ");
+    let names = unreadable.iter().map(|name| etcdsh_base::units::escape_word(name)).collect::<Vec<_>>().join(", ");
     format!("cannot read the journals of these runs: {names}")
 }
 
@@ -105,7 +106,7 @@ record! {
         /// Time at which the step ended, or its start time if it has no outcome.
         time: UtcTimestamp,
         /// Details.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         detail: String,
         /// Action with all its parameters.
         action: Value,
@@ -159,7 +160,7 @@ impl Operation for ChangeShow {
 
     async fn run(ctx: &CallContext<'_>, ChangeShowArgs { id }: ChangeShowArgs) -> Result<RecordedRun> {
         let run = find_run(&ctx.caller_dirs().state, &id.0)?;
-        let convert_step = |step: crate::change::engine::journal::StepRecord| {
+        let convert_step = |step: etcdsh_observe::local_history::runs::StepRecord| {
             let word = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
             RecordedStep {
                 number: step.number,
@@ -274,7 +275,7 @@ pub(crate) fn restore_arguments(
     record.insert("allow", Value::List(allow));
     record.insert("dry_run", options.dry_run);
     // The time limit of the first run is the minimum.
-    let first_wait = record.get("wait").and_then(crate::value::parse_elapsed).unwrap_or_default();
+    let first_wait = record.get("wait").and_then(etcdsh_base::value::parse_elapsed).unwrap_or_default();
     record.insert("wait", Value::Elapsed(options.wait.0.max(first_wait)));
     Ok(record)
 }
@@ -322,7 +323,7 @@ struct MissingRunClosure {
 
 /// Parses a time in a journal. An invalid time becomes the Unix epoch.
 fn parse_journal_time(text: &str) -> UtcTimestamp {
-    UtcTimestamp(crate::value::parse_time(&Value::from(text)).unwrap_or_default())
+    UtcTimestamp(etcdsh_base::value::parse_time(&Value::from(text)).unwrap_or_default())
 }
 
 /// Converts a JSON value of a journal.
@@ -355,9 +356,10 @@ fn convert_field(name: String, json: serde_json::Value) -> (String, Value) {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+
     use super::describe_unreadable;
     use super::*;
-    use crate::tests::summarize_errors;
 
     #[test]
     fn unreadable_journals_are_named() {

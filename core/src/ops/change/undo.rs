@@ -1,20 +1,20 @@
 //! The operation `change undo`.
 
-use serde::Deserialize;
-
-use crate::change::actions::edit_keys::{hash_value, list_keys};
-use crate::change::actions::write_keys::{KeysChanged, read_revision};
-use crate::change::actions::{DeleteKeys, EditKeys, PutKey, RestoreKeys};
-use crate::change::engine::ClusterChanged;
-use crate::change::engine::journal::{RunName, RunRecord, find_last_resume, find_run};
-use crate::change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
-use crate::observe::edits::{DifferenceBuilder, EditFile, SentMarks};
-use crate::observe::keys::{
+use etcdsh_change::actions::edit_keys::{hash_value, list_keys};
+use etcdsh_change::actions::write_keys::{KeysChanged, read_revision};
+use etcdsh_change::actions::{DeleteKeys, EditKeys, PutKey, RestoreKeys};
+use etcdsh_change::engine::ClusterChanged;
+use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
+use etcdsh_client::rpc::KeyEdit;
+use etcdsh_observe::edits::{DifferenceBuilder, EditFile, SentMarks};
+use etcdsh_observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
     read_stored_key, read_stored_keys,
 };
+use etcdsh_observe::local_history::runs::{RunName, RunRecord, find_last_resume, find_run};
+use serde::Deserialize;
+
 use crate::ops::prelude::*;
-use crate::rpc::KeyEdit;
 
 args! {
     pub struct Args(

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 
+use etcdsh_base::id::LeaseId;
+
 use super::{DeletionCause, HistoryRow};
-use crate::id::LeaseId;
 
 /// Keys are kept as hashes in trees, which takes about 16 bytes for a key without a lease.
 #[derive(Default)]

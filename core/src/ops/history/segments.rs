@@ -5,24 +5,24 @@
 
 use std::collections::VecDeque;
 
+use etcdsh_backup::catalog::BackupCatalog;
+use etcdsh_backup::check::SNAPSHOT_CORRUPTION_CODES;
+use etcdsh_backup::log::segment::FetchedSegments;
+use etcdsh_backup::log::{ChangeLog, RecoveryRoute};
+use etcdsh_base::codes;
+use etcdsh_base::error::CallInterrupted;
+use etcdsh_base::stream::PageSender;
+use etcdsh_base::units::format_seconds;
+use etcdsh_storage::format::archive::DatabaseFile;
+use etcdsh_storage::format::changes::SegmentFile;
+use etcdsh_storage::format::mvcc::{MvccRevision, RowKey};
+use etcdsh_storage::format::read_ahead::ReadControl;
+use etcdsh_storage::format::store::open_store;
+use etcdsh_storage::format::view::{KeyView, read_key_history};
 use tokio::sync::mpsc;
 
 use super::{EventFilter, HistoryRow, HistorySender, KeyChangeKind, PAGE_BYTES, RowBuffer};
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::check::SNAPSHOT_CORRUPTION_CODES;
-use crate::backup::log::segment::FetchedSegments;
-use crate::backup::log::{ChangeLog, RecoveryRoute};
-use crate::codes;
-use crate::error::CallInterrupted;
-use crate::format::archive::DatabaseFile;
-use crate::format::changes::SegmentFile;
-use crate::format::mvcc::{MvccRevision, RowKey};
-use crate::format::read_ahead::ReadControl;
-use crate::format::store::open_store;
-use crate::format::view::{KeyView, read_key_history};
 use crate::ops::prelude::*;
-use crate::stream::PageSender;
-use crate::units::format_seconds;
 
 /// If the last stored event is at most this old, `backup follow` may still be running.
 const MAX_BACKUP_LAG_NS: i64 = 60_000_000_000;

@@ -1,15 +1,16 @@
 //! The operation `kube get`.
 
+use etcdsh_base::report::VariableRecord;
+use etcdsh_change::observe_keys::suggest_for_encrypted;
+use etcdsh_client::rpc::{ignore_denial, name_revision_argument};
+use etcdsh_observe::keys::{ValueSource, label_key};
+use etcdsh_storage::format::view::select_keys;
+use etcdsh_storage::kube::manifest::{find_claimed_volume, remove_server_fields};
+use etcdsh_storage::kube::object::{OmittedFields, StoredObjectError, read_object};
+use etcdsh_storage::kube::stored_value::find_encryption_key;
+
 use super::ScopeRequest;
-use crate::change::observe_keys::suggest_for_encrypted;
-use crate::format::view::select_keys;
-use crate::kube::manifest::{find_claimed_volume, remove_server_fields};
-use crate::kube::object::{OmittedFields, StoredObjectError, read_object};
-use crate::kube::stored_value::find_encryption_key;
-use crate::observe::keys::{ValueSource, label_key};
 use crate::ops::prelude::*;
-use crate::report::VariableRecord;
-use crate::rpc::{ignore_denial, name_revision_argument};
 
 args! {
     pub struct Args(

@@ -2,21 +2,22 @@
 
 use std::cmp::Reverse;
 
-use super::{ObjectScope, ScopeRequest};
-use crate::error::CallInterrupted;
-use crate::format::prefix::KeyGrouping;
-use crate::format::usage::{ClusterUsageCounter, KeyUsage, LargeKey, PrefixUsage, StoreUsage, measure_usage};
-use crate::format::view;
-use crate::kube::kind_names::name_of_resource;
-use crate::kube::storage_key::{KubernetesKey, ObjectKey};
-use crate::kube::stored_value::{
+use etcdsh_base::error::CallInterrupted;
+use etcdsh_base::stream::PageSender;
+use etcdsh_client::rpc::name_revision_argument;
+use etcdsh_storage::format::prefix::KeyGrouping;
+use etcdsh_storage::format::usage::{ClusterUsageCounter, KeyUsage, LargeKey, PrefixUsage, StoreUsage, measure_usage};
+use etcdsh_storage::format::view;
+use etcdsh_storage::kube::kind_names::name_of_resource;
+use etcdsh_storage::kube::storage_key::{KubernetesKey, ObjectKey};
+use etcdsh_storage::kube::stored_value::{
     ObjectMetadata, StoredValue, convert_alternate_encoding, describe_storage_format, find_encryption_key,
 };
+
+use super::{ObjectScope, ScopeRequest};
 use crate::ops::keys::check_limit;
 use crate::ops::prelude::*;
 use crate::ops::usage::{UsageSum, to_signed};
-use crate::rpc::name_revision_argument;
-use crate::stream::PageSender;
 
 args! {
     pub struct KubeListArgs(
@@ -437,9 +438,9 @@ fn build_row(
 #[cfg(test)]
 mod tests {
     use etcdsh_storage::fixtures::protobuf_value;
+    use etcdsh_storage::format::proto::MessageWriter;
 
     use super::*;
-    use crate::format::proto::MessageWriter;
 
     fn item(key: &str, value: Vec<u8>) -> KeyValue {
         let (create_revision, mod_revision) = (Revision(2), Revision(3));

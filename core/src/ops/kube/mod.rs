@@ -8,23 +8,24 @@ pub(crate) mod repair;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::keys::{build_prefix_query, check_revision};
-use crate::args::BadArgument;
-use crate::error::{ErrorInfo, Result};
-use crate::format::bolt::BoltFile;
-use crate::format::mvcc::StoredKeyValue;
-use crate::format::view::select_keys;
-use crate::kube::kind_names::{
-    CustomResource, DEFINITION_RESOURCE, find_built_in_resource, find_openshift_resource, suggest_kind,
-};
-use crate::kube::storage_key::{
-    DEFAULT_PREFIX, KNOWN_PREFIXES, KUBE_SYSTEM_KEY, KubernetesKey, OPENSHIFT_PREFIX, ObjectKey, normalize_prefix,
-    plural_of_kind, prefix_of_kube_system,
-};
-use crate::rpc::{
+use etcdsh_base::args::BadArgument;
+use etcdsh_base::error::{ErrorInfo, Result};
+use etcdsh_client::rpc::{
     Cluster, KeySink, KeyValue, RangeQuery, ReadConsistency, find_reader, ignore_denial, name_revision_argument,
     prefix_end, read_keys,
 };
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::mvcc::StoredKeyValue;
+use etcdsh_storage::format::view::select_keys;
+use etcdsh_storage::kube::kind_names::{
+    CustomResource, DEFINITION_RESOURCE, find_built_in_resource, find_openshift_resource, suggest_kind,
+};
+use etcdsh_storage::kube::storage_key::{
+    DEFAULT_PREFIX, KNOWN_PREFIXES, KUBE_SYSTEM_KEY, KubernetesKey, OPENSHIFT_PREFIX, ObjectKey, normalize_prefix,
+    plural_of_kind, prefix_of_kube_system,
+};
+
+use super::keys::{build_prefix_query, check_revision};
 
 /// The maximum number of resources that are discovered from keys. A cluster with many custom resources has a few
 /// hundred.
@@ -324,8 +325,9 @@ struct NoKubernetesObjects;
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+
     use super::*;
-    use crate::tests::summarize_errors;
 
     fn request(kind: Option<&str>, prefix: Option<&str>) -> ScopeRequest {
         ScopeRequest::new(kind.map(str::to_owned), prefix.map(str::to_owned), None, false).unwrap()

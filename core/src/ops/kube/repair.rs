@@ -1,13 +1,14 @@
 //! The operation `kube repair`.
 
+use etcdsh_base::codes;
+use etcdsh_change::actions::{CheckObject, DeleteKeys, PutKey};
+use etcdsh_change::observe_keys::{select_keys, suggest_for_encrypted};
+use etcdsh_observe::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
+use etcdsh_storage::kube::kind_names::name_of_resource;
+use etcdsh_storage::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
+use etcdsh_storage::kube::stored_value::{describe_storage_format, is_corrupt};
+
 use super::ScopeRequest;
-use crate::change::actions::{CheckObject, DeleteKeys, PutKey};
-use crate::change::observe_keys::{select_keys, suggest_for_encrypted};
-use crate::codes;
-use crate::kube::kind_names::name_of_resource;
-use crate::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
-use crate::kube::stored_value::{describe_storage_format, is_corrupt};
-use crate::observe::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
 use crate::ops::prelude::*;
 
 args! {
@@ -151,9 +152,10 @@ struct ObjectReadable {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::change::exhaustive::{build_view, build_voters};
+    use etcdsh_observe::fixtures::{build_view, build_voters};
     use rstest::rstest;
+
+    use super::*;
 
     fn plan(is_corrupt: bool, old: Option<&'static [u8]>) -> Vec<&'static str> {
         let mut view = build_view(build_voters(3));

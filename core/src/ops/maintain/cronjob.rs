@@ -4,21 +4,20 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 
+use etcdsh_base::args::{Args as _, Kind};
+use etcdsh_base::caller_dirs::{CallerDirs, is_bucket_url, split_bucket_url};
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::event::StepOutcome::Skipped;
+use etcdsh_base::file::{FileWriteError, StagingDir};
+use etcdsh_base::units::escape_json;
+use etcdsh_client::profile::{ConnectionSettings, Profile, SettingOrigin};
 use serde_json::{Value as Json, json};
 use tokio::process::Command;
 
 use super::install::{find_etcdsh, list_metrics_flags, refuse_install, try_command};
 use super::pod_storage::{convert_storage, list_key_variables, resolve_storage};
 use super::{Args, MaintainReport, MaintainRules, MaintainStep};
-use crate::args::{Args as _, Kind};
-use crate::caller_dirs::{CallerDirs, is_bucket_url, split_bucket_url};
-use crate::endpoint::Endpoint;
-use crate::event::StepOutcome::Skipped;
-use crate::file::{FileWriteError, StagingDir};
 use crate::ops::prelude::*;
-use crate::profile::SettingOrigin;
-use crate::profile::{ConnectionSettings, Profile};
-use crate::units::escape_json;
 
 /// The settings of kubeadm on each control plane node.
 const KUBEADM_FILES: [(&str, &str); 3] = [
@@ -305,7 +304,7 @@ fn name_object(profile: &str) -> String {
     }
     // Two profiles must not replace each other's objects.
     let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, profile.as_bytes());
-    format!("etcdsh-{sanitized}-{}", crate::file::to_hex(hash.as_ref().get(..3).unwrap_or_default()))
+    format!("etcdsh-{sanitized}-{}", etcdsh_base::file::to_hex(hash.as_ref().get(..3).unwrap_or_default()))
 }
 
 fn format_schedule(every: ElapsedTime) -> Result<String> {

@@ -3,16 +3,15 @@
 
 use std::process::Stdio;
 
+use etcdsh_base::args::Args as _;
+use etcdsh_base::caller_dirs::{CallerDirs, is_bucket_url};
+use etcdsh_base::event::StepOutcome::{Done, Skipped};
+use etcdsh_base::file::{FileWriteError, NewFile, StagingDir};
+use etcdsh_client::profile::{ConnectionSettings, Profile, SettingOrigin};
 use tokio::process::Command;
 
 use super::{Args, MaintainReport, MaintainRules, MaintainStep, cronjob};
-use crate::args::Args as _;
-use crate::caller_dirs::{CallerDirs, is_bucket_url};
-use crate::event::StepOutcome::{Done, Skipped};
-use crate::file::{FileWriteError, NewFile, StagingDir};
 use crate::ops::prelude::*;
-use crate::profile::SettingOrigin;
-use crate::profile::{ConnectionSettings, Profile};
 
 const SERVICE: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.service");
 const TIMER: &str = include_str!("../../../../packaging/systemd/etcdsh-maintain@.timer");
@@ -200,7 +199,7 @@ impl ServiceSetup {
     /// A service that runs as the caller uses the caller's directories, so that it shares journals and locks with
     /// manual commands.
     fn new(dirs: &CallerDirs, other_user: Option<String>) -> Result<Self> {
-        let is_name = |name: &String| crate::profile::is_valid_sandbox_name(name.trim_start_matches('_'));
+        let is_name = |name: &String| etcdsh_client::profile::is_valid_sandbox_name(name.trim_start_matches('_'));
         if !other_user.iter().all(is_name) {
             return Err(BadArgument::invalid("run_as", "is not a valid user name", "use a name such as etcd").into());
         }
@@ -335,7 +334,7 @@ async fn run_program(ctx: &CallContext<'_>, command: &mut Command) -> Result<std
     let run = tokio::time::timeout(CHECK_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
     let run =
         async { run.await.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string())) };
-    ctx.run_cancellable(crate::wait::await_response(ctx, "the command has finished", &name, run)).await
+    ctx.run_cancellable(etcdsh_base::wait::await_response(ctx, "the command has finished", &name, run)).await
 }
 
 fn join_error_lines(output: &std::process::Output) -> String {

@@ -6,20 +6,21 @@ mod parts;
 mod pod_storage;
 mod problems;
 
-use crate::args::{Args as _, complete_args};
-use crate::caller_dirs::CallerDirs;
-use crate::change::engine::lock::{LocalLock, MaintenanceLock};
-use crate::event::StepOutcome;
-use crate::observe::diagnosis::FindingCode;
-use crate::observe::refusal::RefusalCode;
-use crate::observe::unreachable_cluster::find_other_members;
+use etcdsh_base::args::{Args as _, complete_args};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::event::StepOutcome;
+use etcdsh_base::reading::{ClusterReading, ReadingGauge, SkippedRun};
+use etcdsh_change::engine::lock::{LocalLock, MaintenanceLock};
+use etcdsh_client::profile::{Profile, ProfileError, discover_endpoints};
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::call::spec::MultiCluster;
+use etcdsh_observe::diagnosis::FindingCode;
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::unreachable_cluster::find_other_members;
+
+use crate::ops::defrag::rule::Rule;
 use crate::ops::doctor::{check_sample, describe_backup_result, describe_backup_time};
 use crate::ops::prelude::*;
-use crate::profile::{Profile, ProfileError, discover_endpoints};
-use crate::reading::{ClusterReading, ReadingGauge, SkippedRun};
-use crate::releases::ReleaseSeverity;
-use crate::rule::Rule;
-use crate::spec::MultiCluster;
 use parts::MaintenanceRun;
 use problems::{MaintenanceState, ProblemRow, ProblemState, StateFile};
 
@@ -91,7 +92,7 @@ record! {
         /// The outcome: done, skipped or failed.
         outcome: StepOutcome,
         /// The result, or the reason why the step was skipped.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         detail: String,
         /// The duration.
         #[role(Detail)]
@@ -103,7 +104,7 @@ record! {
     /// The result of `maintain`.
     pub struct MaintainReport {
         /// A one-sentence summary of the result.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// The verdict: done, busy if another run is in progress, or the severity of the worst open problem (warning or
         /// error).
@@ -117,7 +118,7 @@ record! {
         #[role(Verdict)]
         open: Vec<ProblemRow>,
         /// The warnings from the steps.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         notes: Vec<String>,
         /// The YAML for Kubernetes, with `--install --cronjob`.
         #[role(Detail)]
@@ -253,7 +254,7 @@ async fn connect_cluster(ctx: &CallContext<'_>, profile: Profile) -> Result<(Arc
     let profile = if profile.discovery.is_some() { discover_endpoints(profile).await? } else { profile };
     let cluster = Arc::new(Cluster::new(profile)?);
     // `doctor` reports unreachable endpoints.
-    let ctx = &CallContext { events: &|_| {}, ..ctx.with_cluster(Arc::clone(&cluster)) };
+    let ctx = &ctx.with_cluster(Arc::clone(&cluster)).with_events(&|_| {});
     find_other_members(ctx).await?;
     Ok((cluster, observe_members(ctx, ObserveDepth::Reads).await?.require_access()?))
 }

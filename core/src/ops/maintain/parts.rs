@@ -3,16 +3,21 @@
 
 use std::cell::RefCell;
 
+use etcdsh_backup::attempts::record_attempt;
+use etcdsh_base::args::{Args, complete_args};
+use etcdsh_base::codes;
+use etcdsh_base::event::StepOutcome::{self, Done, Failed, Skipped};
+use etcdsh_base::reading::ClusterReading;
+use etcdsh_base::units::{format_minutes, quote_argument};
+use etcdsh_change::ChangeOperation;
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::diagnosis::FindingCode;
+use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
+use etcdsh_observe::diagnosis::finding::ClusterFinding;
+
 use super::problems::{BackupVerification, FoundProblems, MaintenanceState};
 use super::{MaintainRules, MaintainStep};
-use crate::args::{Args, complete_args};
-use crate::backup::attempts::record_attempt;
-use crate::change::ChangeOperation;
-use crate::codes;
-use crate::event::StepOutcome::{self, Done, Failed, Skipped};
-use crate::observe::diagnosis::FindingCode;
-use crate::observe::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
-use crate::observe::diagnosis::finding::ClusterFinding;
 use crate::ops::backup::list::BackupList;
 use crate::ops::backup::run::{BackupRun, BackupVerdict};
 use crate::ops::defrag::DefragOperation;
@@ -20,10 +25,6 @@ use crate::ops::doctor::{ClusterExamination, examine_cluster};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::SnapshotDrill;
 use crate::ops::snapshot::verify::{SnapshotVerify, VerifySeverity};
-use crate::reading::ClusterReading;
-use crate::releases::ReleaseSeverity;
-use crate::rpc::AlarmKind;
-use crate::units::{format_minutes, quote_argument};
 
 /// The codes of the problems that are not findings of `doctor`.
 pub(super) const BACKUP_FAILED: &str = "backup_failed";
@@ -176,15 +177,19 @@ impl<'r> MaintenanceRun<'r> {
 
     /// Runs an operation with the defaults of all arguments that are not given.
     async fn call_operation<O: Operation>(&self, cluster: Option<&Arc<Cluster>>, given: Record) -> Result<O::Report> {
-        let ctx =
-            CallContext { cluster: cluster.cloned(), events: &|event| self.keep_event(event), ..self.ctx.for_part() };
+        let keep_event = |event: &OperationEvent| self.keep_event(event);
+        let ctx = CallContext { cluster: cluster.cloned(), ..self.ctx.for_part().with_events(&keep_event) };
         if O::SPEC.checks_backup {
             ctx.bypass_cache();
         }
         let params = [O::Args::PARAMS, O::Args::SHARED_PARAMS];
         let args = O::Args::read(complete_args(&params, given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
         let work = Box::pin(O::run(&ctx, args));
-        if O::SPEC.effect == crate::spec::OperationEffect::Reads { ctx.run_cancellable(work).await } else { work.await }
+        if O::SPEC.effect == etcdsh_observe::call::spec::OperationEffect::Reads {
+            ctx.run_cancellable(work).await
+        } else {
+            work.await
+        }
     }
 
     async fn save_backup(&mut self, cluster: &Arc<Cluster>, view: &ClusterView) -> (PartOutcome, Option<ValidBackup>) {
@@ -251,7 +256,8 @@ impl<'r> MaintenanceRun<'r> {
     }
 
     async fn examine_cluster(&self) -> Result<ClusterExamination> {
-        let ctx = CallContext { events: &|event| self.keep_event(event), ..self.ctx.for_part() };
+        let keep_event = |event: &OperationEvent| self.keep_event(event);
+        let ctx = self.ctx.for_part().with_events(&keep_event);
         ctx.run_cancellable(Box::pin(examine_cluster(&ctx, self.rules.sample.to_duration(), None))).await
     }
 

@@ -1,10 +1,11 @@
 //! The object storage settings of a pod. A pod has neither the caller's variables nor `~/.aws`, so its ConfigMap must
 //! contain everything except the access keys.
 
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_client::profile::{CredentialSource, ObjectStorageSettings, Profile, find_object_storage_settings};
+
 use super::install::refuse_install;
-use crate::caller_dirs::CallerDirs;
 use crate::ops::prelude::*;
-use crate::profile::{CredentialSource, ObjectStorageSettings, Profile, find_object_storage_settings};
 
 const CONFIG_FILE: (&str, &str) = ("AWS_CONFIG_FILE", "~/.aws/config");
 const CREDENTIALS_FILE: (&str, &str) = ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");

@@ -6,16 +6,16 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::file::{FileWriteError, NewFile, to_hex};
+use etcdsh_base::reading::ReadingFinding;
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::diagnosis::FindingCode;
+use etcdsh_observe::diagnosis::facts::ClusterFacts;
+use etcdsh_observe::diagnosis::finding::ClusterFinding;
 use serde::{Deserialize, Serialize};
 
-use crate::caller_dirs::CallerDirs;
-use crate::file::{FileWriteError, NewFile, to_hex};
-use crate::observe::diagnosis::FindingCode;
-use crate::observe::diagnosis::facts::ClusterFacts;
-use crate::observe::diagnosis::finding::ClusterFinding;
 use crate::ops::prelude::*;
-use crate::reading::ReadingFinding;
-use crate::releases::ReleaseSeverity;
 
 /// The format version of the state file.
 const STATE_FORMAT: u32 = 1;
@@ -61,10 +61,10 @@ record! {
         /// The affected member; null if the problem concerns the whole cluster.
         member: Option<String>,
         /// The description of the problem.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         message: String,
         /// The remedy.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         remedy: String,
         /// A stable code: a finding code of `doctor`, or backup_failed, backup_warning, doctor_failed, defrag_failed,
         /// drill_failed or state_not_saved.

@@ -2,12 +2,13 @@
 
 pub(crate) mod replace;
 
+use etcdsh_base::endpoint::parse_peer_urls;
+use etcdsh_base::member::check_member_name;
+use etcdsh_change::actions::disarm_alarm::plan_disarming;
+use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
+use etcdsh_observe::view::MemberRole;
+
 use super::prelude::*;
-use crate::change::actions::disarm_alarm::plan_disarming;
-use crate::change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
-use crate::endpoint::parse_peer_urls;
-use crate::member::check_member_name;
-use crate::observe::view::MemberRole;
 
 choice! {
     /// Whether a member has ever started.
@@ -288,14 +289,14 @@ impl ClusterChange for MemberUpdate {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::caller_dirs::CallerDirs;
+    use etcdsh_observe::call::context::CancelToken;
+    use etcdsh_observe::call::data_source::DbFile;
     use etcdsh_storage::fixtures::write_temp_database;
+    use etcdsh_storage::format::bolt::fixture;
 
     use super::*;
-    use crate::blocking::OperationRunner;
-    use crate::caller_dirs::CallerDirs;
-    use crate::context::CancelToken;
-    use crate::data_source::DbFile;
-    use crate::format::bolt::fixture;
+    use crate::frontend::blocking::OperationRunner;
 
     #[test]
     fn promoted_member_without_name_counts_as_started() {

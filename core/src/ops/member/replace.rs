@@ -2,26 +2,26 @@
 //! the membership list and the data on the member's host. The same procedure therefore starts a replacement, resumes it
 //! after a crash, and finishes it from another host.
 
-use crate::change::actions::disarm_alarm::plan_disarming;
-use crate::change::actions::{
+use etcdsh_base::endpoint::parse_peer_urls;
+use etcdsh_base::member::{NoSuchMember, check_member_name};
+use etcdsh_base::units::ClosureId;
+use etcdsh_base::wait::{MAX_PAUSE, sleep_cancellable};
+use etcdsh_change::actions::disarm_alarm::plan_disarming;
+use etcdsh_change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
     StartMember, StopMember,
 };
-use crate::change::hosts::{NoHostDriver, observe_member_hosts};
-use crate::change::recovery::refuse_last_copy;
-use crate::change::{HostClosures, HostRequirements, PlanStep};
-use crate::endpoint::parse_peer_urls;
-use crate::host::{DataOwner, HostProcessState, MemberDriver};
-use crate::member::{NoSuchMember, check_member_name};
-use crate::observe::HostAccess;
-use crate::observe::hash::compare_for_plan;
-use crate::observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
-use crate::observe::view::DataComparison;
-use crate::observe::view::{MemberVerdict, same_urls};
+use etcdsh_change::hosts::{NoHostDriver, observe_member_hosts};
+use etcdsh_change::recovery::refuse_last_copy;
+use etcdsh_change::{HostClosures, HostRequirements, PlanStep};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
+use etcdsh_observe::HostAccess;
+use etcdsh_observe::hash::compare_for_plan;
+use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
+use etcdsh_observe::view::{DataComparison, MemberVerdict, same_urls};
+
 use crate::ops::prelude::*;
-use crate::rpc::AlarmKind;
-use crate::units::ClosureId;
-use crate::wait::{MAX_PAUSE, sleep_cancellable};
 
 args! {
     pub struct Args(
@@ -438,7 +438,7 @@ impl MemberReplacement<'_> {
             message: format!(
                 "{} is not a member; adding it would result in {} voters, which tolerate no more failures than \
                  {voters}",
-                crate::units::escape_word(selector),
+                etcdsh_base::units::escape_word(selector),
                 voters + 1
             ),
             remedy: "check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a \

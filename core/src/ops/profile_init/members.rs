@@ -1,11 +1,12 @@
 //! Turns what was found of each member into its entry under `hosts` and its row in the report, and tests that entry.
 
+use etcdsh_base::endpoint::{Endpoint, parse_peer_urls};
+use etcdsh_client::profile::{HostDraft, Profile, SettingList};
+use etcdsh_host::discovery::{EtcdStarter, FoundEtcd, list_routable};
+use etcdsh_host::{DataOwner, MemberDriver};
+
 use super::survey::{ClusterSurvey, ExaminedEtcd, HostFinding, has_peer_url};
-use crate::endpoint::{Endpoint, parse_peer_urls};
-use crate::host::discovery::{EtcdStarter, FoundEtcd, list_routable};
-use crate::host::{DataOwner, MemberDriver};
 use crate::ops::prelude::*;
-use crate::profile::{HostDraft, Profile, SettingList};
 
 choice! {
     /// The result of examining a member's host.
@@ -35,7 +36,7 @@ record! {
         /// Result of examining the host.
         state: HostCheck,
         /// What needs attention; null if nothing does.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
     }
 }
@@ -160,7 +161,7 @@ pub(super) async fn test_host(
         Ok(DataOwner::Unknown(why)) => row.error = Some(format!("its data cannot be read: {why}")),
         Err(error) => {
             row.state = HostCheck::Failed;
-            row.error = Some(crate::data_source::ClusterFailure::from_error(&error).message);
+            row.error = Some(etcdsh_observe::call::data_source::ClusterFailure::from_error(&error).message);
         }
     }
     Ok(())

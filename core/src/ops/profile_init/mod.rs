@@ -5,14 +5,14 @@ mod survey;
 mod target;
 mod tls_files;
 
+use etcdsh_base::codes;
+use etcdsh_client::profile::{Profile, ProfileDraft, SettingList, check_ssh_destination};
+use etcdsh_host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, is_enabled};
+use etcdsh_observe::call::data_source::ClusterFailure;
+use etcdsh_observe::unreachable_cluster::is_no_response;
 use futures_util::future::{join_all, try_join_all};
 
 use super::prelude::*;
-use crate::codes;
-use crate::data_source::ClusterFailure;
-use crate::host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, is_enabled};
-use crate::observe::unreachable_cluster::is_no_response;
-use crate::profile::{Profile, ProfileDraft, SettingList, check_ssh_destination};
 use members::{HostCheck, InitMemberRow, describe_member, test_host};
 use survey::{ClusterSurvey, MemberSearch, ask_endpoint};
 use target::{ProfileTarget, list_flag_settings};
@@ -45,7 +45,7 @@ record! {
     /// A new profile, and the result of testing it.
     pub struct ProfileInitReport {
         /// What was written, and what to do next.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// False if the profile is incomplete or was rejected. A cluster that is down does not make it false.
         #[role(Verdict)]

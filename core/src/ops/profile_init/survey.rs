@@ -1,11 +1,11 @@
 //! Finds all members of a cluster and their hosts, starting from one etcd. Any member may be down or have lost its data.
 
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_client::profile::{Profile, check_ssh_destination};
+use etcdsh_host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, list_routable};
 use futures_util::future::join_all;
 
-use crate::endpoint::Endpoint;
-use crate::host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, list_routable};
 use crate::ops::prelude::*;
-use crate::profile::{Profile, check_ssh_destination};
 
 /// The members that one etcd knows, from its response or from its disk.
 #[derive(Clone)]
@@ -171,7 +171,10 @@ impl MemberSearch<'_> {
 }
 
 /// Asks one server for its members, whatever its cluster.
-pub(super) async fn ask_endpoint(profile: &Profile, endpoint: &Endpoint) -> Result<crate::member::ClusterMembership> {
+pub(super) async fn ask_endpoint(
+    profile: &Profile,
+    endpoint: &Endpoint,
+) -> Result<etcdsh_base::member::ClusterMembership> {
     let cluster = Cluster::new(Profile { endpoints: vec![endpoint.clone()], ..profile.clone() })?;
     cluster.node(endpoint)?.list_unchecked_members(cluster.call_deadline()).await
 }

@@ -1,12 +1,13 @@
 //! Decides under which name and into which file a profile is written, and what it takes from the caller's settings.
 
-use super::Args;
-use crate::ops::prelude::*;
-use crate::profile::{
+use etcdsh_base::units::quote_argument;
+use etcdsh_client::profile::{
     Profile, SettingLayers, SettingList, SettingOrigin, TlsSettings, describe_profiles, normalize_name,
     read_config_files, resolve_profile,
 };
-use crate::units::quote_argument;
+
+use super::Args;
+use crate::ops::prelude::*;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the profile {name:?} already exists ({origin})")]
@@ -94,7 +95,7 @@ impl ProfileTarget {
 
     /// The remedy for missing `hosts` names no profile, so the one in use may have been meant.
     pub(super) fn suggest_default(&self, caller: &Profile) -> Option<String> {
-        let name = crate::units::quote_argument(
+        let name = etcdsh_base::units::quote_argument(
             caller.name.as_ref().filter(|name| **name != self.name && caller.hosts.is_none())?,
         );
         Some(format!(

@@ -1,12 +1,12 @@
 //! The TLS files of a new profile: used in place on a node, and copied to a workstation.
 
+use etcdsh_base::file::{FileWriteError, StagingDir};
+use etcdsh_client::profile::{SettingList, TlsSettings, create_private_file};
+use etcdsh_host::discovery::FoundEtcd;
 use zeroize::Zeroizing;
 
 use super::Args;
-use crate::file::{FileWriteError, StagingDir};
-use crate::host::discovery::FoundEtcd;
 use crate::ops::prelude::*;
-use crate::profile::{SettingList, TlsSettings, create_private_file};
 
 pub(super) struct ProfileTls {
     /// The settings for the profile.

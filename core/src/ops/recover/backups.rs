@@ -1,18 +1,19 @@
 //! The backup that a recovery could restore, and whether it continues the best copy on a disk.
 
+use etcdsh_backup::hints::warn_of_losses;
+use etcdsh_backup::point_in_time::open_newest;
+use etcdsh_backup::{BackupLocation, BackupRepository};
+use etcdsh_base::codes;
+use etcdsh_change::recovery::planner::{BackupCopy, NewData, RecoveryPlan, ReplacedData};
+use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::state::data_copy::DatabaseFacts;
+use etcdsh_observe::state::gather::GatheredEvidence;
+use etcdsh_observe::state::read_copy::read_database;
+use etcdsh_observe::state::states::ClusterDiagnosis;
+use etcdsh_observe::state::{compare_files, compare_with_serving};
+
 use super::disk_writes::find_doubt;
 use super::later_writes::add_later_writes;
-use crate::backup::hints::warn_of_losses;
-use crate::backup::point_in_time::open_newest;
-use crate::backup::{BackupLocation, BackupRepository};
-use crate::change::recovery::planner::{BackupCopy, NewData, RecoveryPlan, ReplacedData};
-use crate::codes;
-use crate::data_source::split_point_in_time;
-use crate::observe::state::data_copy::DatabaseFacts;
-use crate::observe::state::gather::GatheredEvidence;
-use crate::observe::state::read_copy::read_database;
-use crate::observe::state::states::ClusterDiagnosis;
-use crate::observe::state::{compare_files, compare_with_serving};
 use crate::ops::prelude::*;
 
 /// Opens a snapshot, or the newest state of a location, and checks it.

@@ -1,17 +1,18 @@
 //! Whether a backup has the writes of a disk that the hash of its keys does not show: those that are only in its WAL, and its users.
 //! After a rollback, the backups of the abandoned history continue the disk's keys too, and neither terms nor revisions tell that.
 
+use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::state::data_copy::DatabaseFacts;
+use etcdsh_observe::state::gather::GatheredEvidence;
+use etcdsh_observe::state::states::ClusterDiagnosis;
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::mvcc::for_each_row;
+use etcdsh_storage::format::proto::MessageWriter;
+use etcdsh_storage::format::schema::ClusterRecords;
+use etcdsh_storage::format::storage_error;
+use etcdsh_storage::format::wal::{read_store_requests, request_name};
+
 use super::later_writes::SnapshotSigns;
-use crate::data_source::split_point_in_time;
-use crate::format::bolt::BoltFile;
-use crate::format::mvcc::for_each_row;
-use crate::format::proto::MessageWriter;
-use crate::format::schema::ClusterRecords;
-use crate::format::storage_error;
-use crate::format::wal::{read_store_requests, request_name};
-use crate::observe::state::data_copy::DatabaseFacts;
-use crate::observe::state::gather::GatheredEvidence;
-use crate::observe::state::states::ClusterDiagnosis;
 use crate::ops::prelude::*;
 
 /// Returns why a backup that continues the keys of the best database may still not continue its disk.

@@ -1,19 +1,19 @@
 //! What the journal of an interrupted recovery knows, and the cluster does not show.
 
+use etcdsh_change::actions::recover_cluster::{REPLACED_DATA, RecoveryStep};
+use etcdsh_change::actions::restore_cluster::RestoreStep;
+use etcdsh_change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
+use etcdsh_change::engine::ClusterChanged;
+use etcdsh_change::recovery::planner::{RecoveryRequest, ReplacedData};
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::local_history::runs::{RunRecord, StepRecord, list_runs};
+use etcdsh_observe::revision_samples::descends_from;
+use etcdsh_observe::state::cluster_choice::JoiningMember;
+use etcdsh_observe::state::evidence::ClusterEvidence;
+use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
 use serde::Deserialize;
 
 use super::ClusterRecover;
-use crate::change::actions::recover_cluster::{REPLACED_DATA, RecoveryStep};
-use crate::change::actions::restore_cluster::RestoreStep;
-use crate::change::actions::{AwaitHealthy, MemberSelector, PromoteMember};
-use crate::change::engine::ClusterChanged;
-use crate::change::engine::journal::{RunRecord, StepRecord, list_runs};
-use crate::change::recovery::planner::{RecoveryRequest, ReplacedData};
-use crate::context::ResumeState;
-use crate::observe::revision_samples::descends_from;
-use crate::observe::state::cluster_choice::JoiningMember;
-use crate::observe::state::evidence::ClusterEvidence;
-use crate::observe::state::gather::UNKNOWN_CLUSTER;
 use crate::ops::prelude::*;
 
 /// Finds the interrupted recovery that this one continues: that of `change resume`, or else the last run for the cluster.

@@ -1,17 +1,18 @@
 //! The writes that only the WAL beside a corrupt database has, and whether a backup can get them.
 
-use crate::change::recovery::planner::BackupCopy;
-use crate::data_source::split_point_in_time;
-use crate::format::bolt::BoltFile;
-use crate::format::changes::is_extracted;
-use crate::format::mvcc::for_each_row;
-use crate::format::proto::MessageWriter;
-use crate::format::storage_error;
-use crate::format::wal::read_store_requests;
-use crate::observe::state::data_copy::{DataCopy, DatabaseFacts};
-use crate::observe::state::gather::GatheredEvidence;
-use crate::observe::state::read_copy::read_database;
-use crate::observe::state::states::ClusterDiagnosis;
+use etcdsh_change::recovery::planner::BackupCopy;
+use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::state::data_copy::{DataCopy, DatabaseFacts};
+use etcdsh_observe::state::gather::GatheredEvidence;
+use etcdsh_observe::state::read_copy::read_database;
+use etcdsh_observe::state::states::ClusterDiagnosis;
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::changes::is_extracted;
+use etcdsh_storage::format::mvcc::for_each_row;
+use etcdsh_storage::format::proto::MessageWriter;
+use etcdsh_storage::format::storage_error;
+use etcdsh_storage::format::wal::read_store_requests;
+
 use crate::ops::prelude::*;
 
 /// Names the member whose WAL is applied to a backup, or else one whose writes would be lost. A state from a change log has the Raft

@@ -8,35 +8,36 @@ mod later_writes;
 mod new_cluster;
 mod report;
 
-use self::report::{describe_new_cluster, join_lost, report_refusal, report_silence, warn_of_lost};
-use super::prelude::*;
-use crate::change::engine::journal::RunRecord;
-use crate::change::engine::lock::LocalLock;
-use crate::change::engine::{ClusterChanged, run_on_hosts};
-use crate::change::guard::PlanRefused;
-use crate::change::hosts::check_hosts_ready;
-use crate::change::recovery::by_hand::suggest_for_stopped_source;
-use crate::change::recovery::endpoints;
-use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use crate::change::recovery::{
-    suggest_for_corrupt_copy, suggest_for_unread_disk, suggest_pinning, warn_of_dropped_tail, warn_of_empty_disks,
-    warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts, warn_of_unused_hosts,
+use etcdsh_base::codes;
+use etcdsh_change::engine::lock::LocalLock;
+use etcdsh_change::engine::{ClusterChanged, run_on_hosts};
+use etcdsh_change::guard::PlanRefused;
+use etcdsh_change::hosts::check_hosts_ready;
+use etcdsh_change::recovery::by_hand::suggest_for_stopped_source;
+use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use etcdsh_change::recovery::{
+    endpoints, suggest_for_corrupt_copy, suggest_for_unread_disk, suggest_pinning, warn_of_dropped_tail,
+    warn_of_empty_disks, warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts,
+    warn_of_unused_hosts,
 };
-use crate::change::refusals::add_refusals;
-use crate::change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
-use crate::codes;
-use crate::context::ResumeState;
-use crate::observe::refusal::RefusalCode;
-use crate::observe::revision_samples::descends_from;
-use crate::observe::state::cluster_choice::{JoiningMember, gather_evidence};
-use crate::observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
-use crate::observe::state::gather::GatheredEvidence;
-use crate::observe::state::rebuilds::{
+use etcdsh_change::refusals::add_refusals;
+use etcdsh_change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::local_history::runs::RunRecord;
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::revision_samples::descends_from;
+use etcdsh_observe::state::cluster_choice::{JoiningMember, gather_evidence};
+use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use etcdsh_observe::state::gather::GatheredEvidence;
+use etcdsh_observe::state::rebuilds::{
     LostMembers, find_built_from, find_successor, find_unfinished_rebuild, record_return,
 };
-use crate::observe::state::states::{ClusterDiagnosis, DataChoice};
-use crate::observe::unreachable_cluster::is_no_response;
-use crate::observe::view::MemberView;
+use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice};
+use etcdsh_observe::unreachable_cluster::is_no_response;
+use etcdsh_observe::view::MemberView;
+
+use self::report::{describe_new_cluster, join_lost, report_refusal, report_silence, warn_of_lost};
+use super::prelude::*;
 
 args! {
     pub struct Args() {
@@ -98,9 +99,10 @@ impl Operation for ClusterRecover {
 
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, given, options }: Self::Args) -> Result<ChangeReport> {
         if ctx.replay().is_some() {
-            return Err(
-                crate::context::NotRecorded("a recording does not contain the members' disks".to_owned()).into()
-            );
+            return Err(etcdsh_observe::call::context::NotRecorded(
+                "a recording does not contain the members' disks".to_owned(),
+            )
+            .into());
         }
         let mut run = RecoveryRun {
             args,

@@ -1,19 +1,20 @@
 //! The steps of a rebuild or a restore, after the planner has chosen the data.
 
-use crate::change::actions::recover_cluster::{RecoveryStep, find_programs};
-use crate::change::actions::restore_cluster::ClusterRestore;
-use crate::change::actions::save_snapshot::new_snapshot_path;
-use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
-use crate::format::bolt::BoltFile;
-use crate::observe::hosts::find_driver;
-use crate::observe::state::evidence::MemberEvidence;
-use crate::observe::state::gather::GatheredEvidence;
-use crate::observe::state::read_copy::read_database;
-use crate::observe::state::states::ClusterDiagnosis;
-use crate::observe::view::same_urls;
+use etcdsh_change::actions::recover_cluster::{RecoveryStep, find_programs};
+use etcdsh_change::actions::restore_cluster::ClusterRestore;
+use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::local_history::snapshots::new_snapshot_path;
+use etcdsh_observe::state::evidence::MemberEvidence;
+use etcdsh_observe::state::gather::GatheredEvidence;
+use etcdsh_observe::state::read_copy::read_database;
+use etcdsh_observe::state::states::ClusterDiagnosis;
+use etcdsh_observe::view::same_urls;
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::restore::NewCluster;
+
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
-use crate::restore::NewCluster;
 
 /// Adds the steps that build a new cluster, if the recovery has one. `etcd` is the binary that the operator has named.
 pub(super) async fn add_steps(

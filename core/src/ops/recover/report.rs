@@ -1,32 +1,32 @@
 //! The end of a recovery, and what its result tells the operator.
 
+use etcdsh_base::args::{Args as _, complete_args};
+use etcdsh_base::codes;
+use etcdsh_base::units::quote_argument;
+use etcdsh_change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
+use etcdsh_change::guard::PlanRefused;
+use etcdsh_change::recovery::by_hand::{
+    CONFIGURE_HOSTS, list_endpoint_steps, list_member_steps, list_quorum_steps, needs_steps_by_hand,
+};
+use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
+use etcdsh_change::recovery::{advise_on_member, endpoints, warn_of_other_clusters};
+use etcdsh_change::report::PlannedStep;
+use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::diagnosis::finding::is_nearly_full;
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::refusal::{RefusalCode, refusal};
+use etcdsh_observe::state::data_copy::DataCopy;
+use etcdsh_observe::state::evidence::ClusterEvidence;
+use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
+use etcdsh_observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
+use etcdsh_observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
+use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use futures_util::future::join_all;
 
 use super::{ClusterRecover, RecoveryRun};
-use crate::args::{Args as _, complete_args};
-use crate::change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
-use crate::change::guard::PlanRefused;
-use crate::change::recovery::by_hand::{
-    CONFIGURE_HOSTS, list_endpoint_steps, list_member_steps, list_quorum_steps, needs_steps_by_hand,
-};
-use crate::change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
-use crate::change::recovery::{advise_on_member, endpoints, warn_of_other_clusters};
-use crate::change::report::PlannedStep;
-use crate::change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
-use crate::codes;
-use crate::observe::diagnosis::finding::is_nearly_full;
-use crate::observe::hosts::find_driver;
-use crate::observe::refusal::{RefusalCode, refusal};
-use crate::observe::state::data_copy::DataCopy;
-use crate::observe::state::evidence::ClusterEvidence;
-use crate::observe::state::gather::UNKNOWN_CLUSTER;
-use crate::observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
-use crate::observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
-use crate::observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use crate::ops::prelude::*;
 use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
-use crate::rpc::AlarmKind;
-use crate::units::quote_argument;
 
 const REFUSED: &str = "dry run of cluster recover: nothing was changed, and the recovery would be refused";
 
@@ -88,7 +88,7 @@ impl RecoveryRun {
         let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
         if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
             let (number, reason) =
-                (crate::observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
+                (etcdsh_observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
             last.plan.push(PlannedStep {
                 number,
                 step: "recover_space".to_owned(),

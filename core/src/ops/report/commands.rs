@@ -1,8 +1,8 @@
 //! Completes the commands in messages, so that the reader of a report can paste them into a shell. An operation cannot
 //! import the catalogue, so the tests compare the lists in this file with it.
 
-use crate::profile::{Profile, SettingOrigin};
-use crate::units::quote_argument;
+use etcdsh_base::units::quote_argument;
+use etcdsh_client::profile::{Profile, SettingOrigin};
 
 /// The first words of the commands that findings and remedies quote.
 const FIRST_WORDS: &str = "alarm backup change cluster compact defrag doctor downgrade hash health history keys leader \
@@ -45,7 +45,7 @@ pub(super) fn complete_command(text: &str, cluster_options: &str) -> String {
 mod tests {
     use super::*;
     use crate::catalogue::CATALOGUE;
-    use crate::text_commands::TextCommand;
+    use crate::frontend::text_commands::TextCommand;
 
     #[test]
     fn only_commands_that_take_a_profile_get_one() {

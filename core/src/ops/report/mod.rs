@@ -6,6 +6,16 @@ mod page;
 use std::cell::RefCell;
 use std::io::Read;
 
+use etcdsh_base::args::{Args as _, complete_args};
+use etcdsh_base::file::NewFile;
+use etcdsh_base::units::quote_argument;
+use etcdsh_base::wait::await_response;
+use etcdsh_client::profile::{Profile, discover_endpoints};
+use etcdsh_client::rpc::read_remembered_members;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
+use etcdsh_observe::diagnosis::finding::build_rows;
+use etcdsh_observe::diagnosis::{DoctorRow, FindingCode};
+use etcdsh_observe::unreachable_cluster::find_other_members;
 use futures_util::future::{join, join3};
 use tokio::time::timeout;
 
@@ -15,16 +25,6 @@ use super::doctor::{ClusterExamination, check_sample, examine_cluster};
 use super::prelude::*;
 use super::status::{HealthOperation, HealthRow, StatusOperation, StatusRow};
 use super::usage::{UsageOperation, UsageRow, build_grouping};
-use crate::args::{Args as _, complete_args};
-use crate::file::NewFile;
-use crate::observe::diagnosis::facts::{ClusterFacts, Fact};
-use crate::observe::diagnosis::finding::build_rows;
-use crate::observe::diagnosis::{DoctorRow, FindingCode};
-use crate::observe::unreachable_cluster::find_other_members;
-use crate::profile::{Profile, discover_endpoints};
-use crate::rpc::read_remembered_members;
-use crate::units::quote_argument;
-use crate::wait::await_response;
 
 args! {
     pub struct Args(
@@ -44,7 +44,7 @@ record! {
     /// The result of `report`.
     pub struct PageReport {
         /// A one-sentence summary of the result.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// The file.
         #[role(Detail)]
@@ -148,7 +148,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
         }
         _ => {}
     };
-    let listing = CallContext { events: &keep_note, settings: ctx.settings.clone(), ..ctx.for_part() };
+    let listing = ctx.for_part().with_events(&keep_note);
     let (exam, members, backups) =
         join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, directory)).await;
     let (findings, facts) = split_exam(exam);

@@ -1,22 +1,22 @@
 //! The HTML of a report. The templates escape all markup in the texts that they get.
 
+use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_text, escape_word, format_minutes};
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::call::operation::Operation;
+use etcdsh_observe::diagnosis::DoctorRow;
+use etcdsh_observe::diagnosis::checks::list_used_cas;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::PageContent;
 use super::commands::complete_command;
-use crate::observe::diagnosis::DoctorRow;
-use crate::observe::diagnosis::checks::list_used_cas;
-use crate::observe::diagnosis::facts::{ClusterFacts, Fact};
-use crate::operation::Operation;
 use crate::ops::backup::list::BackupRow;
 use crate::ops::change::ChangeRunRow;
 use crate::ops::snapshot::restore::plan::{RestoreCluster, SnapshotRestorePlan};
 use crate::ops::status::{HealthRow, StatusRow};
 use crate::ops::usage::UsageRow;
-use crate::releases::ReleaseSeverity;
-use crate::result_level::ResultLevel;
-use crate::rpc::CertificateFacts;
-use crate::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_text, escape_word, format_minutes};
+use crate::output::result_level::ResultLevel;
 
 const STYLE: &str = include_str!("page.css");
 /// Prevents the browser from loading or running anything, whatever the page contains.

@@ -3,19 +3,19 @@
 #[cfg(test)]
 mod tests;
 
-use tokio::sync::mpsc;
-
-use crate::codes;
-use crate::error::CallInterrupted;
-use crate::format::archive::DatabaseFile;
-use crate::format::diff::{
+use etcdsh_base::codes;
+use etcdsh_base::error::CallInterrupted;
+use etcdsh_storage::format::archive::DatabaseFile;
+use etcdsh_storage::format::diff::{
     self, DiffOptions, DiffResult, DifferenceCounter, DifferenceCounts, DifferenceSummary, KeyComparer, KeyDifference,
     compare_stores,
 };
-use crate::format::mvcc::{self, StoreRevisionRange};
-use crate::format::storage_error::{self, StorageError, StorageErrorKind};
-use crate::format::store::open_store;
-use crate::format::view::{KeyQuery, KeyView, StoredKey};
+use etcdsh_storage::format::mvcc::{self, StoreRevisionRange};
+use etcdsh_storage::format::storage_error::{self, StorageError, StorageErrorKind};
+use etcdsh_storage::format::store::open_store;
+use etcdsh_storage::format::view::{KeyQuery, KeyView, StoredKey};
+use tokio::sync::mpsc;
+
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::usage::build_grouping;

@@ -3,28 +3,28 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::change::actions::restore_cluster::ClusterCheck;
-use crate::codes;
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::file_source::StopOnDrop;
-use crate::format::diff::{DiffOptions, DifferenceCounts};
-use crate::format::hashkv::compute_hashkv;
-use crate::format::leases::read_leases;
-use crate::format::snapshot_stats::{SnapshotStats, read_snapshot_stats};
-use crate::format::store::open_store;
-use crate::format::view::read_key_history;
-use crate::observe::hash;
-use crate::observe::hash::DataConsistency;
-use crate::observe::{ClusterView, ObserveDepth, observe_cluster};
+use etcdsh_base::codes;
+use etcdsh_base::error::Result;
+use etcdsh_base::wait::{MAX_PAUSE, WaitTimedOut, sleep};
+use etcdsh_change::actions::restore_cluster::ClusterCheck;
+use etcdsh_client::rpc;
+use etcdsh_host::sandbox::{DataSeed, EphemeralSandbox, Sandbox, SandboxOptions, SeedTarget};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::file_source::StopOnDrop;
+use etcdsh_observe::hash::{self, DataConsistency};
+use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster};
+use etcdsh_storage::format::diff::{DiffOptions, DifferenceCounts};
+use etcdsh_storage::format::hashkv::compute_hashkv;
+use etcdsh_storage::format::leases::read_leases;
+use etcdsh_storage::format::snapshot_stats::{SnapshotStats, read_snapshot_stats};
+use etcdsh_storage::format::store::open_store;
+use etcdsh_storage::format::view::read_key_history;
+use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, restore_data_dir};
+
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::sandbox::run_on_sandbox;
 use crate::ops::snapshot::diff::{DiscardDifferences, compare_with_cluster};
-use crate::restore::{KeptAlarms, RestoreSpec, restore_data_dir};
-use crate::rpc;
-use crate::sandbox::{DataSeed, EphemeralSandbox, Sandbox, SandboxOptions, SeedTarget};
-use crate::wait::{MAX_PAUSE, WaitTimedOut, sleep};
 
 args! {
     /// Parameters of `snapshot drill`.
@@ -285,7 +285,7 @@ impl DrillSeeder {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                () = sleep(file_source::PROGRESS_INTERVAL) => {
+                () = sleep(etcdsh_base::wait::PROGRESS_INTERVAL) => {
                     if self.running.load(Ordering::Relaxed) > 0 {
                         let (what, done) = ("creating data directories".to_owned(), self.image.read_control().bytes_read().min(size));
                         ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: Some(ByteSize::new(size)) });
@@ -454,7 +454,7 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
     let of_file = tokio::task::spawn_blocking(move || {
         let mut lives = BTreeMap::new();
         read_leases(&image, |part| {
-            let life = |lease: &crate::format::schema::LeaseRecord| {
+            let life = |lease: &etcdsh_storage::format::schema::LeaseRecord| {
                 if lease.remaining > 0 { lease.remaining } else { lease.ttl }
             };
             lives.extend(part.iter().map(|usage| (usage.lease.id, life(&usage.lease))));
@@ -477,8 +477,9 @@ fn may_have_expired(life: i64, passed: f64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::{extract_data, summarize_errors};
+
     use super::*;
-    use crate::tests::{extract_data, summarize_errors};
 
     #[test]
     fn older_etcd_needs_a_target_version() {
@@ -493,13 +494,13 @@ mod tests {
 
     #[test]
     fn errors_have_codes_and_arguments() {
-        let ended = || crate::sandbox::SandboxError::MemberExited {
+        let ended = || etcdsh_host::sandbox::SandboxError::MemberExited {
             member: "infra1".to_owned(),
             exit_code: Some(1),
             lines: vec!["fatal".to_owned()],
             log: "/s/infra1.log".into(),
         };
-        let kept = crate::sandbox::SandboxError::EtcdNotFound { wanted: Some("3.4".to_owned()), found: vec![] };
+        let kept = etcdsh_host::sandbox::SandboxError::EtcdNotFound { wanted: Some("3.4".to_owned()), found: vec![] };
         let left = warn_sandbox_left("drill-1", &ended().into()).to_line();
         assert_eq!(extract_data(&left), "/s/infra1.log 1 `sandbox stop --name drill-1` drill-1 infra1");
         let unhashed = warn_missing_hash("/d/infra1".as_ref()).to_line();

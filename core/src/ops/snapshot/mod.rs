@@ -5,10 +5,11 @@ pub mod drill;
 pub mod restore;
 pub mod verify;
 
-use crate::change::actions::save_snapshot::{SavedSnapshot, choose_member, save_to_file};
-use crate::file::NewFile;
-use crate::format::snapshot_stats::read_snapshot_stats;
-use crate::observe::observe_servers;
+use etcdsh_base::file::NewFile;
+use etcdsh_observe::observe_servers;
+use etcdsh_observe::snapshot::{SavedSnapshot, choose_member, save_to_file};
+use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
+
 use crate::ops::prelude::*;
 
 args! {
@@ -128,7 +129,7 @@ impl Operation for SnapshotStatus {
             total_keys: stats.keys.try_into().unwrap_or(i64::MAX),
             total_revisions: stats.changes.try_into().unwrap_or(i64::MAX),
             total_rows: stats.rows.try_into().unwrap_or(i64::MAX),
-            version: crate::units::escape_word(records.applied.detect_storage_version()),
+            version: etcdsh_base::units::escape_word(records.applied.detect_storage_version()),
         })
     }
 }

@@ -8,23 +8,24 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use crate::codes;
-use crate::context::CallContext;
-use crate::error::{CallInterrupted, Result};
-use crate::file_source::{find_snapshots, suggest_file};
-use crate::format::check::{self, FileCheckReport, check_file};
-use crate::format::hashkv::compute_hashkv;
-use crate::format::leases::read_leases;
-use crate::format::mvcc::StoreRevisionRange;
-use crate::format::snap::SnapFile;
-use crate::format::snapshot_stats::read_snapshot_stats;
-use crate::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
-use crate::format::v2::{V2Store, is_v2_store_used};
-use crate::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
-use crate::observe::hash::{HASH_TIMEOUT, compare_members};
-use crate::observe::{ClusterView, ObserveDepth, observe_cluster};
+use etcdsh_base::codes;
+use etcdsh_base::error::{CallInterrupted, Result};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::file_source::{find_snapshots, suggest_file};
+use etcdsh_observe::hash::{HASH_TIMEOUT, compare_members};
+use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster};
+use etcdsh_storage::format::check::{self, FileCheckReport, check_file};
+use etcdsh_storage::format::hashkv::compute_hashkv;
+use etcdsh_storage::format::leases::read_leases;
+use etcdsh_storage::format::mvcc::StoreRevisionRange;
+use etcdsh_storage::format::snap::SnapFile;
+use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
+use etcdsh_storage::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
+use etcdsh_storage::format::v2::{V2Store, is_v2_store_used};
+use etcdsh_storage::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
+
 use crate::ops::prelude::*;
-use crate::rpc::AlarmKind;
 
 args! {
     /// Parameters of `snapshot verify`.
@@ -78,10 +79,10 @@ record! {
         /// The position in the file; empty for the whole file.
         r#where: String,
         /// The description.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         message: String,
         /// The recommended action.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         remedy: Option<String>,
     }
 }
@@ -317,7 +318,8 @@ fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     for (name, _) in
         checked.buckets.iter().filter(|(name, _)| !ETCD_BUCKETS.iter().any(|known| known.as_bytes() == name))
     {
-        let message = format!("the bucket {} does not belong to etcd", crate::format::storage_error::escape_name(name));
+        let message =
+            format!("the bucket {} does not belong to etcd", etcdsh_storage::format::storage_error::escape_name(name));
         let remedy = "find out which program changed the file, and use another backup if it was not etcd";
         found.push(new_finding(VerifySeverity::Warning, "foreign_data", message, remedy));
     }
@@ -752,7 +754,7 @@ async fn compare_with_file(
     if compacted.is_some_and(|compacted| compacted > revision) {
         return Ok(mark_other_cluster(report_compacted(&name, revision, compacted), is_unrelated));
     }
-    let hash = move |image: &crate::format::bolt::BoltFile| compute_hashkv(image, Some(revision), compacted);
+    let hash = move |image: &etcdsh_storage::format::bolt::BoltFile| compute_hashkv(image, Some(revision), compacted);
     let (own, other) = (
         file_source::read_file(ctx, "file", file, hash).await?,
         file_source::read_file(ctx, "against", other, hash).await?,

@@ -1,14 +1,17 @@
 //! The changes that crash, with their arguments and the state in which they are needed. They affect infra2.
 
+use etcdsh_base::args::{Args, ParamList, complete_args};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::Result;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::value::{Record, Value};
+use etcdsh_change::{ChangeArgs, ChangePlan, ClusterChange, add_resume_inputs, plan_change};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::ClusterView;
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::refusal::RefusalCode;
+
 use super::model_cluster::{ModelCluster, ModelHostAccess};
-use crate::args::{Args, ParamList, complete_args};
-use crate::caller_dirs::CallerDirs;
-use crate::change::{ChangeArgs, ChangePlan, ClusterChange, add_resume_inputs, plan_change};
-use crate::context::ResumeState;
-use crate::error::Result;
-use crate::id::MemberId;
-use crate::observe::ClusterView;
-use crate::observe::refusal::RefusalCode;
 use crate::ops::alarm::AlarmDisarm;
 use crate::ops::auth::AuthDisable;
 use crate::ops::compact::CompactOperation;
@@ -25,9 +28,7 @@ use crate::ops::rolling_restart::RollingRestart;
 use crate::ops::space::SpaceRecover;
 use crate::ops::undelete::UndeleteOperation;
 use crate::ops::user::{UserAdd, UserDelete, UserGrant, UserPassword, UserRevoke};
-use crate::rpc::AlarmKind;
 use crate::tests::views::url;
-use crate::value::{Record, Value};
 
 type PlanFn = fn(&mut ClusterView, Record, Option<&ResumeState>, &CallerDirs) -> Result<(ChangePlan, Vec<RefusalCode>)>;
 

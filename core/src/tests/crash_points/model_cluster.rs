@@ -1,21 +1,22 @@
-//! A cluster without servers. It changes as `ClusterView::simulate_step` says, and an action that does harm fails the test.
+//! A cluster without servers. It changes as `simulate_step` says, and an action that does harm fails the test.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::change::ChangeAction;
-use crate::change::actions::{RestartMember, StopMember};
-use crate::change::exhaustive::{ActionSamples, TestMemberState, build_member};
-use crate::host::{DataOwner, HostProcessState, HostView};
-use crate::id::{LeaseId, MemberId, Revision};
-use crate::member::Member;
-use crate::observe::inputs::LeaseView;
-use crate::observe::keys::{NewValue, ObservedKeys};
-use crate::observe::view::{ClusterView, HostAccess, HostObservation, MemberView};
+use etcdsh_base::id::{LeaseId, MemberId, Revision};
+use etcdsh_base::member::Member;
+use etcdsh_base::units::KeyBytes;
+use etcdsh_change::ChangeAction;
+use etcdsh_change::actions::{DefragmentMember, RestartMember, StopMember, predict_after, simulate_step};
+use etcdsh_client::rpc::{Alarm, AlarmKind};
+use etcdsh_host::{DataOwner, HostProcessState, HostView};
+use etcdsh_observe::fixtures::{TestMemberState, build_member};
+use etcdsh_observe::inputs::LeaseView;
+use etcdsh_observe::keys::{NewValue, ObservedKeys};
+use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView};
+
 use crate::ops::user::tests::view_with_users;
-use crate::rpc::{Alarm, AlarmKind};
 use crate::tests::views::{data_of, host, view};
-use crate::units::KeyBytes;
 
 /// The access of a change to the hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +83,8 @@ impl ModelCluster {
             // `--max-learners` can allow more of them.
             assert!(answer.contains("too many learner"), "etcd rejects {action:?}: {answer}");
         }
-        action.assert_harmless(&self.state);
-        self.state.simulate_step(action);
+        assert_harmless(action, &self.state);
+        simulate_step(&mut self.state, action);
         // A view shows neither files nor the key history.
         match action {
             ChangeAction::SaveSnapshot(save) => self.save_snapshot(save.path.as_ref().unwrap()),
@@ -95,13 +96,13 @@ impl ModelCluster {
     }
 
     pub(super) fn stop_member(&mut self, id: MemberId, name: &str) {
-        self.state = self.state.predict_after(&ChangeAction::from(StopMember { id, name: name.to_owned() }));
+        self.state = predict_after(&self.state, &ChangeAction::from(StopMember { id, name: name.to_owned() }));
         assert!(self.state.has_quorum(), "without {name}, there is no quorum");
     }
 
     /// Starts a stopped member with its data.
     fn start_member(&mut self, id: MemberId, name: &str) {
-        self.state.simulate_step(&ChangeAction::from(RestartMember::new(id, name)));
+        simulate_step(&mut self.state, &ChangeAction::from(RestartMember::new(id, name)));
     }
 
     /// Starts all stopped members, and returns whether there were any.
@@ -202,5 +203,31 @@ impl ModelCluster {
         let mut lines: Vec<String> = members.chain(hosts).chain(alarms).chain(inputs).collect();
         lines.sort();
         lines
+    }
+}
+
+/// Panics if an action does harm that the guards cannot always see. The view has all hosts of the model.
+fn assert_harmless(action: &ChangeAction, view: &ClusterView) {
+    match action {
+        ChangeAction::AwaitHealthy(wait) => {
+            let member = wait.who.find_member(view).unwrap();
+            assert_eq!(view.assess_member(member), MemberVerdict::Healthy, "{member:?}");
+        }
+        ChangeAction::StartMember(start) => {
+            if let Some(DataOwner::Member { member, .. }) = view.host_data(&start.name) {
+                let id = view.find_by_peer_urls(&start.peer_urls).map(|m| m.member.id);
+                assert_eq!(id, Some(*member), "a member gets foreign data: {action:?}");
+            }
+        }
+        ChangeAction::ArchiveData(archive) => {
+            if let Some(DataOwner::Member { member, .. }) = view.host_data(&archive.name) {
+                assert!(view.get(*member).is_none(), "a member loses its data: {action:?}");
+            }
+        }
+        ChangeAction::DefragmentMember(DefragmentMember { id, .. })
+        | ChangeAction::RestartMember(RestartMember { id, .. }) => {
+            assert!(view.predict_without(*id).has_quorum(), "{action:?} costs the quorum");
+        }
+        _ => {}
     }
 }

@@ -11,6 +11,7 @@ use etcdsh_core::units::format_seconds;
 use etcdsh_core::value::{Record, Value, parse_time};
 
 use super::cell::format_cell;
+use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// Columns of all record types in the catalogue, including nested ones.
 static RECORD_TYPES: LazyLock<Vec<&'static [Column]>> =
@@ -20,7 +21,7 @@ static RECORD_TYPES: LazyLock<Vec<&'static [Column]>> =
 pub(crate) fn record_types(entry: &CatalogueEntry) -> Vec<&'static [Column]> {
     let mut forms = Vec::new();
     collect_record_types(entry.shape.columns(), &mut forms);
-    forms.extend(entry.spec.multi_cluster.map(|_| entry.choose_shape(true).columns()));
+    forms.extend(entry.spec.multi_cluster.map(|_| choose_shape(entry, true).columns()));
     forms
 }
 

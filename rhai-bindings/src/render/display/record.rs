@@ -1,8 +1,8 @@
 //! Formats records: a summary, a line for each field, and then the nested tables.
 
 use etcdsh_core::args::Kind;
+use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::report::{Column, ColumnRole};
-use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::{Record, Value};
 use nu_ansi_term::Style;

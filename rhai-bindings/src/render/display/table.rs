@@ -2,8 +2,8 @@
 //! truncated. Messages that do not fit are printed below their row, where they can be read and copied.
 
 use etcdsh_core::args::Kind;
+use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::report::ColumnRole;
-use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::value::{Record, Value};
 use nu_ansi_term::Style;
 

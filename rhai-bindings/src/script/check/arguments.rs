@@ -2,8 +2,8 @@
 //! validates each value, or samples of its type, as it does at run time.
 
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
-use etcdsh_core::blocking::refuse_multiple_clusters;
 use etcdsh_core::catalogue::{CLOSURE_RECORDS, COMMAND_PARAM};
+use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::{Capability, OperationTarget};
 use etcdsh_core::value::{Record, Value};

@@ -14,6 +14,7 @@ use super::types::{BOOLEAN, ClosureType, FieldType, INTEGER, MapType, ScriptType
 use crate::script::docs::{self, find_operation};
 use crate::script::quantities::NumberUnit;
 use crate::script::script_io::find_io_function;
+use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// A call with the types of its arguments.
 pub(super) struct CallSite<'a> {
@@ -247,7 +248,7 @@ impl<'a> FlowChecker<'a> {
                 || self.functions.takes_only_cluster(site.name, types.len())
         }) {
             self.inspect_operation(entry, site);
-            return (ScriptType::from_shape(entry.choose_shape(*first == ScriptType::Clusters), site.name), None);
+            return (ScriptType::from_shape(choose_shape(entry, *first == ScriptType::Clusters), site.name), None);
         }
         if operation.is_none() {
             self.inspect_own_arguments(site);

@@ -6,10 +6,10 @@ use std::process::Stdio;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use etcdsh_core::blocking::OperationCall;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::Result;
+use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::sandbox::SandboxOptions;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use etcd_client::AlarmType;
 use etcdsh_core::endpoint::Endpoint;
+use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::observe::diagnosis::FindingCode;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_core::spec::OperationEffect;
-use etcdsh_core::text_commands::TextCommand;
 use etcdsh_tests::proxy::FaultProxy;
 use etcdsh_tests::{
     ETCD_VERSIONS, ProgramOutput, TestCluster, find_free_port, find_program, get_column, get_row, run_on_versions,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use etcdsh_core::foreign_words::{WordTranslation, translate_words};
+use etcdsh_core::frontend::foreign_words::{WordTranslation, translate_words};
 use etcdsh_tests::pages::read_page;
 use etcdsh_tests::{ETCD_VERSIONS, TestHome, find_etcd};
 

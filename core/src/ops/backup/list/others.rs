@@ -1,16 +1,16 @@
 //! What `backup list` finds besides the backups of a location: snapshots of other tools, and hints if it has none.
 
 use chrono::{DateTime, Utc};
+use etcdsh_backup::catalog::BackupCatalog;
+use etcdsh_backup::metadata::has_backup_name;
+use etcdsh_backup::{BackupLocation, BackupRepository};
+use etcdsh_base::caller_dirs::is_bucket_url;
+use etcdsh_observe::file_source::{find_snapshots, modified_time, suggest_file};
+use etcdsh_storage::format::archive::ArchiveKind;
+use etcdsh_storage::format::check::check_file;
+use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
 
 use super::{BackupCheckVerdict, BackupRow};
-use crate::backup::catalog::BackupCatalog;
-use crate::backup::metadata::has_backup_name;
-use crate::backup::{BackupLocation, BackupRepository};
-use crate::caller_dirs::is_bucket_url;
-use crate::file_source::{find_snapshots, modified_time, suggest_file};
-use crate::format::archive::ArchiveKind;
-use crate::format::check::check_file;
-use crate::format::snapshot_stats::{read_applied_state, read_revision_range};
 use crate::ops::prelude::*;
 
 /// Lists the snapshots of other tools if `checks` is given. For a location without backups, it says where some may be.

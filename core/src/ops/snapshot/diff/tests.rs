@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use etcdsh_storage::fixtures::{ModelStore, NumberGenerator, write_temp_database};
+
 use super::*;
-use etcdsh_storage::fixtures::ModelStore;
-use etcdsh_storage::fixtures::{NumberGenerator, write_temp_database};
 
 fn build_options(revision_a: Option<i64>, revision_b: Option<i64>) -> DiffOptions {
     DiffOptions { revision_a, revision_b, prefix: Vec::new(), grouping: build_grouping(0, "/".to_owned()).unwrap() }

@@ -3,36 +3,35 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
+use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
+use etcdsh_base::file::StagingDir;
+use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_base::member::Member;
+use etcdsh_base::units::{escape_word, quote_argument};
+use etcdsh_base::value::{Record, Value};
+use etcdsh_base::version::Version;
+use etcdsh_base::wait::sleep_cancellable;
+use etcdsh_change::actions::restore_cluster::{
+    RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
+};
+use etcdsh_change::engine::lock::LocalLock;
+use etcdsh_change::engine::run_on_hosts;
+use etcdsh_change::hosts::run_on_all;
+use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
+use etcdsh_host::{DataOwner, HostView, HostWork, MemberDriver};
+use etcdsh_observe::call::context::{CallContext, ResumeState};
+use etcdsh_observe::local_history::runs::list_runs;
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::state::gather::list_other_clusters;
+use etcdsh_observe::view::{MemberView, quorum_of, same_urls};
+use etcdsh_observe::{ClusterView, ObserveDepth, file_source, observe_cluster, revision_samples};
+use etcdsh_storage::restore::check_free_space;
 use serde::Deserialize;
 
 use super::plan::{Args, PlannedRestore, RestoreRefusalCode, is_restore, list_members};
-use crate::caller_dirs::CallerDirs;
-use crate::change::actions::restore_cluster::{
-    RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
-};
-use crate::change::engine::journal::list_runs;
-use crate::change::engine::lock::LocalLock;
-use crate::change::engine::run_on_hosts;
-use crate::change::hosts::run_on_all;
-use crate::change::{ChangeOptions, ChangePlan, ChangeReport};
-use crate::codes;
-use crate::context::{CallContext, ResumeState};
-use crate::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
-use crate::file::StagingDir;
-use crate::file_source;
-use crate::host::{DataOwner, HostView, HostWork, MemberDriver};
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::member::Member;
-use crate::observe::refusal::RefusalCode;
-use crate::observe::state::gather::list_other_clusters;
-use crate::observe::view::{MemberView, quorum_of, same_urls};
-use crate::observe::{ClusterView, ObserveDepth, observe_cluster, revision_samples};
 use crate::ops::snapshot::drill::{check_wait, find_target_version};
-use crate::restore::check_free_space;
-use crate::units::{escape_word, quote_argument};
-use crate::value::{Record, Value};
-use crate::version::Version;
-use crate::wait::sleep_cancellable;
 
 /// How long a process must stay up to count as running. A process in a restart loop serves no requests.
 const STABLE_PERIOD: Duration = Duration::from_secs(3);
@@ -198,7 +197,7 @@ impl PlannedRestore {
         if stored.iter().any(is_in_profile) {
             // Those hosts may be unreadable. A snapshot has no cluster ID, but it follows from the members unless they have changed.
             let known = self.new.origins.iter().find_map(|origin| origin.parse().ok());
-            self.new.replaces.push(known.unwrap_or_else(|| crate::restore::NewCluster::compute_id(stored)));
+            self.new.replaces.push(known.unwrap_or_else(|| etcdsh_storage::restore::NewCluster::compute_id(stored)));
         }
         self.new.replaces.sort();
         self.new.replaces.dedup();
@@ -548,13 +547,14 @@ enum HostMismatch {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_change::actions::restore_cluster::{RestoreIncomplete, RestoreObstacle};
+    use etcdsh_host::HostError;
+    use etcdsh_observe::fixtures::TestMemberState::{self, Cut, Down, Unstarted};
+    use etcdsh_observe::fixtures::{build_member, build_view};
+    use etcdsh_observe::view::MemberFailure;
+
     use super::*;
-    use crate::change::actions::restore_cluster::{RestoreIncomplete, RestoreObstacle};
-    use crate::change::exhaustive::TestMemberState::{self, Cut, Down, Unstarted};
-    use crate::change::exhaustive::{build_member, build_view};
-    use crate::host::HostError;
-    use crate::observe::view::MemberFailure;
-    use crate::tests::summarize_errors;
 
     fn view(states: [TestMemberState; 3]) -> ClusterView {
         let members = (1..).zip(states).map(|(id, state)| build_member(id, state, false, None, 0)).collect();

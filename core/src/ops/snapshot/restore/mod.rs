@@ -11,13 +11,14 @@ mod tests;
 
 use std::os::unix::fs::MetadataExt;
 
-use crate::backup::hints::warn_of_losses;
-use crate::change::actions::restore_cluster::check_urls_free;
-use crate::context::PointInTime;
-use crate::observe::revision_samples::record_restore;
+use etcdsh_backup::hints::warn_of_losses;
+use etcdsh_base::units::format_with_local_time;
+use etcdsh_change::actions::restore_cluster::check_urls_free;
+use etcdsh_observe::call::context::PointInTime;
+use etcdsh_observe::revision_samples::record_restore;
+use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
+
 use crate::ops::prelude::*;
-use crate::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
-use crate::units::format_with_local_time;
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -106,7 +107,7 @@ record! {
         /// The number of removed alarms.
         alarms_dropped: i64,
         /// Recommendations to read before you start the member.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         advice: Vec<String>,
         /// The duration.
         took: ElapsedTime,
@@ -294,11 +295,11 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// Returns a unique token: members of two clusters with the same token could mix.
 fn generate_token() -> String {
-    format!("etcdsh-{:016x}", crate::random::random_number())
+    format!("etcdsh-{:016x}", etcdsh_base::random::random_number())
 }
 
 fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) -> RestoredDataDir {
-    let member = |member: crate::member::Member| NewMember {
+    let member = |member: etcdsh_base::member::Member| NewMember {
         name: member.display_name(),
         member_id: member.id,
         peer_urls: member.peer_urls,

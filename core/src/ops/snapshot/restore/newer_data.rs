@@ -1,18 +1,19 @@
 //! Finds the members that have newer data than the snapshot of a restore.
 
+use etcdsh_base::error::Result;
+use etcdsh_base::file::StagingDir;
+use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_change::actions::checks::PROBE_KEY;
+use etcdsh_change::engine::lock::LOCK_KEY;
+use etcdsh_host::{CopiedPart, DataOwner, MemberDriver};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::file_source::read_file;
+use etcdsh_observe::revision_samples::find_first_revision;
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::mvcc::for_each_row;
+
 use super::hosts::{RestoreRefusal, list_hosts};
 use super::plan::{PlannedRestore, RestoreRefusalCode};
-use crate::change::actions::checks::PROBE_KEY;
-use crate::change::engine::lock::LOCK_KEY;
-use crate::context::CallContext;
-use crate::error::Result;
-use crate::file::StagingDir;
-use crate::file_source::read_file;
-use crate::format::bolt::BoltFile;
-use crate::format::mvcc::for_each_row;
-use crate::host::{CopiedPart, DataOwner, MemberDriver};
-use crate::id::{ClusterId, MemberId, Revision};
-use crate::observe::revision_samples::find_first_revision;
 
 /// The keys that etcdsh itself writes. Nothing is lost with them.
 const OWN_KEYS: [&str; 2] = [LOCK_KEY, PROBE_KEY];

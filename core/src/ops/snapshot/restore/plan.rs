@@ -1,27 +1,27 @@
 //! `snapshot restore plan` and `restore cluster`: the parts of a cluster restore that need no access to the hosts.
 
+use etcdsh_backup::hints::{find_backup, warn_of_losses};
+use etcdsh_base::args::{self, Args as _, Param};
+use etcdsh_base::codes;
+use etcdsh_base::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
+use etcdsh_base::member::find_local_only;
+use etcdsh_base::value::to_value;
+use etcdsh_change::ChangeReport;
+use etcdsh_change::actions::restore_cluster::{
+    ClusterCheck, ClusterRestore, RestoreMember, RestoreProgress, check_urls_free,
+};
+use etcdsh_host::{DataOwner, HostView, MemberDriver};
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::local_history::runs::RunRecord;
+use etcdsh_observe::view::same_urls;
+use etcdsh_storage::format::check::{CorruptionSeverity, FileCheckReport, check_file};
+use etcdsh_storage::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
 use super::{generate_token, parse_bump, parse_initial_cluster};
-use crate::args::{self, Args as _, Param};
-use crate::backup::hints::{find_backup, warn_of_losses};
-use crate::change::ChangeReport;
-use crate::change::actions::restore_cluster::{
-    ClusterCheck, ClusterRestore, RestoreMember, RestoreProgress, check_urls_free,
-};
-use crate::change::engine::journal::RunRecord;
-use crate::codes;
-use crate::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
-use crate::format::check::{CorruptionSeverity, FileCheckReport, check_file};
-use crate::host::{DataOwner, HostView, MemberDriver};
-use crate::member::find_local_only;
-use crate::observe::hosts::find_driver;
-use crate::observe::view::same_urls;
 use crate::ops::prelude::*;
-use crate::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
-use crate::value::to_value;
 
 /// The base name of the staging directory inside an existing directory.
 const STAGING_NAME: &str = "members";
@@ -135,14 +135,14 @@ record! {
         #[role(Detail)]
         recommended_bump: i64,
         /// The reason for the recommended revision bump.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         reason: String,
         /// The members.
         members: Vec<PlannedMember>,
         /// Checks of the restored cluster.
         checks: Vec<ClusterCheck>,
         /// Recommendations.
-        #[serde(serialize_with = "crate::value::serialize_message")]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         advice: Vec<String>,
         /// The duration.
         took: ElapsedTime,
@@ -634,12 +634,13 @@ struct UnusableMembers {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::blocking::OperationRunner;
-    use crate::caller_dirs::CallerDirs;
-    use crate::context::CancelToken;
-    use crate::tests::summarize_errors;
+    use etcdsh_base::caller_dirs::CallerDirs;
+    use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::call::context::CancelToken;
     use etcdsh_storage::fixtures::small_snapshot;
+
+    use super::*;
+    use crate::frontend::blocking::OperationRunner;
 
     #[test]
     fn dedicated_disk_counts_as_an_empty_directory() {

@@ -1,14 +1,15 @@
 //! The new cluster of `cluster recover`. It is built like that of a restore, after the planner has made the checks on the data.
 
+use etcdsh_backup::hints::find_backup;
+use etcdsh_base::args::{Args as _, complete_args};
+use etcdsh_base::file::random_suffix;
+use etcdsh_change::actions::restore_cluster::{ClusterRestore, RECOVERY_TOKEN, RestoreProgress};
+use etcdsh_change::hosts::run_on_all;
+use etcdsh_host::HostWork;
+
 use super::hosts::create_staging_dir;
 use super::plan::{Args, build_members};
 use super::revision::recommend_for_snapshot;
-use crate::args::{Args as _, complete_args};
-use crate::backup::hints::find_backup;
-use crate::change::actions::restore_cluster::{ClusterRestore, RECOVERY_TOKEN, RestoreProgress};
-use crate::change::hosts::run_on_all;
-use crate::file::random_suffix;
-use crate::host::HostWork;
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::find_target_version;
 
@@ -60,7 +61,9 @@ pub(crate) async fn prepare_cluster(
     // In the middle of an upgrade, the data must stay readable for the oldest member.
     let target = versions.first().zip(versions.last()).and_then(|(oldest, newest)| find_target_version(oldest, newest));
     members.iter_mut().for_each(|member| member.spec.target_version = target);
-    let dirs = match file.exists() || crate::caller_dirs::is_bucket_url(file) || ctx.find_point_in_time(file).is_some()
+    let dirs = match file.exists()
+        || etcdsh_base::caller_dirs::is_bucket_url(file)
+        || ctx.find_point_in_time(file).is_some()
     {
         true => file_source::choose_dirs_for_copies(ctx, &file_source::locate_database(ctx, "backup", file).await?)?,
         false => ctx.caller_dirs().clone(),

@@ -4,25 +4,26 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Instant;
 
+use etcdsh_base::caller_dirs::is_bucket_url;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::Result;
+use etcdsh_base::id::Revision;
+use etcdsh_base::member::StartConfiguration;
+use etcdsh_base::units::{escape_word, format_with_local_time, quote_argument};
+use etcdsh_base::value::Value;
+use etcdsh_change::actions::restore_cluster::RestoreMember;
+use etcdsh_client::profile::find_object_storage_settings;
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_host::MemberDriver;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::file_source;
+use etcdsh_observe::view::same_urls;
+use etcdsh_storage::format::archive::DatabaseFile;
+use etcdsh_storage::restore::{KeptAlarms, RestoreSpec};
+
 use super::list_recommendations;
 use super::plan::{PlannedMember, PlannedRestore, RestorePlan, RestoreRefusalCode};
-use crate::caller_dirs::is_bucket_url;
-use crate::change::actions::restore_cluster::RestoreMember;
-use crate::context::CallContext;
-use crate::data_source::split_point_in_time;
-use crate::endpoint::Endpoint;
-use crate::error::Result;
-use crate::file_source;
-use crate::format::archive::DatabaseFile;
-use crate::host::MemberDriver;
-use crate::id::Revision;
-use crate::member::StartConfiguration;
-use crate::observe::view::same_urls;
-use crate::profile::find_object_storage_settings;
-use crate::restore::{KeptAlarms, RestoreSpec};
-use crate::rpc::AlarmKind;
-use crate::units::{escape_word, format_with_local_time, quote_argument};
-use crate::value::Value;
 
 impl PlannedRestore {
     pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
@@ -284,7 +285,7 @@ fn build_command(
     has_newest: bool,
     etcdsh_options: &[(&'static str, String)],
 ) -> String {
-    let is_local = !is_bucket_url(file) && !file.ends_with(crate::file::INPUT_COPY);
+    let is_local = !is_bucket_url(file) && !file.ends_with(etcdsh_base::file::INPUT_COPY);
     let is_plain = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
     let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
@@ -336,16 +337,17 @@ fn quote_for_shell(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::blocking::OperationRunner;
-    use crate::caller_dirs::CallerDirs;
-    use crate::change::actions::restore_cluster::ClusterCheck;
-    use crate::context::CancelToken;
-    use crate::id::MemberId;
-    use crate::member::Member;
-    use crate::tests::extract_data;
-    use crate::version::Version;
+    use etcdsh_base::caller_dirs::CallerDirs;
+    use etcdsh_base::id::MemberId;
+    use etcdsh_base::member::Member;
+    use etcdsh_base::test_errors::extract_data;
+    use etcdsh_base::version::Version;
+    use etcdsh_change::actions::restore_cluster::ClusterCheck;
+    use etcdsh_observe::call::context::CancelToken;
     use etcdsh_storage::fixtures::small_snapshot;
+
+    use super::*;
+    use crate::frontend::blocking::OperationRunner;
 
     #[test]
     fn words_are_quoted_for_a_shell() {

@@ -9,20 +9,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
-
-use crate::backup::hints::RestoreSource;
-use crate::context::CallContext;
-use crate::data_source::split_point_in_time;
-use crate::error::Error;
-use crate::event::OperationEvent;
-use crate::file::random_suffix;
-use crate::file::to_hex;
-use crate::file_source;
-use crate::host::{DataOwner, read_wal_owner};
-use crate::id::Revision;
-use crate::observe::{ClusterView, revision_samples};
-use crate::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
-use crate::version::Version;
+use etcdsh_backup::hints::RestoreSource;
+use etcdsh_base::error::Error;
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::file::{random_suffix, to_hex};
+use etcdsh_base::id::Revision;
+use etcdsh_base::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
+use etcdsh_base::version::Version;
+use etcdsh_host::{DataOwner, read_wal_owner};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::{ClusterView, file_source, revision_samples};
 
 pub(super) const MIN_BUMP: u64 = 1_000_000_000;
 const MAX_BUMP: u64 = i64::MAX.cast_unsigned();
@@ -190,8 +187,9 @@ impl TokenInputs<'_> {
 
 #[cfg(test)]
 mod tests {
+    use etcdsh_base::test_errors::extract_data;
+
     use super::*;
-    use crate::tests::extract_data;
 
     const SECOND: i64 = super::SECOND.cast_signed();
 
@@ -234,7 +232,7 @@ mod tests {
     #[test]
     fn unrecorded_restore_is_a_warning() {
         let source = std::io::Error::from(std::io::ErrorKind::PermissionDenied);
-        let error = crate::file::FileWriteError::from_io("write to", "/state/beacons".as_ref(), source).into();
+        let error = etcdsh_base::file::FileWriteError::from_io("write to", "/state/beacons".as_ref(), source).into();
         assert!(warn_not_recorded(&error).to_line().contains("/state/beacons"));
     }
 

@@ -1,19 +1,20 @@
 //! Options of `snapshot restore` that are refused, and default paths.
 
+use etcdsh_base::test_errors::{extract_data, summarize_errors};
+
 use super::*;
-use crate::tests::{extract_data, summarize_errors};
 
 /// Plans a cluster of one member, without hosts.
 pub(super) async fn plan_restore(ctx: &CallContext<'_>, file: &Path) -> plan::PlannedRestore {
-    use crate::args::Args;
-    use crate::value::Value;
+    use etcdsh_base::args::Args;
+    use etcdsh_base::value::Value;
     let given = [
         ("file", Value::from(file.to_str().unwrap())),
         ("initial_cluster", Value::List(vec!["a=http://127.0.0.1:1".into()])),
         ("allow", Value::List(vec!["member_answers".into()])),
         ("skip_hash_check", true.into()),
     ];
-    let args = crate::args::complete_args(&[plan::Args::PARAMS], given.into_iter().collect(), &|path| {
+    let args = etcdsh_base::args::complete_args(&[plan::Args::PARAMS], given.into_iter().collect(), &|path| {
         ctx.caller_dirs().absolute_path(path)
     })
     .unwrap();

@@ -4,14 +4,14 @@ mod data_dirs;
 
 use std::path::Path;
 
+use etcdsh_base::id::MemberId;
+use etcdsh_storage::fixtures::{row_key, row_value, write_temp_database};
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::bolt::fixture::{self, FixtureRows};
+use etcdsh_storage::format::mvcc::{MvccRevision, StoredKeyValue};
+use etcdsh_storage::format::schema::ClusterRecords;
+
 use super::*;
-use crate::format::bolt::BoltFile;
-use crate::format::bolt::fixture::{self, FixtureRows};
-use crate::format::mvcc::{MvccRevision, StoredKeyValue};
-use crate::format::schema::ClusterRecords;
-use crate::id::MemberId;
-use etcdsh_storage::fixtures::write_temp_database;
-use etcdsh_storage::fixtures::{row_key, row_value};
 
 fn row(key: &[u8], value: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (key.to_vec(), value.to_vec())
@@ -224,7 +224,7 @@ fn histories_are_compared() {
     let reach = |newest, compacted| StoreRevisions { newest, compacted };
     assert_eq!(reach(9, Some(3)).find_common(reach(12, None)), (9, Some(3)));
     let last = Some(MvccRevision { main: 4, sub: 0 });
-    let span = crate::format::mvcc::StoreRevisionRange { last, finished: Some(2), scheduled: Some(6) };
+    let span = etcdsh_storage::format::mvcc::StoreRevisionRange { last, finished: Some(2), scheduled: Some(6) };
     assert_eq!((StoreRevisions::from(&span).newest, StoreRevisions::from(&span).compacted), (6, Some(6)));
     let compared = |ours, theirs| report_same_history("/b.db", reach(ours, None), reach(theirs, None), 7);
     let findings = [
@@ -240,12 +240,12 @@ fn histories_are_compared() {
         mark_other_cluster(report_compacted("the cluster", 7, Some(9)), true),
         mark_other_cluster(report_not_comparable("the cluster", "no member reported its revision"), false),
         mark_other_cluster(report_same_history("the cluster", reach(7, None), reach(7, None), 7), true),
-        explain_failure(Err(crate::file_source::find_database(Path::new("/proc/self")).unwrap_err())).unwrap(),
+        explain_failure(Err(etcdsh_observe::file_source::find_database(Path::new("/proc/self")).unwrap_err())).unwrap(),
     ];
-    let about = |error: crate::Error, argument: &str| explain_failure(Err(error.for_argument(argument))).is_err();
-    let broken = || crate::Error::internal("broken");
+    let about = |error: etcdsh_base::Error, argument: &str| explain_failure(Err(error.for_argument(argument))).is_err();
+    let broken = || etcdsh_base::Error::internal("broken");
     assert_eq!(
-        [about(broken(), "b"), about(broken(), "file"), about(crate::error::CallInterrupted.into(), "b")],
+        [about(broken(), "b"), about(broken(), "file"), about(etcdsh_base::error::CallInterrupted.into(), "b")],
         [false, true, true]
     );
     insta::assert_snapshot!(format_findings(&findings), @"

@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::test_errors::summarize_errors;
+use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
+use etcdsh_storage::format::schema::{ClusterRecords, ConfState};
+use etcdsh_storage::format::snap::SnapFile;
+use etcdsh_storage::format::wal::{self, ConfChangeKind};
+
 use super::super::*;
 use super::{assert_mentions, checked, format_findings, odd};
-use crate::format::schema::{ClusterRecords, ConfState};
-use crate::format::snap::SnapFile;
-use crate::format::wal::{self, ConfChangeKind};
-use crate::id::{ClusterId, MemberId};
-use crate::tests::summarize_errors;
-use etcdsh_storage::fixtures::{FIRST, SECOND, two_wal_files};
 
 /// A data directory with the log of member 7.
 fn data_dir() -> tempfile::TempDir {

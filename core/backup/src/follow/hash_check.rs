@@ -1,0 +1,83 @@
+//! Compares the stored events with the cluster by HashKV. It finds what the rules of the watch may miss.
+
+use etcdsh_client::rpc::{Cluster, Node, RangeQuery};
+use etcdsh_observe::file_source::create_from_file;
+use etcdsh_observe::{ObserveDepth, observe_members};
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::changes::PastStore;
+
+use crate::check::SNAPSHOT_CORRUPTION_CODES;
+use crate::identity::build_probe;
+use crate::log::RecoveryRoute;
+use crate::prelude::*;
+
+const HASH_TIMEOUT: Duration = Duration::from_secs(300);
+
+const SEGMENT_CORRUPTION_CODES: &[&str] = &[codes::CHAIN_BROKEN, codes::SEGMENT_DAMAGED, codes::SEGMENT_MISSING];
+
+pub(super) enum HashOutcome {
+    Equal,
+    Different,
+    /// The cluster cannot hash this revision, usually because it was compacted.
+    Unknown,
+    /// This host has no key for the stored files, or they are archived.
+    Unreadable,
+    Corrupt(Error),
+}
+
+/// Compares the state of a route with the cluster. A difference counts if all members that respond have it.
+pub(super) async fn compare_hash(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result<HashOutcome> {
+    if route.is_encrypted() && ctx.load_identities()?.is_empty() {
+        return Ok(HashOutcome::Unreadable);
+    }
+    match compare_members(ctx, route).await {
+        Err(error)
+            if matches!(error.code(), codes::IDENTITY_MISSING | codes::IDENTITY_WRONG | codes::OBJECT_ARCHIVED) =>
+        {
+            Ok(HashOutcome::Unreadable)
+        }
+        Err(error) if [SNAPSHOT_CORRUPTION_CODES, SEGMENT_CORRUPTION_CODES].concat().contains(&error.code()) => {
+            Ok(HashOutcome::Corrupt(error))
+        }
+        outcome => outcome,
+    }
+}
+
+async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result<HashOutcome> {
+    let Ok(view) = observe_members(ctx, ObserveDepth::Reads).await else { return Ok(HashOutcome::Unknown) };
+    let (cluster, leader) = (ctx.require_cluster()?, view.find_leader().map(|leader| leader.member.id));
+    let mut voters = view.list_serving_voters();
+    voters.retain(|_| view.cluster_id == route.cluster_id);
+    voters.sort_by_key(|voter| Some(voter.member.id) == leader);
+    let mut outcome = HashOutcome::Unknown;
+    for endpoint in voters.iter().filter_map(|voter| voter.endpoint.as_ref()) {
+        let Ok(Some((live, compacted))) = read_hash(cluster, &*cluster.node(endpoint)?, route.revision).await else {
+            continue;
+        };
+        let (segments, until) = (route.fetch_segments(ctx).await?, route.limit);
+        let compute =
+            move |base: &BoltFile| PastStore { base, segments: &segments.files, until }.compute_hashkv(compacted);
+        let own = create_from_file(ctx, "folder", &route.base_path, compute).await?;
+        match (own.compacted == compacted, own.hash == live) {
+            (true, true) => return Ok(HashOutcome::Equal),
+            (true, false) => outcome = HashOutcome::Different,
+            (false, _) => {}
+        }
+    }
+    Ok(outcome)
+}
+
+/// Returns a member's hash at a revision and its compacted revision, if that hash follows from the history alone.
+async fn read_hash(cluster: &Cluster, node: &Node, revision: Revision) -> Result<Option<(u32, Option<i64>)>> {
+    let compacted = node.compacted_revision(&[0], cluster.call_deadline()).await?;
+    // At the compacted revision a member repeats an older hash. Without any key, it hashes whatever its compaction has left.
+    if compacted >= Some(revision) {
+        return Ok(None);
+    }
+    let all = RangeQuery { end: vec![0], revision: revision.0, ..build_probe() };
+    if compacted.is_some() && node.read_range(&all, cluster.call_deadline()).await?.count == 0 {
+        return Ok(None);
+    }
+    let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await?;
+    Ok((live.compact_revision == compacted).then_some((live.hash, compacted.map(|compacted| compacted.0))))
+}

@@ -1,0 +1,99 @@
+//! The histories whose data a cluster may have lost. `doctor`, `backup run` and `backup list` take their advice from here.
+//!
+//! Members that lose their disks after a restore bootstrap with their original settings, or find their old data directories. So a lost
+//! history can have another cluster ID than the running one, and can have begun after it. A later backup never accepts a loss.
+
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_observe::state::gather::RAISED_REVISION;
+
+use super::prelude::*;
+use crate::catalog::{BackupCatalog, BackupHistory, MIN_REVISION_BUMP, list_recorded_sources};
+use crate::identity::{ClusterOrigin, HistoryId};
+use crate::metadata::BackupFile;
+
+impl BackupHistory<'_> {
+    fn is_restored(&self) -> bool {
+        !self.list_restore_sources().is_empty()
+            || self.backups.iter().any(|it| it.metadata.revision.0 > RAISED_REVISION)
+    }
+}
+
+impl BackupCatalog {
+    /// Lists the histories that can be restored and were not superseded, each with its last revision.
+    fn list_candidates(&self, dirs: &CallerDirs) -> Vec<(BackupHistory<'_>, Revision)> {
+        let superseded = self.list_superseded(dirs);
+        let histories = self.list_histories().into_iter().filter(|history| !superseded.contains(&history.id));
+        histories.filter_map(|history| self.find_newest_of(history.id).map(|end| (history, end.revision))).collect()
+    }
+
+    /// Lists the histories that ran at the URLs of a running cluster, and are ahead of it. The cluster needs no backup of its own.
+    pub(crate) fn list_histories_ahead(
+        &self,
+        dirs: &CallerDirs,
+        (cluster_id, origin): (ClusterId, &ClusterOrigin),
+        revision: Revision,
+    ) -> Vec<HistoryId> {
+        let all = self.list_histories();
+        let sources = list_recorded_sources(dirs, &all.iter().collect::<Vec<_>>(), (cluster_id, origin), revision);
+        // Otherwise a cluster with another ID may run at the same addresses in another network.
+        let has_ended = |old: &BackupHistory<'_>| {
+            all.iter().all(|own| own.cluster_id != cluster_id || old.id != own.id && old.has_ended_before(own))
+        };
+        let is_ahead = |(old, end): &(BackupHistory<'_>, Revision)| {
+            *end > revision
+                && old.find_origin().is_known_same(origin)
+                && (has_ended(old) || old.is_restored())
+                && !sources.contains(&old.id)
+        };
+        self.list_candidates(dirs).into_iter().filter(is_ahead).map(|(old, _)| old.id).collect()
+    }
+
+    /// Lists the histories in whose place one runs, although no restore has replaced them.
+    pub(crate) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
+        let Some(own) = self.list_histories().into_iter().find(|history| history.id == id) else { return Vec::new() };
+        let (origin, replaced) = (own.find_origin(), self.list_replaced_by(dirs, id));
+        let revision = own.backups.first().map_or(0, |newest| newest.metadata.revision.0);
+        let is_earlier = |(old, end): &(BackupHistory<'_>, Revision)| {
+            let is_in_place = old.find_origin().is_known_same(&origin);
+            let is_same_cluster = match old.cluster_id == own.cluster_id {
+                true => old.find_origin().is_same(&origin),
+                // A revision bump shows a restore whose source was not found.
+                false => is_in_place && end.0 > 1 && revision - end.0 < MIN_REVISION_BUMP,
+            };
+            let has_ended = old.has_ended_before(&own)
+                || old.find_first_time() == own.find_first_time()
+                || is_in_place && old.is_restored() && old.find_last_time() < own.find_last_time();
+            old.id != id && is_same_cluster && has_ended && !replaced.contains_key(&old.id)
+        };
+        self.list_candidates(dirs).into_iter().filter(is_earlier).map(|(old, _)| old).collect()
+    }
+
+    /// Returns a warning if the newest valid one of a cluster's backups has a lower revision than one that was complete before it began.
+    /// The backups must be sorted, the newest first.
+    pub fn describe_lost_revisions<'b>(
+        &self,
+        dirs: &CallerDirs,
+        mut backups: impl Iterator<Item = &'b BackupFile>,
+    ) -> Option<String> {
+        let superseded = self.list_superseded(dirs);
+        let newest = backups.find(|it| it.metadata.verified).filter(|it| !superseded.contains(&it.history_id()))?;
+        let lost: Vec<_> = self.list_earlier_histories(dirs, newest.history_id()).iter().map(|old| old.id).collect();
+        let is_earlier = |old: &&BackupFile| {
+            let is_related = old.is_related_to(newest) && !superseded.contains(&old.history_id());
+            old.metadata.verified
+                && old.metadata.precedes(&newest.metadata)
+                && (is_related || lost.contains(&old.history_id()))
+        };
+        let highest = self.snapshots.backups.iter().filter(is_earlier).max_by_key(|old| old.metadata.revision)?;
+        (highest.metadata.revision > newest.metadata.revision).then(|| {
+            format!(
+                "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or one of the two is from a \
+                 member that lagged or had lost writes. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks \
+                 data, `doctor` names the newest state to restore",
+                highest.path.display(),
+                highest.metadata.revision,
+                newest.metadata.revision
+            )
+        })
+    }
+}

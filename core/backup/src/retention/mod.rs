@@ -1,0 +1,343 @@
+//! Deletes the backups that have expired, in a directory or a bucket.
+//!
+//! A backup is deleted only if the [`rules`] expire it among the backups of its own history, no change log needs it, and the new
+//! snapshot is shown to continue it. When in doubt, it is kept with a warning.
+
+mod rules;
+
+use etcdsh_observe::file_source::fetch::hash_file;
+use etcdsh_storage::format::history_digest::HistoryMatch;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::prelude::*;
+use crate::bucket::{self, REQUESTS_AT_ONCE};
+use crate::catalog::BackupCatalog;
+use crate::identity::{HistoryId, LiveHistory, compare_with_backup, match_history};
+use crate::log::recent::TipMatch;
+use crate::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
+use crate::target::{BackupTarget, BackupTargetError, CheckedSnapshot};
+pub use rules::RetentionRules;
+
+/// The largest difference between the clocks of this host and a bucket at which backups are deleted.
+const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
+
+const OTHER_HISTORY: &str = "its history differs from that of the new backup: the cluster was restored or has lost data, or one of the two \
+                             is from a member that had lost writes. It may have the only copy of some writes, so keep it unless `hash` \
+                             finds that the members agree, and `snapshot diff keys FILE --live` shows nothing that you need. If it is \
+                             from another cluster with the same ID, keep it, and give that cluster its own backup location";
+const EARLIER_HISTORY: &str = "it belongs to an earlier history of this cluster in this location";
+const NO_EVIDENCE: &str =
+    "it has no data in common with the new backup, so it may be from another cluster with the same ID";
+const UNREADABLE: &str = "it cannot be compared with the new backup. Run `snapshot verify` for details";
+
+/// The backups of one cluster in one location, after the rules.
+#[derive(Debug, Default)]
+pub struct RetentionOutcome {
+    pub removed: Vec<BackupFile>,
+    /// The newest first.
+    pub kept: Vec<BackupFile>,
+    pub invalid: Vec<InvalidBackup>,
+    /// True if an older backup has data that the cluster has lost, or the new one lacks revisions.
+    pub has_lost: bool,
+    /// The number of expired backups under an object lock.
+    pub locked: usize,
+}
+
+impl RetentionOutcome {
+    fn drop_removed(mut self) -> Self {
+        let gone: BTreeSet<&Path> = self.removed.iter().map(|backup| &*backup.path).collect();
+        self.kept.retain(|backup| !gone.contains(&*backup.path));
+        self
+    }
+}
+
+/// Deletes the backups that the new one replaces, and what killed runs have left in a bucket.
+///
+/// # Errors
+/// The backups cannot be listed, or one cannot be deleted.
+pub async fn apply_rules(
+    ctx: &CallContext<'_>,
+    target: &BackupTarget<'_>,
+    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    live: &dyn LiveHistory,
+    rules: RetentionRules,
+) -> Result<RetentionOutcome> {
+    let repository = target.repository;
+    let catalog = match target.lock {
+        Some(_) => repository.read_catalog().await?,
+        None => ctx.run_cancellable(repository.read_catalog()).await?,
+    };
+    let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
+    let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot.path()), live).await;
+    if !lost.is_empty() {
+        // The warning of a lower revision names one history.
+        if !outcome.has_lost || lost.len() > 1 {
+            ctx.warn(describe_lost_histories(&catalog, &lost));
+        }
+        outcome.has_lost = true;
+        outcome.removed.retain(|backup| !backup.metadata.verified || !lost.contains(&backup.history_id()));
+    }
+    if outcome.kept.len() == 1 {
+        ctx.warn(describe_first_backup(&repository.location));
+    }
+    let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
+    // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
+    let is_complete = newest.metadata.verified && !newest.metadata.lacks_revisions;
+    outcome.removed.retain(|backup| can_delete && (is_complete || !backup.metadata.verified));
+    let (expired, has_other_history) =
+        filter_continued(ctx, repository, (newest, snapshot), &intact, std::mem::take(&mut outcome.removed)).await;
+    outcome.has_lost |= has_other_history || newest.metadata.lacks_revisions;
+    outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
+    if can_delete && repository.location.is_bucket() {
+        let abandoned = catalog.snapshots.incomplete.iter().filter(|file| file.is_abandoned).map(|file| &file.path);
+        let is_own = |path: &&PathBuf| {
+            BackupFileName::from_path(path).is_some_and(|it| it.cluster_id == newest.metadata.cluster_id)
+        };
+        let protected = catalog.list_protected(repository.now());
+        for path in abandoned.filter(is_own).filter(|path| !protected.contains(&file_name(path))) {
+            match ctx.run_cancellable(bucket::delete_incomplete(&repository.files, path)).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    outcome.invalid.retain(|invalid| invalid.path != *path);
+                    ctx.warn(format!("removed {}, left by a killed run", file_name(path)));
+                }
+                Err(error) => ctx.warn(format!(
+                    "could not remove {}, left by a killed run: {}",
+                    file_name(path),
+                    error.to_single_line()
+                )),
+            }
+        }
+    }
+    repository.clear_uploads(ctx).await;
+    Ok(outcome.drop_removed())
+}
+
+/// Returns what the rules would do after a planned backup. It takes that for the newest history of its origin, and compares no data.
+///
+/// # Errors
+/// The bucket does not respond.
+pub async fn plan_rules(
+    ctx: &CallContext<'_>,
+    (repository, mut catalog): (&BackupRepository, BackupCatalog),
+    mut planned: BackupFile,
+    rules: RetentionRules,
+) -> Result<RetentionOutcome> {
+    let (last, backups) = (catalog.guess_history(&planned), &mut catalog.snapshots.backups);
+    planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
+    backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
+    let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());
+    outcome.kept.retain(|backup| *backup != planned);
+    let can_delete = is_clock_right(ctx, repository).await?;
+    outcome.removed.retain(|backup| can_delete && may_have_same_history(backup, &planned));
+    let unlocked: Vec<_> = list_unlocked(repository, &outcome.removed).await?.into_iter().cloned().collect();
+    outcome.locked = outcome.removed.len() - unlocked.len();
+    outcome.removed = unlocked;
+    Ok(outcome.drop_removed())
+}
+
+/// Returns false if two backups are known to have different histories.
+fn may_have_same_history(old: &BackupFile, new: &BackupFile) -> bool {
+    old.metadata.lineage.is_none() || old.history_id() == new.history_id()
+}
+
+/// Selects the expired backups; `kept` still has all of the cluster. The rules ignore renamed backups. The new backup is never deleted,
+/// even if the clock is wrong.
+fn select_for_deletion(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    newest: &BackupFile,
+    rules: RetentionRules,
+    now: UtcTimestamp,
+) -> RetentionOutcome {
+    let kept: Vec<_> =
+        catalog.snapshots.backups.iter().filter(|backup| backup.is_related_to(newest)).cloned().collect();
+    let invalid = catalog
+        .snapshots
+        .invalid
+        .iter()
+        .filter(|it| it.cluster_id == Some(newest.metadata.cluster_id))
+        .cloned()
+        .collect();
+    let first_past = kept.partition_point(|backup| backup.metadata.timestamp() > now);
+    if first_past > 0 {
+        ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
+    }
+    let lost = catalog.describe_lost_revisions(ctx.caller_dirs(), kept.iter().skip(first_past));
+    let has_lost = lost.map(|message| ctx.warn(message)).is_some();
+    let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
+        let counted: Vec<_> =
+            kept.iter().filter(|it| (has_backup_name(&it.path) || *it == newest) && is_counted(it)).cloned().collect();
+        let expired: BTreeSet<_> =
+            rules.select_expired(&counted, now).into_iter().map(|backup| backup.path.clone()).collect();
+        move |backup: &BackupFile| expired.contains(&backup.path) || !counted.contains(backup)
+    };
+    // Neither another history nor base snapshots take the place of a backup that the rules would keep.
+    let is_own = |backup: &BackupFile| may_have_same_history(backup, newest);
+    let (among_all, among_own) = (select(&|_| true), select(&is_own));
+    let among_runs = select(&|backup| is_own(backup) && !backup.metadata.is_base);
+    let mut protected = catalog.list_protected(now);
+    protected.extend(catalog.list_retained_bases(now));
+    protected.extend(
+        crate::moves::list_last_elsewhere(newest.origin(), kept.iter())
+            .into_iter()
+            .map(|backup| file_name(&backup.path)),
+    );
+    let is_expired = |backup: &&BackupFile| {
+        let is_free = has_backup_name(&backup.path)
+            && backup.path != newest.path
+            && !protected.contains(&file_name(&backup.path));
+        is_free && among_all(backup) && among_own(backup) && among_runs(backup)
+    };
+    let removed = kept.iter().filter(is_expired).cloned().collect();
+    RetentionOutcome { removed, kept, invalid, has_lost, locked: 0 }
+}
+
+/// Returns false, with a warning, if the clocks of this host and a bucket differ too much to tell what has expired.
+pub(crate) async fn is_clock_right(ctx: &CallContext<'_>, repository: &BackupRepository) -> Result<bool> {
+    let (before, clock, after) = (UtcTimestamp::now(), repository.files.read_clock().await?, UtcTimestamp::now());
+    let difference = Duration::from_nanos(clock.0.abs_diff(clock.0.max(before.0).min(after.0)));
+    if difference > MAX_CLOCK_DIFFERENCE {
+        ctx.warn(format!(
+            "nothing is deleted in {}: the clock of this host is {} {} that of the storage server. Correct the wrong one",
+            repository.location,
+            ElapsedTime::from(difference).to_words(),
+            if clock > after { "behind" } else { "ahead of" },
+        ));
+    }
+    Ok(difference <= MAX_CLOCK_DIFFERENCE)
+}
+
+async fn list_unlocked<'b>(repository: &BackupRepository, backups: &'b [BackupFile]) -> Result<Vec<&'b BackupFile>> {
+    let locks = stream::iter(backups).map(|backup| bucket::is_backup_locked(&repository.files, backup));
+    let locks: Vec<bool> = locks.buffered(REQUESTS_AT_ONCE).try_collect().await?;
+    Ok(backups.iter().zip(locks).filter(|(_, is_locked)| !is_locked).map(|(backup, _)| backup).collect())
+}
+
+/// Deletes backups, the oldest first, and reports each. A failure does not stop the others. Returns the number of locked ones.
+///
+/// # Errors
+/// A backup cannot be deleted.
+pub(crate) async fn delete_backups(
+    ctx: &CallContext<'_>,
+    target: &BackupTarget<'_>,
+    backups: &[BackupFile],
+    mut report: impl FnMut(&BackupFile),
+) -> Result<usize> {
+    let unlocked = list_unlocked(target.repository, backups).await?;
+    let (mut locked, mut result) = (backups.len() - unlocked.len(), Ok(()));
+    for backup in unlocked.into_iter().rev() {
+        let deleted = match &target.lock {
+            Some(lock) => lock.delete_backup(backup),
+            None => ctx.run_cancellable(bucket::delete_backup(&target.repository.files, backup)).await,
+        };
+        match deleted {
+            Ok(()) => report(backup),
+            // The server may hide its locks from these credentials.
+            Err(error) if error.code() == codes::OBJECT_LOCKED => locked += 1,
+            Err(error) if target.lock.is_none() && error.code() != codes::STORE_DENIED => return Err(error),
+            Err(error) => result = result.and(Err(error)),
+        }
+    }
+    result.map(|()| locked)
+}
+
+/// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and the others.
+pub(crate) async fn check_earlier_histories(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    (newest, content): (&BackupFile, &Path),
+    live: &dyn LiveHistory,
+) -> (Vec<HistoryId>, Vec<HistoryId>) {
+    let (mut lost, mut intact) = (Vec::new(), Vec::new());
+    for old in &catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()) {
+        let revision = newest.metadata.revision;
+        // Without evidence it may have lost data: a compaction removes what has once shown the difference.
+        let is_intact = match_history(ctx, old, live, (content, revision)).await == TipMatch::Verified;
+        if is_intact { &mut intact } else { &mut lost }.push(old.id);
+    }
+    (lost, intact)
+}
+
+fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> String {
+    let mut ends: Vec<_> = lost.iter().filter_map(|id| catalog.find_newest_of(*id)).collect();
+    ends.sort_by_key(|end| end.time);
+    let describe = |end: &crate::log::RecoveryRoute| {
+        let (name, gap) = (quote_argument(&end.to_name().to_string_lossy()), catalog.mark_gap(end));
+        format!("{name} (revision {}, history {}{gap})", end.revision, end.history_id)
+    };
+    format!(
+        "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
+         or a backup is from a member that had lost writes. First compare the members with `hash`. If they agree and the cluster \
+         lacks data, restore {}. `doctor --backups {}` says what to check before you delete a backup",
+        ends.iter().map(describe).collect::<Vec<_>>().join(" or "),
+        catalog.location.to_argument()
+    )
+}
+
+/// Warns that a location had no backup of the cluster: its disk or share may not be mounted.
+fn describe_first_backup(location: &BackupLocation) -> String {
+    let check = if location.is_bucket() { "the URL and the endpoint" } else { "that the disk is mounted" };
+    format!("{location} had no backup of this cluster before. If you expected some, check {check}")
+}
+
+pub fn describe_future_times(count: usize, handling: &str) -> String {
+    format!("backups with a time in the future: {count}. A clock was wrong; they are {handling}")
+}
+
+/// Returns the older backups that the new one continues. Others are kept with a warning: they may be the last copy of their cluster. The
+/// flag is true if one has another history.
+async fn filter_continued(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    intact: &[HistoryId],
+    older: Vec<BackupFile>,
+) -> (Vec<BackupFile>, bool) {
+    let (mut continued, mut has_other) = (Vec::new(), false);
+    for old in older {
+        let found = match () {
+            // A backup that was corrupt when it was saved is not worth keeping.
+            () if !old.metadata.verified => Ok(Some(HistoryMatch::SameRows)),
+            () if !may_have_same_history(&old, newest) => Ok(Some(HistoryMatch::Differs)),
+            () => compare_unchanged(ctx, snapshot, &old).await,
+        };
+        let is_intact = intact.contains(&old.history_id());
+        has_other |= !is_intact && matches!(found, Ok(Some(HistoryMatch::Differs)));
+        let reason = match found {
+            Ok(Some(HistoryMatch::Differs)) if is_intact => EARLIER_HISTORY,
+            Ok(Some(HistoryMatch::Differs)) => OTHER_HISTORY,
+            Ok(Some(HistoryMatch::NoEvidence) | None)
+                if old.metadata.lineage.as_ref().is_none_or(|it| it.origin.urls.is_empty())
+                    && old.metadata.total_keys > 0 =>
+            {
+                NO_EVIDENCE
+            }
+            Ok(_) => {
+                continued.push(old);
+                continue;
+            }
+            // The new backup is complete. Backups that were not compared are kept.
+            Err(_) if ctx.cancel_token().is_cancelled() => break,
+            // Another host that uses this directory has already deleted it.
+            Err(_) if repository.is_gone(&old.path).await => continue,
+            Err(_) => UNREADABLE,
+        };
+        ctx.warn(format!("{} is kept until you delete it: {reason}", old.path.display()));
+    }
+    (continued, has_other)
+}
+
+/// Compares the new snapshot with an older backup. A file that can be read cheaply must still have its hash.
+async fn compare_unchanged(
+    ctx: &CallContext<'_>,
+    new: &CheckedSnapshot,
+    old: &BackupFile,
+) -> Result<Option<HistoryMatch>> {
+    let has_changed =
+        async { Ok(old.is_plain_file() && !hash_file(&old.path).await.is_ok_and(|sum| sum == old.metadata.sha256)) };
+    if ctx.run_cancellable(has_changed).await? {
+        return Err(BackupTargetError::Changed.into());
+    }
+    compare_with_backup(ctx, new.path(), old).await
+}

@@ -1,0 +1,266 @@
+//! What `doctor` knows of the backups of a running cluster.
+
+use etcdsh_observe::ClusterView;
+use etcdsh_observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
+use futures_util::future::{join, join_all};
+
+use super::prelude::*;
+use crate::attempts::find_last_failure;
+use crate::catalog::{BackupCatalog, UnsentEvents};
+use crate::follow::settings::read_rule;
+use crate::gaps::describe_gaps;
+use crate::hints::read_catalog_within;
+use crate::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
+use crate::log::{ChangeLog, RecoveryRoute};
+use crate::metadata::{BackupFile, BackupFileName, to_timestamp};
+use crate::retention::check_earlier_histories;
+
+/// The time for which a check waits for a location. Nagios' `check_nrpe` gives up after 10 seconds.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time for comparing the cluster with a change log.
+const MATCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a copy may take.
+const COPY_TIME: i64 = HOUR;
+
+/// Lists the valid backups of a cluster, the newest first.
+pub(crate) fn select_valid_backups<'b>(
+    all: impl IntoIterator<Item = &'b BackupFile>,
+    cluster: ClusterId,
+    now: UtcTimestamp,
+) -> Vec<ValidBackup> {
+    // A backup with a time in the future comes from a wrong clock, so its age is unknown.
+    let is_valid = |it: &&BackupFile| {
+        it.metadata.cluster_id == cluster && it.metadata.verified && it.metadata.timestamp().0 <= now.0 + 60 * SECOND
+    };
+    let describe = |BackupFile { path, metadata }: &BackupFile| ValidBackup {
+        path: path.to_string_lossy().into_owned(),
+        time: metadata.timestamp(),
+        revision: metadata.revision,
+        started: metadata.started,
+        lacks_revisions: metadata.lacks_revisions,
+    };
+    all.into_iter().filter(is_valid).map(describe).collect()
+}
+
+/// Reads the backups of a cluster in a location, and their copies in the other locations of the profile.
+pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation, view: &ClusterView) -> BackupFacts {
+    let profile = ctx.require_settings().ok().filter(|profile| location.is_of_profile(profile));
+    let others: Vec<_> =
+        profile.iter().flat_map(|it| &it.backups_also).map(BackupLocation::parse).filter(|it| it != location).collect();
+    let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
+    let (mut catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
+        (Ok(catalog), copies) => (catalog, copies),
+        (Err(error), _) => return BackupFacts::Unreadable(error.to_single_line()),
+    };
+    let (now, log) = (UtcTimestamp::now(), find_own_log(ctx, &catalog, view).await);
+    let own = list_own_backups(&catalog, view, log);
+    let is_newest =
+        |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
+    let newest = own.iter().find(is_newest).copied();
+    // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the old one.
+    let logs =
+        || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
+    let was_followed = logs().next().is_some() && !logs().any(|other| other.summarize(now).is_current());
+    let is_expected =
+        profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|it| it == Some(true)));
+    let none = RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: now };
+    let restorable = log.map(|log| log.summarize(now)).or((was_followed || is_expected).then_some(none));
+    let is_encrypted = |backup: &BackupFile| backup.metadata.is_encrypted();
+    let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
+    let mut unencrypted: Vec<_> = newest
+        .filter(|it| !is_encrypted(it))
+        .map(|it| format!("the newest backup {}", it.path.display()))
+        .into_iter()
+        .collect();
+    unencrypted
+        .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
+    let (highest, is_log_ahead) = find_fullest(ctx, &catalog, (&own, log), view);
+    let (fullest, mut abandoned) =
+        (highest.map(|it| it.history_id()), list_abandoned(ctx, &catalog, newest, view).await);
+    let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
+    let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
+    // The history of the newest backup may have been lost as well.
+    abandoned.extend(newest.filter(|it| !abandoned.is_empty() && is_ahead(it)).map(BackupFile::history_id));
+    let mut damage = [catalog.logs.problems.clone(), log.map(ChangeLog::list_missing).unwrap_or_default()].concat();
+    let invalid =
+        catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.is_archived);
+    damage.extend(invalid.map(|it| format!("{}: {}", it.path.display(), it.problem)));
+    let mut status = BackupStatus {
+        last_failure: find_last_failure(ctx.caller_dirs(), location.path()),
+        missing_copies: others
+            .iter()
+            .zip(copies)
+            .filter_map(|(other, copies)| find_missing_copy((&own, log), other, copies, now))
+            .collect(),
+        unencrypted: unencrypted
+            .into_iter()
+            .filter(|_| profile.is_some_and(|profile| !profile.encrypt_to.is_empty()))
+            .collect(),
+        needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty())
+            && catalog.check_plaintext(view.cluster_id).is_err(),
+        damage,
+        gaps: describe_gaps(own.iter().copied()),
+        fullest: None,
+        is_log_ahead,
+        abandoned: Vec::new(),
+        complete: Vec::new(),
+    };
+    let valid = select_valid_backups(own, view.cluster_id, now);
+    // Unsent events are no backup, but a state to restore must include them.
+    if may_have_lost {
+        let named: BTreeSet<_> = fullest.iter().chain(&abandoned).collect();
+        named.into_iter().filter_map(|id| catalog.describe_move(*id)).for_each(|message| ctx.warn(message));
+        catalog.add_unsent(ctx, UnsentEvents::All).await;
+    }
+    let describe_end = |id| catalog.find_newest_of(id).map(|route| describe_route(&catalog, &route));
+    status.fullest = fullest.and_then(describe_end);
+    status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
+    if catalog.snapshots.backups.iter().any(|backup| backup.metadata.lacks_revisions) {
+        let complete = catalog.list_complete_states(ctx.caller_dirs(), list_own_backups(&catalog, view, None));
+        status.complete = complete.iter().map(|route| describe_route(&catalog, route)).collect();
+    }
+    status.abandoned.sort_by_key(|end| end.time);
+    BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
+}
+
+/// Finds a backup of the history that has reached the highest revision. The flag is true if the end of that history is ahead of the cluster.
+fn find_fullest<'c>(
+    ctx: &CallContext<'_>,
+    catalog: &'c BackupCatalog,
+    (own, log): (&[&'c BackupFile], Option<&ChangeLog>),
+    view: &ClusterView,
+) -> (Option<&'c BackupFile>, bool) {
+    let (dirs, cluster) = (ctx.caller_dirs(), (view.cluster_id, &ClusterOrigin::of_view(view)));
+    let mut ahead =
+        view.newest_revision().map(|now| catalog.list_histories_ahead(dirs, cluster, now)).unwrap_or_default();
+    // The end of the cluster's own change log may be newer than the view, and proves no loss.
+    ahead.retain(|id| log.is_none_or(|log| log.manifest.history_id != *id));
+    let is_ahead = |backup: &&BackupFile| ahead.contains(&backup.history_id());
+    let has_ended = |backup: &BackupFile| log.is_none() || is_ahead(&backup);
+    let (superseded, mut seen) = (catalog.list_superseded(dirs), BTreeSet::new());
+    let candidates = own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_ahead));
+    let ends = candidates.filter(|it| it.metadata.verified && !superseded.contains(&it.history_id())).map(|backup| {
+        let end = (seen.insert(backup.history_id()) && has_ended(backup))
+            .then(|| catalog.find_newest_of(backup.history_id()));
+        (end.flatten().map_or(backup.metadata.revision, |end| end.revision), backup)
+    });
+    let (end, highest) = ends.max_by_key(|(end, _)| *end).unzip();
+    (highest, highest.is_some_and(has_ended) && view.newest_revision().is_some_and(|now| end > Some(now)))
+}
+
+fn describe_route(catalog: &BackupCatalog, route: &RecoveryRoute) -> ValidBackup {
+    let path = route.to_name().to_string_lossy().into_owned();
+    ValidBackup {
+        path,
+        time: route.time,
+        revision: route.revision,
+        started: None,
+        lacks_revisions: catalog.has_gap(route),
+    }
+}
+
+/// Lists the earlier histories that the cluster is not shown to continue.
+async fn list_abandoned(
+    ctx: &CallContext<'_>,
+    catalog: &BackupCatalog,
+    newest: Option<&BackupFile>,
+    view: &ClusterView,
+) -> Vec<HistoryId> {
+    let (Some(newest), Ok(cluster)) = (newest, ctx.require_cluster()) else { return Vec::new() };
+    let live = LiveCluster::new(cluster, view);
+    match tokio::time::timeout(MATCH_TIMEOUT, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live))
+        .await
+    {
+        Ok((lost, _)) => lost,
+        Err(_) => {
+            catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()).iter().map(|old| old.id).collect()
+        }
+    }
+}
+
+/// Finds the change log that the cluster continues. If the cluster cannot be read, its origin decides.
+async fn find_own_log<'c>(
+    ctx: &CallContext<'_>,
+    catalog: &'c BackupCatalog,
+    view: &ClusterView,
+) -> Option<&'c ChangeLog> {
+    let live = LiveCluster::new(ctx.require_cluster().ok()?, view);
+    match tokio::time::timeout(MATCH_TIMEOUT, find_live_log(&live, catalog.logs.logs.iter())).await {
+        Ok(found) => found.map(|(log, _)| log),
+        Err(_) => {
+            let origin = ClusterOrigin::of_view(view);
+            let is_own =
+                |log: &&ChangeLog| log.manifest.cluster_id == view.cluster_id && log.manifest.origin.is_same(&origin);
+            catalog.logs.logs.iter().filter(is_own).max_by_key(|log| log.manifest.find_last_time())
+        }
+    }
+}
+
+/// Lists the backups of a cluster, also from before a loss of its data, but not those of another cluster with the same ID. The host is
+/// not compared, because this may be another one than that which saves the backups.
+fn list_own_backups<'c>(
+    catalog: &'c BackupCatalog,
+    view: &ClusterView,
+    log: Option<&ChangeLog>,
+) -> Vec<&'c BackupFile> {
+    let origin = ClusterOrigin::of_view(view);
+    let of_cluster = || catalog.snapshots.backups.iter().filter(|backup| backup.metadata.cluster_id == view.cluster_id);
+    let has_origin =
+        |backup: &&BackupFile| backup.metadata.lineage.as_ref().is_none_or(|it| it.origin.shares_urls(&origin));
+    let mut histories: BTreeSet<HistoryId> = of_cluster().filter(has_origin).map(BackupFile::history_id).collect();
+    // Only the change log knows of a move since the last snapshot.
+    let moved = catalog.list_histories().into_iter().filter(|history| history.find_origin().shares_urls(&origin));
+    histories.extend(moved.map(|history| history.id).chain(log.map(|log| log.manifest.history_id)));
+    of_cluster().filter(|backup| histories.contains(&backup.history_id())).collect()
+}
+
+/// Returns a location with the reason why it lacks a current copy of the backups of `backup run`.
+fn find_missing_copy(
+    (own, log): (&[&BackupFile], Option<&ChangeLog>),
+    location: &BackupLocation,
+    copies: Result<BackupCatalog>,
+    now: UtcTimestamp,
+) -> Option<(String, String)> {
+    let mut runs =
+        own.iter().filter(|it| it.metadata.verified && !it.metadata.is_base && it.metadata.timestamp() <= now);
+    let newest = runs.next()?;
+    let catalog = match copies {
+        Ok(catalog) => catalog,
+        Err(error) => return Some((location.to_string(), error.to_single_line())),
+    };
+    let copies = &catalog.snapshots;
+    // The history may have another ID there.
+    let shared = copies.backups.iter().find(|copy| {
+        own.iter().any(|it| it.history_id() == newest.history_id() && it.metadata.time == copy.metadata.time)
+            && copy.metadata.cluster_id == newest.metadata.cluster_id
+    });
+    let history = shared.map_or(newest.history_id(), BackupFile::history_id);
+    // A run copies the change log as far as it goes at that time.
+    let has_log = |backup: &BackupFile| {
+        let (time, Some(log)) = (backup.metadata.timestamp(), log) else { return true };
+        let wanted = log
+            .summarize(now)
+            .spans
+            .iter()
+            .filter(|(from, _)| *from < time)
+            .map(|(_, to)| time.min(*to).0 - 60 * SECOND)
+            .max();
+        let copied = catalog.find_log(history).and_then(|copy| copy.summarize(now).spans.pop()).map(|(_, to)| to);
+        copied.map(|time| time.0) >= wanted
+    };
+    let has_copy = |backup: &BackupFile| {
+        let is_as_new = |copy: &BackupFile| copy.history_id() == history && copy.metadata.time >= backup.metadata.time;
+        copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy)) && has_log(backup)
+    };
+    // A run saves the backup first, so the copy of the newest one may still be on its way.
+    let is_recent = now.0 - newest.metadata.timestamp().0 < COPY_TIME;
+    let is_uploading = copies
+        .incomplete
+        .iter()
+        .filter_map(|file| BackupFileName::from_path(&file.path))
+        .any(|it| now.0 - to_timestamp(it.time).0 < COPY_TIME);
+    let is_fine =
+        has_copy(newest) || is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
+    let missing = if has_log(newest) { newest.path.display().to_string() } else { "the recent change log".to_owned() };
+    (!is_fine).then(|| (location.to_string(), format!("it has no copy of {missing}")))
+}

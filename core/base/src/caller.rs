@@ -1,0 +1,82 @@
+//! The part of a call's context that every layer needs: the caller's directories, Ctrl-C, and the receiver of events.
+
+use tokio_util::sync::CancellationToken;
+
+use crate::caller_dirs::CallerDirs;
+use crate::error::{CallInterrupted, Result};
+use crate::event::OperationEvent;
+use crate::wait::WaitingCall;
+
+/// The caller of an operation. The full context of a call dereferences to it.
+#[derive(Clone)]
+pub struct CallerContext<'a> {
+    pub dirs: &'a CallerDirs,
+    pub cancel: CancellationToken,
+    pub events: &'a dyn Fn(&OperationEvent),
+}
+
+impl<'a> CallerContext<'a> {
+    pub fn new(dirs: &'a CallerDirs, events: &'a dyn Fn(&OperationEvent), cancel: &CancellationToken) -> Self {
+        CallerContext { dirs, cancel: cancel.clone(), events }
+    }
+
+    /// Returns a context that ignores Ctrl-C, for work that must not stop halfway.
+    #[must_use]
+    pub fn without_cancellation(&self) -> Self {
+        CallerContext { cancel: CancellationToken::new(), ..*self }
+    }
+
+    /// Returns the caller's directories.
+    pub fn caller_dirs(&self) -> &CallerDirs {
+        self.dirs
+    }
+
+    /// Returns the token that Ctrl-C cancels. A changing operation checks it between its steps.
+    pub fn cancel_token(&self) -> &CancellationToken {
+        &self.cancel
+    }
+
+    /// Checks that the user has not pressed Ctrl-C.
+    ///
+    /// # Errors
+    /// The call was interrupted.
+    pub fn check_cancelled(&self) -> Result<()> {
+        if self.cancel.is_cancelled() { Err(CallInterrupted.into()) } else { Ok(()) }
+    }
+
+    /// Runs work that Ctrl-C may drop at any time, such as the checks before a change.
+    ///
+    /// # Errors
+    /// The work failed, or the call was interrupted.
+    pub async fn run_cancellable<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            biased;
+            () = self.cancel.cancelled() => Err(CallInterrupted.into()),
+            done = work => done,
+        }
+    }
+
+    /// Sends an event to the caller.
+    pub fn send_event(&self, event: &OperationEvent) {
+        (self.events)(event);
+    }
+
+    pub fn warn(&self, message: String) {
+        self.send_event(&OperationEvent::Warning { message });
+    }
+
+    /// Sends a line that is neither a warning nor part of the result.
+    pub fn inform(&self, message: String) {
+        self.send_event(&OperationEvent::Summary { message });
+    }
+}
+
+impl WaitingCall for CallerContext<'_> {
+    fn cancel_token(&self) -> &CancellationToken {
+        &self.cancel
+    }
+
+    fn send_event(&self, event: &OperationEvent) {
+        (self.events)(event);
+    }
+}

@@ -1,0 +1,121 @@
+//! Compacts the key history up to a revision.
+
+use std::time::Instant;
+
+use async_trait::async_trait;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::id::Revision;
+use etcdsh_base::units::KeyBytes;
+use etcdsh_base::wait::await_response;
+use etcdsh_client::rpc::{RangeQuery, ReadConsistency};
+use etcdsh_observe::keys::KeySelection;
+use etcdsh_observe::view::ClusterView;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::actions::{Action, ActionTraits};
+use crate::engine::{Executor, RunningStep, StepEffect};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompactHistory {
+    /// The oldest revision that is kept.
+    pub revision: Revision,
+    /// Set to wait until the space in the database is free.
+    pub physical: bool,
+}
+
+#[async_trait(?Send)]
+impl Action for CompactHistory {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits { frees_space: true, ..ActionTraits::CONFIRMED_BY_RESPONSE }
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        format!("revision {}", self.revision)
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let what = format!("the history before revision {} is compacted", self.revision);
+        let compacted = step.send(async |writer, _| {
+            let compacted = writer.compact_store(self.revision, self.physical, Instant::now() + step.copy_timeout());
+            await_response(step.ctx, &what, "members are freeing the space", compacted).await
+        });
+        let effect = match compacted.await {
+            Err(error) if error.code() == codes::COMPACTED => StepEffect::already("the history was already compacted"),
+            done => done.map(|()| StepEffect::default())?,
+        };
+        Ok(self.wait_for_all_members(step, step.view, effect).await)
+    }
+
+    async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+        let view = step.wait_for_lost_effect(lost, async |view| self.is_applied(step, view).await).await?;
+        Ok(self.wait_for_all_members(step, &view, StepEffect::default()).await)
+    }
+}
+
+impl CompactHistory {
+    /// Returns whether the revision before the compaction is no longer readable.
+    async fn is_applied(&self, run: &Executor<'_>, view: &ClusterView) -> bool {
+        let probe = KeySelection::Key(KeyBytes(vec![0])).to_probe(Revision(self.revision.0 - 1));
+        // One member that has applied the compaction proves that a quorum agreed on it.
+        let query = RangeQuery { limit: 1, consistency: ReadConsistency::Serializable, ..probe };
+        for endpoint in view.voters().filter(|m| m.is_serving()).filter_map(|m| m.endpoint.as_ref()) {
+            let Ok(node) = run.cluster.node(endpoint) else { continue };
+            let read = run.ctx.run_cancellable(node.read_range(&query, run.cluster.call_deadline())).await;
+            if read.is_err_and(|error| error.code() == codes::COMPACTED) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Waits until every member has finished a physical compaction. The response only covers the member that was asked. So each member gets
+    /// the same request, and reports it as already compacted once all its earlier compactions are finished (etcd
+    /// `server/storage/mvcc/kvstore.go`, `updateCompactRev`). A defragmentation before that frees less space.
+    async fn wait_for_all_members(&self, step: &RunningStep<'_>, view: &ClusterView, effect: StepEffect) -> StepEffect {
+        if !self.physical {
+            return effect;
+        }
+        let deadline = Instant::now() + step.copy_timeout();
+        let asked = view.voters().map(async |m| {
+            let is_done = match m.endpoint.as_ref().filter(|_| m.is_serving()).map(|at| step.cluster.node(at)) {
+                Some(Ok(node)) => {
+                    let answer = step.permit.write_to(&node).compact_store(self.revision, true, deadline).await;
+                    answer.err().is_none_or(|error| error.code() == codes::COMPACTED)
+                }
+                _ => false,
+            };
+            (!is_done).then(|| m.member.display_name())
+        });
+        let answers = await_response(
+            step.ctx,
+            "every member has freed the space",
+            "members are freeing the space",
+            join_all(asked),
+        );
+        let late = match step.ctx.run_cancellable(async { Ok(answers.await) }).await {
+            Ok(answers) => answers.into_iter().flatten().collect::<Vec<_>>().join(", "),
+            Err(_) => "every member".to_owned(),
+        };
+        let summary = if late.is_empty() {
+            "every member has freed its space".to_owned()
+        } else {
+            format!("the space may not be free yet on: {late}")
+        };
+        let detail = if effect.detail.is_empty() { summary } else { format!("{}; {summary}", effect.detail) };
+        StepEffect { detail, ..effect }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::exhaustive::ActionSamples;
+
+    impl ActionSamples for CompactHistory {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            vec![CompactHistory { revision: Revision(1), physical: true }]
+        }
+    }
+}

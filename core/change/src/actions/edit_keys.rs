@@ -1,0 +1,232 @@
+//! Writes and deletes many keys, in transactions that each fail if another client has changed one of their keys. Before the first one,
+//! the keys and the hashes of their new values are saved, so that `change undo` also knows the writes of a run that was killed.
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use aws_lc_rs::digest::{SHA256, digest};
+use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::file::{FileWriteError, random_suffix};
+use etcdsh_base::id::Revision;
+use etcdsh_base::units::KeyBytes;
+use etcdsh_base::value::Value;
+use etcdsh_client::rpc::{KeyEdit, ReadConsistency, find_reader};
+use etcdsh_observe::edits::{EditFile, EditWriter, KeyDifference, SentMarks};
+use etcdsh_observe::keys::{KeySelection, format_key_count, read_listed_keys};
+use etcdsh_observe::view::{ClusterView, to_i64};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
+
+use super::restore_keys::{BATCH_BYTES, BATCH_KEYS, PARALLEL_BATCHES};
+use super::write_keys::{KeysChanged, describe_undo, is_too_large, refuse_large_value};
+use crate::ChangePlan;
+use crate::actions::{Action, ActionTraits};
+use crate::engine::{Executor, RunningStep, StepEffect};
+use crate::report::ChangeReport;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EditKeys {
+    /// The name of the file with the keys, in the state directory.
+    pub list: String,
+    /// The revision at which they were read.
+    pub revision: Revision,
+    pub count: i64,
+}
+
+pub fn hash_value(value: &[u8]) -> Vec<u8> {
+    digest(&SHA256, value).as_ref().to_vec()
+}
+
+impl ChangePlan {
+    /// Adds the step that applies a difference, unless that is empty.
+    #[must_use]
+    pub fn with_difference(self, difference: &KeyDifference, remark: &str) -> Self {
+        let (revision, count) = (difference.created.revision, difference.count());
+        if count == 0 {
+            return self;
+        }
+        let action =
+            EditKeys { list: format!("{}-{revision}-{}.edits", self.cluster_id, random_suffix()), revision, count };
+        ChangePlan { difference: Some(difference.clone()), ..self.with_step(action, difference.describe() + remark) }
+    }
+}
+
+#[async_trait(?Send)]
+impl Action for EditKeys {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits::KEYS
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        format_key_count(self.count)
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let difference = step.plan().difference.as_ref().ok_or_else(|| Error::internal("the plan has no edits"))?;
+        let largest = self.save_list(&step.ctx.caller_dirs().state, &difference.edits)?;
+        let (marks, mut next) = (SentMarks::create(&self.locate_list(&step.ctx.caller_dirs().state))?, 0);
+        if let Some(largest) = largest {
+            // The condition is never true, so this only shows whether the members accept the size.
+            let probe = [KeyEdit { unchanged: Revision(-1), ..largest }];
+            let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, false, deadline).await).await;
+            sent.map_err(|error| if is_too_large(&error) { refuse_large_value() } else { error })?;
+        }
+        let (mut reader, mut running) = (difference.edits.read_edits()?, FuturesUnordered::new());
+        let (mut done, mut revisions, mut failure) = (0, None::<(Revision, Revision)>, None);
+        loop {
+            while failure.is_none() && running.len() < PARALLEL_BATCHES {
+                match step.ctx.check_cancelled().and_then(|()| reader.read_batch(BATCH_KEYS, BATCH_BYTES / 2)) {
+                    Ok(batch) if batch.is_empty() => break,
+                    Ok(batch) => {
+                        let range = next..next + batch.len();
+                        next = range.end;
+                        match marks.mark(range.clone(), true) {
+                            Ok(()) => running.push(async move {
+                                (range, write_batch(step, batch, difference.is_range_empty).await)
+                            }),
+                            Err(error) => failure = Some(error),
+                        }
+                    }
+                    Err(error) => failure = Some(error),
+                }
+            }
+            let Some((range, (written, error))) = running.next().await else { break };
+            if error.as_ref().is_some_and(|error| {
+                error.code() == etcdsh_base::codes::KEYS_CHANGED || error.send_state() == Some(SendState::Never)
+            }) {
+                // If this fails, undo still compares the values.
+                let _ =
+                    marks.mark(range.start + written.iter().map(|(count, _)| count).sum::<usize>()..range.end, false);
+            }
+            for (count, at) in written {
+                done += to_i64(count);
+                revisions = Some(revisions.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));
+            }
+            failure = failure.or(error);
+            step.ctx.send_event(&OperationEvent::Keys { done, total: Some(self.count) });
+        }
+        let (first, last) = match (failure, revisions) {
+            (None, revisions) => revisions.unwrap_or((self.revision, self.revision)),
+            (Some(source), None) => return Err(source),
+            (Some(source), Some(_)) => return Err(EditsStopped { done, count: self.count, source }.into()),
+        };
+        let [created, changed, deleted] =
+            [&difference.created, &difference.changed, &difference.deleted].map(|keys| keys.count);
+        let fields = [
+            ("keys", done),
+            ("created", created),
+            ("changed", changed),
+            ("deleted", deleted),
+            ("revision", first.0),
+            ("last_revision", last.0),
+        ];
+        let detail = format!(
+            "{} created, {changed} changed and {deleted} deleted, up to revision {last}",
+            format_key_count(created)
+        );
+        Ok(StepEffect::with_fields(detail, fields.map(|(name, number)| (name, Value::Int(number)))))
+    }
+
+    /// The step has already looked for the outcome of each of its requests.
+    async fn resolve_lost_response(&self, _step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
+        Err(lost)
+    }
+
+    fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
+        describe_undo(run, report, Self::WORD)
+    }
+}
+
+impl EditKeys {
+    pub fn locate_list(&self, state: &Path) -> PathBuf {
+        state.join("edits").join(&self.list)
+    }
+
+    /// Saves the keys with the hashes of their values. Returns the largest edit, if it may be too large for the members.
+    fn save_list(&self, state: &Path, edits: &EditFile) -> Result<Option<KeyEdit>> {
+        let (path, directory) = (self.locate_list(state), state.join("edits"));
+        std::fs::create_dir_all(&directory).map_err(|source| FileWriteError::from_io("create", &directory, source))?;
+        let (mut list, mut reader, mut largest) =
+            (EditWriter::create(&path)?, edits.read_edits()?, (BATCH_BYTES, None));
+        while let Some(edit) = reader.read_edit()? {
+            list.add_edit(&KeyEdit { key: edit.key.clone(), value: edit.value.as_deref().map(hash_value), ..edit })?;
+            let size = edit.key.len() + edit.value.as_ref().map_or(0, Vec::len);
+            if size > largest.0 {
+                largest = (size, Some(edit));
+            }
+        }
+        list.finish(true).map(|_| largest.1)
+    }
+}
+
+/// Applies edits in as few transactions as the members accept. Returns the number of keys and the revision of each, and the first error.
+async fn write_batch(
+    step: &RunningStep<'_>,
+    edits: Vec<KeyEdit>,
+    mut needs_empty_range: bool,
+) -> (Vec<(usize, Revision)>, Option<Error>) {
+    let (mut written, mut rest, mut size) = (Vec::new(), &edits[..], edits.len());
+    while !rest.is_empty() {
+        let (part, later) = rest.split_at(size.min(rest.len()));
+        let sent =
+            match step.send(async |writer, deadline| writer.edit_keys(part, needs_empty_range, deadline).await).await {
+                Err(lost) if lost.send_state() == Some(SendState::Maybe) => {
+                    step.wait_for_outcome(lost, async || find_outcome(step, part).await).await.map(Some)
+                }
+                sent => sent,
+            };
+        match sent {
+            Ok(Some(revision)) => {
+                written.push((part.len(), revision));
+                rest = later;
+            }
+            Ok(None) if needs_empty_range => needs_empty_range = false,
+            // A user may lack the permission for the keys in between.
+            Err(error) if needs_empty_range && error.code() == etcdsh_base::codes::PERMISSION_DENIED => {
+                needs_empty_range = false
+            }
+            Ok(None) => return (written, Some(KeysChanged { keys: KeySelection::List(list_keys(part)) }.into())),
+            Err(error) if is_too_large(&error) && part.len() > 1 => size = part.len() / 2,
+            Err(error) => return (written, Some(error)),
+        }
+    }
+    (written, None)
+}
+
+pub fn list_keys(edits: &[KeyEdit]) -> Vec<KeyBytes> {
+    edits.iter().map(|edit| KeyBytes(edit.key.clone())).collect()
+}
+
+/// Returns the revision of a transaction whose response was lost, once the keys show all of its edits.
+async fn find_outcome(step: &RunningStep<'_>, edits: &[KeyEdit]) -> Result<Option<Revision>> {
+    let (node, keys) = (find_reader(step.cluster, ReadConsistency::Linearizable).await?, list_keys(edits));
+    let now = super::write_keys::read_revision(step.cluster, &node, &KeySelection::List(keys.clone())).await?;
+    let found = read_listed_keys(step.cluster, &node, &keys, now, false).await?;
+    let written = edits.iter().filter_map(|edit| Some((&edit.key, edit.value.as_ref()?, edit.lease)));
+    let is_applied = found.iter().map(|item| (&item.key, &item.value, item.lease)).eq(written);
+    Ok(is_applied.then(|| found.iter().map(|item| item.mod_revision).min().unwrap_or(now)))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("a transaction failed after at least {done} of {count} keys were written or deleted")]
+#[info(code = source.code())]
+#[help(
+    if source.code() == etcdsh_base::codes::NOSPACE,
+    "{help}That compaction ends `change undo` for this run; the old values are then only in the snapshot that is saved before it",
+    help = source.help_before(". ")
+)]
+#[help("{help}`change undo` with the ID of this run reverts what it has written", help = source.help_before(". "))]
+struct EditsStopped {
+    done: i64,
+    count: i64,
+    source: Error,
+}
+
+#[cfg(test)]
+impl crate::tests::exhaustive::ActionSamples for EditKeys {
+    fn list_samples(_view: &ClusterView) -> Vec<Self> {
+        vec![EditKeys { list: "a.edits".to_owned(), revision: Revision(1), count: 1 }]
+    }
+}

@@ -1,0 +1,116 @@
+//! Transfers leadership.
+
+use async_trait::async_trait;
+use etcdsh_base::error::Result;
+use etcdsh_base::id::MemberId;
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::refusal::{MAX_LAG, RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::view::ClusterView;
+use serde::{Deserialize, Serialize};
+
+use crate::ChangePlan;
+use crate::actions::{Action, ActionTraits, ChangeAction};
+use crate::engine::{RunningStep, StepEffect};
+use crate::resume::find_completion;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveLeader {
+    pub to: MemberId,
+    /// The old leader. If another member leads, there is nothing to do.
+    pub from: Option<MemberId>,
+}
+
+#[async_trait(?Send)]
+impl Action for MoveLeader {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits { moves_leader: true, quorum_risk: ("moving the leader", None), ..ActionTraits::REQUEST }
+    }
+
+    fn target_member(&self) -> Option<MemberId> {
+        Some(self.to)
+    }
+
+    fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
+        let leader = &view.find_leader()?.member;
+        if leader.id == self.to {
+            return Some("the member is already the leader".to_owned());
+        }
+        (leader.id != self.from?).then(|| format!("{} is the leader", leader.display_name()))
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        view.statuses_mut().for_each(|status| status.leader = Some(self.to));
+    }
+
+    fn affects_members(&self, _view: &ClusterView) -> bool {
+        true
+    }
+
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        let Some(target) = view.get(self.to) else { return };
+        let mut refuse = |message: &str| {
+            let remedy = "choose a healthy follower that has caught up, or omit the member to have one chosen \
+                 automatically";
+            refusals.push(refusal(RefusalCode::BadTransferee, message, remedy));
+        };
+        if target.member.is_learner {
+            return refuse("the target member is a learner and cannot become the leader");
+        }
+        if !target.is_serving() {
+            return refuse("the target member does not serve linearizable reads");
+        }
+        if let Some(lag) = view.member_lag(target).filter(|lag| *lag > MAX_LAG) {
+            refuse(&format!("the target member is {lag} log entries behind"));
+        }
+        if view.has_different_data(self.to) {
+            refuse("the target member's data differs from the majority");
+        } else if view.is_unfit_to_lead(self.to) {
+            refusals.push(refusal(
+                RefusalCode::BadTransferee,
+                "the target member has an active alarm",
+                "run `alarm list` to see the alarm",
+            ));
+        }
+    }
+
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
+        let target = view.get(self.to).filter(|m| !m.member.is_learner).ok_or("etcdserver: bad leader transferee")?;
+        view.find_leader().ok_or("etcdserver: no leader")?;
+        // The server does not check whether the member responds; the leader waits for it to take over.
+        target.known_status().ok_or("etcdserver: request timed out, leader transfer took too long")?;
+        Ok(())
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        // Only the leader accepts this request.
+        let leader = step.view.find_leader().filter(|m| !m.member.is_learner);
+        let voters = leader.map_or_else(|| step.view.list_serving_voters(), |leader| vec![leader]);
+        step.send_to(&voters, async |writer, deadline| writer.move_leader(self.to, deadline).await).await?;
+        Ok(StepEffect::default())
+    }
+
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        step.wait_until_shown(|view| view.find_leader().is_some_and(|m| m.member.id == self.to)).await
+    }
+}
+
+impl ChangePlan {
+    /// Leaves leadership with a member that the interrupted run has restarted.
+    pub(crate) fn skip_needless_transfers(&mut self, resumed: &ResumeState) {
+        let finished = self.actions().filter(|it| it.traits().is_restart() && find_completion(resumed, it).is_some());
+        let restarted: Vec<_> = finished.map(|action| action.target_member()).collect();
+        self.steps.retain(|step| !matches!(&step.action, ChangeAction::MoveLeader(it) if restarted.contains(&it.from)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::exhaustive::ActionSamples;
+
+    impl ActionSamples for MoveLeader {
+        fn list_samples(view: &ClusterView) -> Vec<Self> {
+            view.members.iter().map(|m| MoveLeader { to: m.member.id, from: None }).collect()
+        }
+    }
+}

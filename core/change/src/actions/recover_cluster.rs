@@ -1,0 +1,393 @@
+//! The steps of a recovery that act on hosts while the cluster may have no quorum.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use etcdsh_base::error::{Error, ErrorInfo, Result};
+use etcdsh_base::file::{FileWriteError, StagingDir, sync_dir};
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::escape_word;
+use etcdsh_base::value::Value;
+use etcdsh_base::version::Version;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_client::rpc::StatusResponse;
+use etcdsh_host::{DataOwner, EtcdProgram, HostProcessState};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::file_source;
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::state::cluster_choice::gather_evidence;
+use etcdsh_observe::state::data_copy::DataCopy;
+use etcdsh_observe::state::evidence::ProcessFact;
+use etcdsh_observe::state::gather::{GatheredEvidence, read_disk};
+use etcdsh_observe::state::read_copy::read_database;
+use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
+use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+use etcdsh_observe::view::{ClusterView, MemberView};
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::wal::read_store_requests;
+use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, append_requests, restore_data_dir};
+use serde::{Deserialize, Serialize};
+
+use crate::actions::{Action, ActionTraits};
+use crate::engine::lock::write_while;
+use crate::engine::{RunningStep, StepEffect};
+use crate::guard::PlanRefused;
+use crate::hosts::{MemberExited, require_driver, run_on_all};
+use crate::recovery::planner::{NewData, RecoveryRequest, ReplacedData, plan_recovery};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum RecoveryStep {
+    /// Stops members, and kills the frozen ones.
+    FenceMembers { members: Vec<String>, frozen: Vec<String>, is_whole_cluster: bool },
+    /// Reads the disks of stopped members again, which must still hold nothing.
+    CheckUnused { members: Vec<String> },
+    /// Starts members with their own data, and waits until `serving` are a quorum.
+    StartWithData { members: Vec<String>, serving: Vec<MemberId> },
+    /// Reads the disks of the stopped members again. For a rebuild, it saves the best copy in `file`.
+    ChooseSource { source: String, request: Box<RecoveryRequest>, file: PathBuf, etcd: Option<String> },
+}
+
+impl RecoveryStep {
+    pub(crate) fn fence(members: &[&DiagnosedMember<'_>], is_whole_cluster: bool) -> Self {
+        let list = |is_wanted: fn(&DiagnosedMember<'_>) -> bool| {
+            members.iter().filter(|member| is_wanted(member)).map(|member| member.name.clone()).collect()
+        };
+        RecoveryStep::FenceMembers {
+            members: list(|_| true),
+            frozen: list(|it| it.process == ProcessFact::Frozen),
+            is_whole_cluster,
+        }
+    }
+
+    pub(super) fn word(&self) -> &'static str {
+        match self {
+            Self::FenceMembers { .. } => "fence_members",
+            Self::CheckUnused { .. } => "check_unused",
+            Self::StartWithData { .. } => "start_with_data",
+            Self::ChooseSource { .. } => "choose_source",
+        }
+    }
+
+    pub(crate) fn members(&self) -> &[String] {
+        match self {
+            Self::FenceMembers { members, .. }
+            | Self::CheckUnused { members }
+            | Self::StartWithData { members, .. } => members,
+            Self::ChooseSource { source, .. } => std::slice::from_ref(source),
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Action for RecoveryStep {
+    fn traits(&self) -> ActionTraits {
+        // The lock would be a write in a cluster that is about to be replaced.
+        let needs_lock =
+            matches!(self, Self::StartWithData { .. } | Self::FenceMembers { is_whole_cluster: false, .. });
+        ActionTraits { needs_lock, ..ActionTraits::ON_HOSTS }
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        self.members().iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ")
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, _: &ClusterView, _: &[RefusalCode]) -> Result<()> {
+        let check = async |name: &String| {
+            let host = require_driver(ctx, name)?;
+            match self {
+                Self::FenceMembers { .. } => host.check_stays_stopped(ctx).await?,
+                _ => host.check_unit_loaded(ctx).await?,
+            }
+            host.check_profile_dirs(ctx).await
+        };
+        if matches!(self, Self::CheckUnused { .. } | Self::ChooseSource { .. }) {
+            Ok(())
+        } else {
+            run_on_all(self.members(), check).await.map(drop)
+        }
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        let process = match self {
+            Self::FenceMembers { members, .. } => {
+                for id in members.iter().filter_map(|name| find_id(view, name)).collect::<Vec<_>>() {
+                    *view = view.predict_without(id);
+                }
+                HostProcessState::Stopped
+            }
+            Self::StartWithData { serving, .. } => {
+                predict_quorum(view, serving);
+                HostProcessState::Running
+            }
+            Self::CheckUnused { .. } | Self::ChooseSource { .. } => return,
+        };
+        view.hosts_mut().filter(|host| self.members().contains(&host.name)).for_each(|host| host.process = process);
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        match self {
+            Self::FenceMembers { members, frozen, .. } => {
+                let fence = async |name: &String| {
+                    require_driver(step.ctx, name)?.fence(step.ctx, frozen.contains(name), step.timeout).await
+                };
+                run_on_all(members, fence).await.map(|_| StepEffect::default())
+            }
+            Self::CheckUnused { members } => run_on_all(members, async |name| check_unused(step.ctx, name).await)
+                .await
+                .map(|_| StepEffect::default()),
+            Self::StartWithData { members, serving } => start_with_data(step, members, serving).await,
+            Self::ChooseSource { request, file, etcd, .. } => {
+                Box::pin(choose_source(step, request, file, etcd.as_deref())).await
+            }
+        }
+    }
+}
+
+fn find_id(view: &ClusterView, name: &str) -> Option<MemberId> {
+    let by_urls = || view.find_by_peer_urls(view.hosting.find_host(name)?.peer_urls.as_ref()?);
+    view.members
+        .iter()
+        .find(|it| it.member.name == name)
+        .or_else(by_urls)
+        .filter(|it| it.member.has_started())
+        .map(|it| it.member.id)
+}
+
+fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
+    let leader =
+        view.find_leader().map(|it| it.member.id).filter(|id| serving.contains(id)).or(serving.first().copied());
+    let known = view.statuses().max_by_key(|status| status.raft_index).cloned();
+    let known = known.unwrap_or_else(|| StatusResponse::bare(view.cluster_id));
+    for member in view.members.iter_mut().filter(|it| serving.contains(&it.member.id)) {
+        let (member_id, is_learner) = (member.member.id, member.member.is_learner);
+        let status =
+            StatusResponse { member_id, is_learner, leader, raft_applied_index: known.raft_index, ..known.clone() };
+        (member.status, member.serializable) = (Some(Ok(status)), Some(Ok(())));
+        member.linearizable = (!is_learner).then_some(Ok(()));
+    }
+    view.confirmed = true;
+}
+
+async fn check_unused(ctx: &CallContext<'_>, name: &str) -> Result<()> {
+    let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+    let (copy, _) = read_disk(ctx, &require_driver(ctx, name)?, u64::MAX, staging.path()).await?;
+    if copy.as_ref().is_none_or(DataCopy::holds_nothing) { Ok(()) } else { Err(DisksChanged.into()) }
+}
+
+async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[MemberId]) -> Result<StepEffect> {
+    let (ctx, cluster_id) = (step.ctx, step.plan().cluster_id);
+    let start = async |name: &String| {
+        let host = require_driver(ctx, name)?;
+        // Without its data, it would bootstrap a cluster.
+        if !matches!(host.read_owner(ctx).await?, DataOwner::Member { cluster, .. } if cluster == cluster_id) {
+            return Err(DisksChanged.into());
+        }
+        host.start(ctx, None, step.timeout).await?;
+        Ok((host.process_id(ctx).await?, host))
+    };
+    let started = run_on_all(members, start).await?;
+    let served = poll_until(ctx, "the started members are healthy", step.copy_timeout(), async || {
+        for (pid, host) in &started {
+            // A process manager may have started it again.
+            if pid.is_none() || host.process_id(ctx).await? != *pid {
+                let (member, log) = (host.member_name().to_owned(), host.last_log(ctx).await.unwrap_or_default());
+                return Err(MemberExited { member, host: host.describe_driver(), log }.into());
+            }
+        }
+        Ok(match step.observe_members().await.and_then(ClusterView::require_access) {
+            Ok(view)
+                if view.has_quorum() && serving.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving)) =>
+            {
+                WaitStatus::Ready(view)
+            }
+            Ok(view) => {
+                WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count()))
+            }
+            Err(error) => WaitStatus::NotYet(error.to_single_line()),
+        })
+    });
+    step.last_view.replace(write_while(ctx, step.view, served).await?);
+    Ok(StepEffect::default())
+}
+
+async fn choose_source(
+    step: &RunningStep<'_>,
+    request: &RecoveryRequest,
+    file: &Path,
+    etcd: Option<&str>,
+) -> Result<StepEffect> {
+    let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
+    let gathered =
+        gather_evidence(ctx, (request.source.as_deref(), &request.lost), request.pinned, &request.joining).await?;
+    let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
+    let plan = plan_recovery(&diagnosis, request);
+    if !plan.refusals.is_empty() {
+        return Err(PlanRefused { operation: step.plan().operation, refusals: plan.refusals }.into());
+    }
+    let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
+    let detail = match plan.new_cluster {
+        Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
+        Some((data, _)) if !is_backup && gathered.evidence.fits_plan_for(step.plan().cluster_id) => {
+            let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
+            let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
+            if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())
+                && saved.revision < backup.revision
+            {
+                let limit = backup.later_log.as_ref().map(|_| format!("@r{}", backup.revision)).unwrap_or_default();
+                let file = etcdsh_base::units::quote_argument(&format!("{}{limit}", backup.file.display()));
+                return Err(WalBehindChangeLog { file }.into());
+            }
+            restore.set_snapshot_revision(saved.revision)?;
+            format!("{detail}; revision {} is saved in {}", saved.revision, file.display())
+        }
+        _ => return Err(DisksChanged.into()),
+    };
+    record_lost(ctx.caller_dirs(), restore.cluster_id, Some(request.left_out.clone()))?;
+    let (evidence, outside) =
+        (diagnosis.evidence, request.source.as_ref().filter(|it| restore.find_member(it).is_none()));
+    let outside = outside.and_then(|name| evidence.members.get(evidence.find(name)?));
+    record_outside_sources(ctx.caller_dirs(), (evidence.view.cluster_id, restore.cluster_id), outside)?;
+    let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
+    let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
+    let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);
+    let replaced = ReplacedData { clusters: restore.replaces.clone(), term, lost: request.lost.clone() };
+    let replaced = serde_json::to_string(&replaced).map_err(Error::internal)?;
+    Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(replaced))]))
+}
+
+/// The field in the result of [`RecoveryStep::ChooseSource`] that has a [`ReplacedData`] as JSON.
+pub const REPLACED_DATA: &str = "replaced_data";
+
+/// Finds the binaries that can apply a WAL to the database of a member.
+///
+/// # Errors
+/// There is none.
+pub async fn find_programs(
+    ctx: &CallContext<'_>,
+    (member, copy): (&str, &DataCopy),
+    etcd: Option<&str>,
+) -> Result<Vec<EtcdProgram>> {
+    let version = copy.database.as_ref().ok().and_then(|database| database.version);
+    // A cluster has the version 3.0 until all of its members have been seen.
+    let version = version.filter(|version| *version >= Version::new(3, 1, 0));
+    require_driver(ctx, member)?.find_programs(ctx, etcd, version).await
+}
+
+/// Saves the database of one member or a backup as a snapshot, with the later writes in the WAL of a member.
+async fn save_best_copy(
+    step: &RunningStep<'_>,
+    (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
+    data: &NewData,
+    (file, etcd): (&Path, Option<&str>),
+) -> Result<String> {
+    let (ctx, files) = (step.ctx, |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged));
+    let (source, log, mut database, own, mut detail) = match data {
+        NewData::Disk { database, log } => {
+            let (source, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or(DisksChanged)?;
+            let (path, own) = files(source)?.database.clone().zip(source.copy.cloned()).ok_or(DisksChanged)?;
+            (source, log, path, own, format!("the database of {} is the best copy", source.name))
+        }
+        NewData::Backup(backup) => {
+            let log =
+                diagnosis.members.iter().find(|it| Some(&it.name) == backup.later_log.as_ref()).ok_or(DisksChanged)?;
+            let own = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
+            // Without later writes, the backup itself would be taken for a local copy, and be moved.
+            log.log_copy().filter(|tail| tail.count_writes_after(&own) > 0).ok_or(DisksChanged)?;
+            (log, log, backup.file.clone(), own, format!("{} is the best database", backup.file.display()))
+        }
+    };
+    let (count, start) = (log.log_copy().ok_or(DisksChanged)?.count_writes_after(&own), own.find_replay_start());
+    // With the same name in each run, the next one removes what a killed one has left.
+    let staging = StagingDir::create_beside(&file.with_file_name("rebuilt"))?;
+    if count > 0 {
+        let wal = files(log)?.wal.clone().ok_or(DisksChanged)?;
+        let spec = build_lone_member(&staging.path().join("data"));
+        let create = move |image: &BoltFile| {
+            let requests = read_store_requests(&wal, start)?;
+            append_requests(&spec, &restore_data_dir(image, &spec)?, &requests).map(|()| requests.len() as u64)
+        };
+        let requests = file_source::create_from_file(ctx, "source", &database, create).await?;
+        let size = database.metadata().map_or(0, |file| file.len());
+        let (timeout, mut applied) = (step.timeout + Duration::from_secs(size >> 22), Err(DisksChanged.into()));
+        database = staging.path().join("db");
+        for program in find_programs(ctx, (&source.name, &own), etcd).await? {
+            if applied.is_err() {
+                applied = program.apply_log(ctx, staging.path(), &database, timeout).await;
+            }
+        }
+        applied?;
+        // The copy has one entry of its own before the requests. etcd 3.4 stores its index only with the writes that succeed.
+        let result = read_database(ctx, &database).await?.map_err(Error::internal)?;
+        if result.applied <= requests && result.version.is_none_or(|version| version >= Version::new(3, 5, 0)) {
+            return Err(Error::internal("etcd has not applied all writes of the WAL"));
+        }
+        detail += &format!(", and etcd applied the later writes in the WAL of {}: {count}", log.name);
+    }
+    let length =
+        file_source::read_file(ctx, "source", &database, |image| Ok(image.active_meta().data_length())).await?;
+    let to = file.to_owned();
+    let saved =
+        tokio::task::spawn_blocking(move || keep_as_snapshot(&database, length, &to)).await.map_err(Error::internal)?;
+    saved.map_err(|source| FileWriteError::from_io("write to", file, source))?;
+    Ok(detail)
+}
+
+fn build_lone_member(data_dir: &Path) -> RestoreSpec {
+    // A member without peers never uses its peer URL.
+    let url = "http://127.0.0.1:1".to_owned();
+    RestoreSpec {
+        name: "copy".to_owned(),
+        initial_cluster: vec![("copy".to_owned(), url.clone())],
+        initial_cluster_token: "etcdsh".to_owned(),
+        initial_advertise_peer_urls: vec![url],
+        data_dir: data_dir.to_owned(),
+        wal_dir: None,
+        bump_revision: None,
+        mark_compacted: false,
+        target_version: None,
+        rewrite: false,
+        kept_alarms: KeptAlarms::All,
+        without_auth: false,
+        skip_hash_check: true,
+    }
+}
+
+/// Replaces the preallocated end of a database by its SHA-256, and gives it its final name.
+fn keep_as_snapshot(database: &Path, length: u64, to: &Path) -> std::io::Result<()> {
+    let mut file = std::fs::File::options().read(true).append(true).open(database)?;
+    file.set_len(length)?;
+    let (mut sum, mut buffer) = (aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256), vec![0; 1 << 20]);
+    while let length @ 1.. = std::io::Read::read(&mut file, &mut buffer)? {
+        sum.update(buffer.get(..length).unwrap_or_default());
+    }
+    file.write_all(sum.finish().as_ref())?;
+    file.sync_all()?;
+    std::fs::rename(database, to)
+        .or_else(|_| std::fs::copy(database, to).and_then(|_| std::fs::File::open(to)?.sync_all()))?;
+    to.parent().map_or(Ok(()), sync_dir)
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the members' disks have changed since the plan was made")]
+#[info(code = "stale_plan")]
+#[help("run `cluster recover` again")]
+struct DisksChanged;
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the WAL ends before the backup does, so the members were stopped, and no data were replaced")]
+#[info(code = "writes_missing")]
+#[help("restore the backup with `cluster recover --backup {file} --allow writes_missing`")]
+struct WalBehindChangeLog {
+    file: String,
+}
+
+#[cfg(test)]
+impl crate::tests::exhaustive::ActionSamples for RecoveryStep {
+    /// The planner decides when these steps are safe, and its own model tests that.
+    fn list_samples(_view: &ClusterView) -> Vec<Self> {
+        vec![RecoveryStep::FenceMembers { members: Vec::new(), frozen: Vec::new(), is_whole_cluster: false }]
+    }
+}

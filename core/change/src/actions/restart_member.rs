@@ -1,0 +1,344 @@
+//! Restarts a member's process, and checks that it goes down and comes back.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::escape_word;
+use etcdsh_base::value::Value;
+use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
+use etcdsh_client::rpc::{AlarmKind, Cluster};
+use etcdsh_host::{HostProcessState, HostWork, defragment_flag};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::refusal::{MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView};
+use serde::{Deserialize, Serialize};
+
+use crate::actions::checks::MemberHasAlarm;
+use crate::actions::defragment::{check_room_to_defragment, measure_freed_space, wait_until_defragmented};
+use crate::actions::downgrade::{DowngradeStage, derive_progress};
+use crate::actions::{Action, ActionTraits, DefragmentMember, MemberDowntime};
+use crate::engine::{RunningStep, StepEffect, describe_wait};
+use crate::guard::{check_others_available, check_version_skew};
+use crate::hosts::{
+    ClosureCall, HostClosures, NoHostDriver, RestartTask, check_data_present, check_host_identity, require_driver,
+};
+
+/// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of responses in a row that a busy member may miss while it runs.
+const LATE_RESPONSES: u32 = 2;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartMember {
+    pub id: MemberId,
+    pub name: String,
+    /// Set to defragment its database at the start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defragment: bool,
+}
+
+#[async_trait(?Send)]
+impl Action for RestartMember {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits {
+            leaves_no_trace: true,
+            stops_process: true,
+            starts_process: true,
+            needs_log_entries: true,
+            downtime: MemberDowntime::Temporary,
+            quorum_risk: ("the restart", None),
+            ..ActionTraits::LOCKED
+        }
+    }
+
+    fn target_member(&self) -> Option<MemberId> {
+        Some(self.id)
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
+        let Some(host) = find_driver(ctx, &self.name)? else { return Ok(()) };
+        // This comes first, because the other checks would use the old settings.
+        if !allow.contains(&RefusalCode::UnitChanged) {
+            host.check_unit_loaded(ctx).await?;
+        }
+        host.check_profile_dirs(ctx).await?;
+        if !allow.contains(&RefusalCode::DataMissing) {
+            host.check_database_not_deleted(ctx).await?;
+        }
+        if let Some(flag) = self.find_defragment_flag(view) {
+            host.check_defragmenting_start(ctx, flag).await?;
+            check_room_to_defragment(ctx, view, self.id, allow).await?;
+        }
+        host.precheck_work(ctx, if self.defragment { HostWork::RestartWithSetting } else { HostWork::Restart }).await
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        // The step ends only when the member is back, and the next one checks the cluster again.
+        if view.inputs.taken_down == Some(self.id) || self.is_stopped(view) {
+            view.mark_serving(self.id);
+        }
+    }
+
+    fn simulate(&self, view: &mut ClusterView) {
+        if !view.get(self.id).is_some_and(MemberView::is_serving) {
+            view.mark_serving(self.id);
+        } else if view.healthy_voters() > 1 {
+            view.replace_leader(self.id);
+        }
+        view.hosts_mut()
+            .filter(|host| host.name == self.name)
+            .for_each(|host| host.process = HostProcessState::Running);
+        if self.defragment {
+            DefragmentMember::new(self.id).simulate(view);
+        }
+    }
+
+    /// If the member serves, the stopped host may belong to another one.
+    fn only_starts(&self, view: &ClusterView) -> bool {
+        view.get(self.id).is_some_and(|m| match view.process_state(&self.name) {
+            Some(process) => process == HostProcessState::Stopped && !m.is_serving(),
+            // Without a driver, a closed port is the only evidence. While no member is healthy, a needless restart is
+            // harmless.
+            None => !view.confirmed && view.healthy_voters() == 0 && view.assess_member(m) == MemberVerdict::Down,
+        })
+    }
+
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        if !self.only_starts(view) {
+            check_others_available(view, self.id, refusals);
+            check_version_skew(view, refusals);
+            if view.get(self.id).is_some_and(MemberView::is_serving) {
+                check_downgrade_ready(view, refusals);
+            }
+        }
+        check_host_identity(view, self.id, &self.name, refusals);
+        check_data_present(view, view.get(self.id), &self.name, refusals);
+    }
+
+    fn find_closure(&self, closures: HostClosures, view: &ClusterView) -> Option<ClosureCall> {
+        let member = view.get(self.id)?;
+        let task = RestartTask {
+            name: member.member.display_name(),
+            member_id: self.id,
+            role: view.member_role(member),
+            client_urls: member.member.client_urls.clone(),
+            peer_urls: member.member.peer_urls.clone(),
+            version: member.known_status().map(|status| escape_word(&status.version)),
+        };
+        ClosureCall::new(closures.restart?, &task)
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let start = Instant::now();
+        let detail = self.restart(step).await?;
+        if !self.defragment {
+            return Ok(StepEffect::with_detail(detail));
+        }
+        let status = "the member is not serving requests yet; the other members are";
+        wait_until_defragmented(step, self.id, "the member has defragmented its database", status).await?;
+        let mut effect = measure_freed_space(step, self.id, start.elapsed()).await;
+        if let Some(Value::Record(result)) = &mut effect.result {
+            // The time includes the restart, so it says nothing about the speed of the disk.
+            result.remove("stalled");
+        }
+        Ok(effect)
+    }
+
+    /// The member must follow the leader for the whole settle time. If too few members run for a quorum, it only has to
+    /// run.
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        let (settle, mut serving_since) = (step.closures.settle, None);
+        let assess = |view: &ClusterView| {
+            if let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt)
+                && !step.allows(RefusalCode::CorruptAlarm)
+            {
+                // The alarm does not clear by itself, and no other member may go down while data differ.
+                return Err(MemberHasAlarm { member: view.member_label(alarm.member_id), alarm: alarm.kind }.into());
+            }
+            let (member, too_few) = (view.get(self.id), view.has_too_few_running());
+            let follows =
+                |m: &MemberView| m.is_serving() && view.member_lag(m).is_some_and(|lag| lag <= MAX_OTHERS_LAG);
+            let serves =
+                member.is_some_and(|m| follows(m) || (too_few && view.assess_member(m) != MemberVerdict::Down));
+            serving_since = serves.then(|| serving_since.unwrap_or_else(Instant::now));
+            let left = serving_since.map(|since: Instant| settle.saturating_sub(since.elapsed()));
+            if left == Some(Duration::ZERO) && (view.confirmed || too_few) {
+                return Ok(WaitStatus::Ready(()));
+            }
+            let left = left.map(|span| format!(" and must stay healthy for {} s", span.as_secs() + 1));
+            Ok(WaitStatus::NotYet(describe_wait(view, member, &left.unwrap_or_default())))
+        };
+        step.wait_until_confirmed(step.timeout + settle, &[], assess).await
+    }
+
+    fn check_outcome(&self, step: &RunningStep<'_>) -> Result<()> {
+        if let Some(expected) = step.closures.version
+            && let Some(member) = step.last_view.borrow().get(self.id)
+            && let Some(found) = member.etcd_version()
+            && expected.version != if expected.exact { found } else { found.first_of_minor() }
+        {
+            return Err(VersionUnexpected { member: member.member.display_name(), found, expected }.into());
+        }
+        Ok(())
+    }
+}
+
+impl RestartMember {
+    pub fn new(id: MemberId, name: impl Into<String>) -> Self {
+        RestartMember { id, name: name.into(), defragment: false }
+    }
+
+    /// Returns whether the member has no process. Without a driver, a closed port shows that.
+    pub fn is_stopped(&self, view: &ClusterView) -> bool {
+        let is_down = view.get(self.id).is_some_and(|m| view.assess_member(m) == MemberVerdict::Down);
+        self.only_starts(view) || (is_down && view.process_state(&self.name).is_none())
+    }
+
+    fn find_defragment_flag(&self, view: &ClusterView) -> Option<&'static str> {
+        view.get(self.id)?.etcd_version().and_then(defragment_flag).filter(|_| self.defragment)
+    }
+
+    /// Restarts the member, and checks that it goes down meanwhile.
+    async fn restart(&self, step: &RunningStep<'_>) -> Result<&'static str> {
+        let member = step.view.get(self.id).ok_or_else(|| NoHostDriver { member: self.name.clone() })?;
+        let downtime = DowntimeWatcher::start(step.cluster, member)?;
+        let is_allowed = step.allows(RefusalCode::NotRestarted);
+        let (host, timeout) = match step.call_closure(self)? {
+            Some(_) => {
+                // The closure may only request a restart, so the restart can continue after it returns. If the closure fails, the change
+                // stops, because the member may be in any state.
+                // A member that goes down later could be down together with the next one.
+                (None, if is_allowed { step.closures.settle.max(DOWN_TIMEOUT) } else { step.timeout })
+            }
+            // The driver has already seen the process exit.
+            None => (Some(self.restart_by_driver(step).await?), DOWN_TIMEOUT),
+        };
+        let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
+            let went_down = downtime.went_down.load(Ordering::Relaxed);
+            Ok(if went_down {
+                WaitStatus::Ready(())
+            } else {
+                WaitStatus::NotYet("the member still responds".to_owned())
+            })
+        });
+        match waited.await {
+            Ok(()) => Ok("the member went down"),
+            Err(error) if error.code() != WaitTimedOut::CODE => Err(error),
+            Err(_) if is_allowed => Ok("no downtime of the member was observed"),
+            Err(source) => Err(RestartNotSeen { member: member.member.display_name(), host, source }.into()),
+        }
+    }
+
+    /// Ctrl-C must not leave the member stopped, so the restart is always finished. Returns the description of the driver.
+    async fn restart_by_driver(&self, step: &RunningStep<'_>) -> Result<String> {
+        let (host, uncancelled) = (require_driver(step.ctx, &self.name)?, step.ctx.without_cancellation());
+        let mut work = std::pin::pin!(async {
+            match self.find_defragment_flag(step.view) {
+                Some(flag) => host.restart_defragmented(&uncancelled, flag, step.timeout).await?,
+                None => host.restart(&uncancelled, step.timeout).await?,
+            }
+            Ok(host.describe_driver())
+        });
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = step.ctx.cancel_token().cancelled() => {}
+        }
+        let message = format!("interrupted; waiting for the restart of {} to finish", escape_word(&self.name));
+        step.ctx.send_event(&OperationEvent::Warning { message });
+        work.await
+    }
+}
+
+/// Watches whether a member goes down.
+struct DowntimeWatcher {
+    went_down: Arc<AtomicBool>,
+    /// Dropping it ends the watch.
+    _task: tokio::task::JoinSet<()>,
+}
+
+impl DowntimeWatcher {
+    fn start(cluster: &Cluster, member: &MemberView) -> Result<Self> {
+        let (went_down, mut task) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
+        if let Some(endpoint) = &member.endpoint {
+            let (node, flag) = (cluster.node(endpoint)?, Arc::clone(&went_down));
+            task.spawn(async move {
+                let mut late = 0;
+                loop {
+                    match node.member_status(Instant::now() + Duration::from_secs(1)).await {
+                        Err(error) if error.code() == codes::TIMEOUT && late < LATE_RESPONSES => late += 1,
+                        Err(error) if error.send_state() != Some(SendState::Answered) => break,
+                        _ => late = 0,
+                    }
+                    sleep(Duration::from_millis(20)).await;
+                }
+                flag.store(true, Ordering::Relaxed);
+            });
+        }
+        Ok(DowntimeWatcher { went_down, _task: task })
+    }
+}
+
+/// Checks that the data is ready for the older version, because a restart during a downgrade may start it.
+fn check_downgrade_ready(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+    let progress = derive_progress(view);
+    if progress.stage == DowngradeStage::Preparing {
+        let remedy = "wait until `downgrade status` shows that the downgrade is ready";
+        refusals.push(refusal(RefusalCode::VersionSkew, progress.reason, remedy));
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} finished, but {member} does not appear to have restarted", self.restarted_by())]
+#[info(code = RefusalCode::NotRestarted.word(), member)]
+#[help(if host.is_some(), "the host driver restarted a different process; correct `hosts` in the profile. `health` \
+     shows the state of the members")]
+#[help(
+    "check that the closure restarts the member that is passed to it. If the restart is delayed, as with a reboot, \
+     pass a longer `--wait`. To continue even if members were not restarted, pass `--allow not_restarted`"
+)]
+pub struct RestartNotSeen {
+    pub member: String,
+    /// The driver of its host; none if a closure restarted it.
+    pub host: Option<String>,
+    pub source: Error,
+}
+
+impl RestartNotSeen {
+    fn restarted_by(&self) -> String {
+        self.host.as_ref().map_or_else(|| "the closure".to_owned(), |host| format!("the restart through {host}"))
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{member} runs etcd {found} after its restart, not {expected}")]
+#[info(code = "unexpected_version", member)]
+#[help("make the unit, manifest or script of {member} start etcd {expected}")]
+struct VersionUnexpected {
+    pub(crate) member: String,
+    pub(crate) found: etcdsh_base::version::Version,
+    pub(crate) expected: etcdsh_base::version::VersionSpec,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::exhaustive::ActionSamples;
+
+    impl ActionSamples for RestartMember {
+        fn list_samples(view: &ClusterView) -> Vec<Self> {
+            view.members.iter().map(|m| RestartMember::new(m.member.id, "")).collect()
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Starts an added member, or a stopped one with its data.
+
+use async_trait::async_trait;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, ErrorInfo, Result};
+use etcdsh_base::id::MemberId;
+use etcdsh_base::member::{StartConfiguration, check_member_name};
+use etcdsh_base::units::escape_word;
+use etcdsh_base::value::Value;
+use etcdsh_base::wait::WaitTimedOut;
+use etcdsh_host::{DataOwner, HostProcessState, HostWork};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::view::{ClusterView, MemberView};
+use etcdsh_storage::restore::WAL_SIZE;
+use serde::{Deserialize, Serialize};
+
+use crate::actions::{Action, ActionTraits, RemoveMember};
+use crate::engine::{Executor, RunningStep, StepEffect, assess_serving};
+use crate::hosts::{ClosureCall, HostClosures, check_data_present, find_foreign_data, require_driver};
+
+const LOST_HOST_ADVICE: &str = "if the host is permanently lost, replace the member on another host: \
+     `member replace MEMBER --name NEW_NAME --peer-urls URL`";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartMember {
+    pub name: String,
+    /// The peer URLs, which identify the member in the member list.
+    pub peer_urls: Vec<String>,
+}
+
+#[async_trait(?Send)]
+impl Action for StartMember {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits { starts_process: true, needs_log_entries: true, ..ActionTraits::LOCKED }
+    }
+
+    fn target_label(&self, _view: &ClusterView) -> String {
+        escape_word(&self.name)
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
+        let Some(host) = find_driver(ctx, &self.name)? else { return Ok(()) };
+        let checked = async {
+            // This comes first, because the other checks would use the old settings.
+            if !allow.contains(&RefusalCode::UnitChanged) {
+                host.check_unit_loaded(ctx).await?;
+            }
+            host.check_preflight(ctx, None).await?;
+            if !allow.contains(&RefusalCode::DiskFull) && !has_joined(view, &self.name, &self.peer_urls) {
+                // A new member gets the leader's whole file, and etcd keeps a second WAL file ready.
+                let size = view.find_leader().and_then(MemberView::known_status).map_or(0, |status| status.db_size);
+                host.check_free_space(ctx, size.unsigned_abs(), 2 * WAL_SIZE).await?;
+            }
+            host.precheck_work(ctx, HostWork::Replace).await
+        };
+        let advise = |error: Error| {
+            if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_HOST_ADVICE) } else { error }
+        };
+        checked.await.map_err(advise)
+    }
+
+    fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
+        let member = view.find_by_peer_urls(&self.peer_urls)?;
+        (member.member.has_started() && member.known_status().is_some())
+            .then(|| "the member is already running".to_owned())
+    }
+
+    /// The member counts as caught up, because its promotion waits for that.
+    fn predict(&self, view: &mut ClusterView) {
+        let Some(id) = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id) else { return };
+        view.mark_serving(id);
+        if let Some(member) = view.get_mut(id) {
+            member.member.name.clone_from(&self.name);
+        }
+        let data = DataOwner::Member { member: id, cluster: view.cluster_id };
+        if let Some(host) = view.hosts_mut().find(|host| host.name == self.name) {
+            (host.process, host.data) = (HostProcessState::Running, data);
+        }
+    }
+
+    fn only_starts(&self, _view: &ClusterView) -> bool {
+        true
+    }
+
+    /// A member must start with its own data, or with none if it has never had any.
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        let Some(host) = view.hosting.find_host(&self.name).map(|host| &host.view) else { return };
+        let listed = view.find_by_peer_urls(&self.peer_urls);
+        check_data_present(view, listed, &self.name, refusals);
+        if let Some(foreign) = find_foreign_data(view, host) {
+            refusals.push(foreign);
+        } else if let DataOwner::Member { member, cluster } = &host.data
+            && listed.is_some_and(|m| m.member.id != *member)
+        {
+            let message =
+                format!("the data directory of {} belongs to member {member} of cluster {cluster}", self.name);
+            refusals.push(refusal(
+                RefusalCode::DataInUse,
+                message,
+                "move the existing data out of the data directory first",
+            ));
+        }
+    }
+
+    /// Prevents the host from bootstrapping a new cluster. This comes before all steps: its data directory may be empty
+    /// already.
+    async fn prepare(&self, run: &Executor<'_>) -> Result<()> {
+        if run.closures.has_closure() {
+            Ok(())
+        } else {
+            require_driver(run.ctx, &self.name)?.set_join_guard(run.ctx).await
+        }
+    }
+
+    fn find_closure(&self, closures: HostClosures, view: &ClusterView) -> Option<ClosureCall> {
+        let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
+        let start = id.and_then(|id| build_start_config(&self.name, id, view));
+        ClosureCall::for_host(closures, "start", &self.name, id, start.map(|start| Value::Record(start.to_record())))
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let (name, view) = (&self.name, step.view);
+        let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
+        let start = id.and_then(|id| build_start_config(name, id, view));
+        if let Some(effect) = step.call_closure(self)? {
+            return Ok(effect);
+        }
+        // A member that has its data reads nothing else. A member that may have none needs the start settings, or it would create its own
+        // cluster.
+        let is_stopped = view.process_state(name) != Some(HostProcessState::Running);
+        let start = start.filter(|_| is_stopped && !matches!(view.host_data(name), Some(DataOwner::Member { .. })));
+        require_driver(step.ctx, name)?.start(step.ctx, start.as_ref(), step.timeout).await?;
+        Ok(StepEffect { result: start.map(|start| Value::Record(start.to_record())), ..StepEffect::default() })
+    }
+
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        // A new member serves only after it has copied all data.
+        let confirmed = step.wait_until_confirmed(step.copy_timeout(), &[], |view| {
+            Ok(assess_serving(view, view.find_by_peer_urls(&self.peer_urls), |m| m.member.has_started()))
+        });
+        confirmed.await.map_err(|source| match step.closures.has_closure() && source.code() == WaitTimedOut::CODE {
+            true => StartNotSeen { member: self.name.clone(), source }.into(),
+            false => source,
+        })
+    }
+
+    /// A resumed run starts the new member with the data that it has.
+    fn advise_after_stop(&self, run: &Executor<'_>, after: &ClusterView, code: &str) -> Option<String> {
+        let id = after.find_by_peer_urls(&self.peer_urls).filter(|m| !m.is_serving())?.member.id;
+        // The run may have stopped before it removed the old member, and a recovery replaces a corrupt one itself.
+        let is_old = run.plan().actions().any(|action| *action == RemoveMember { id }.into());
+        let is_recovery = run.plan().operation == "cluster recover";
+        let has_failed =
+            [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
+                .contains(&code);
+        (has_failed && !is_old && !is_recovery && !run.closures.has_closure()).then(|| {
+            format!(
+                "if the new member's data is corrupt, for example after a power failure, run \
+                 `member remove {id}` first"
+            )
+        })
+    }
+}
+
+/// Returns whether the data on a host belongs to the learner that an interrupted replacement added.
+fn has_joined(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
+    let learner = view.find_by_peer_urls(peer_urls).filter(|m| m.member.is_learner).map(|m| m.member.id);
+    matches!(view.host_data(name), Some(DataOwner::Member { member, .. }) if learner == Some(*member))
+}
+
+/// Returns the start settings of an added member. etcd compares the initial cluster with the membership list, so every member must be in it
+/// with all its peer URLs, the added one under its new name. The other names must only be unique. A member that has never started has no
+/// name, two may share one, and a name may contain separators. In these cases the ID replaces the name.
+pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -> Option<StartConfiguration> {
+    let added = view.get(id)?;
+    let is_duplicate = |m: &MemberView| {
+        let mut others = view.members.iter().filter(|other| other.member.id != m.member.id);
+        m.member.name == name || others.any(|other| other.member.name == m.member.name)
+    };
+    let entries = view.members.iter().flat_map(|m| {
+        let name = match check_member_name(m.member.name.clone()) {
+            _ if m.member.id == id => name.to_owned(),
+            Ok(name) if !is_duplicate(m) => name,
+            _ => m.member.id.to_string(),
+        };
+        m.member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    let (name, peer_urls) = (name.to_owned(), added.member.peer_urls.clone());
+    Some(StartConfiguration { name, initial_cluster: entries.collect::<Vec<_>>().join(","), peer_urls })
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the closure finished, but {member} is not serving requests")]
+#[info(code = "not_started", member)]
+#[help(
+    "check the member's log. If an old etcd process or data directory is in the way, stop the process, move the \
+     directory aside, and then resume the run; resuming does not repeat this cleanup"
+)]
+pub struct StartNotSeen {
+    pub member: String,
+    pub source: Error,
+}
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+
+    use super::*;
+    use crate::tests::exhaustive::ActionSamples;
+
+    impl ActionSamples for StartMember {
+        fn list_samples(view: &ClusterView) -> Vec<Self> {
+            let start = |m: &MemberView| StartMember { name: "new".to_owned(), peer_urls: m.member.peer_urls.clone() };
+            view.members.iter().map(start).collect()
+        }
+    }
+
+    #[test]
+    fn duplicate_or_invalid_names_are_replaced_by_ids() {
+        let names = ["infra1", "infra1", "old,x=y", "infra4", "", "fünf"];
+        let members = names.iter().zip(1..).map(|(name, id)| {
+            let state = if name.is_empty() { TestMemberState::Unstarted } else { TestMemberState::Healthy };
+            let mut view = build_member(id, state, false, Some(1), 0);
+            (*name).clone_into(&mut view.member.name);
+            view
+        });
+        let view = build_view(members.collect());
+        let cluster = |name: &str, id: u64| build_start_config(name, MemberId(id), &view).unwrap().initial_cluster;
+        insta::assert_snapshot!(cluster("infra5", 5).replace(',', "\n"), @"
+        1=http://10.0.0.1:2380
+        2=http://10.0.0.2:2380
+        3=http://10.0.0.3:2380
+        infra4=http://10.0.0.4:2380
+        infra5=http://10.0.0.5:2380
+        fünf=http://10.0.0.6:2380
+        ");
+        assert!(cluster("infra4", 5).contains(",4=") && cluster("infra4", 5).contains(",infra4="));
+    }
+}

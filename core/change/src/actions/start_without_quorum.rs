@@ -1,0 +1,212 @@
+//! Start of a cluster without a responding member. All members start at once, because none serves requests until a
+//! quorum is running.
+
+use async_trait::async_trait;
+use etcdsh_base::codes;
+use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::member::Member;
+use etcdsh_base::units::quote_argument;
+use etcdsh_base::value::Record;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::members::{ObserveDepth, observe_cluster};
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::unreachable_cluster::{has_running_quorum, is_no_response, is_process_running, view_of_hosts};
+use etcdsh_observe::view::{ClusterView, MemberView};
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+
+use crate::actions::{Action, ActionTraits, ChangeAction, StartMember};
+use crate::engine::lock::write_while;
+use crate::engine::{ClusterChanged, Executor, RunningStep, StepEffect, run_on_hosts};
+use crate::guard::check_action;
+use crate::hosts::{check_still_running, require_driver, to_refusal};
+use crate::report::ChangeReport;
+use crate::{ChangeOptions, ChangePlan, complete_plan};
+
+/// Starts stopped members with their existing data. `choose` selects the members, which the user may have named.
+///
+/// # Errors
+/// `unanswered`, if the hosts have no member list or no member is stopped; a refusal; or a member did not start.
+pub(crate) async fn start_stopped(
+    ctx: &CallContext<'_>,
+    operation: &'static str,
+    choose: impl FnOnce(&ClusterView) -> Result<Vec<Member>>,
+    is_named: bool,
+    (given, options): (Record, ChangeOptions),
+    unanswered: Error,
+) -> Result<ChangeReport> {
+    if [codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&unanswered.code()) {
+        return Err(unanswered);
+    }
+    let Some(view) = ctx.run_cancellable(view_of_hosts(ctx)).await? else { return Err(unanswered) };
+    // A cluster with users rejects everyone without a quorum. With a quorum, the error has another cause.
+    if has_running_quorum(&view) && !is_no_response(&unanswered) {
+        return Err(unanswered);
+    }
+    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
+        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
+    }
+    let mut plan = plan_start(ctx, operation, &view, choose(&view)?, is_named);
+    if plan.steps.is_empty() {
+        return Err(
+            unanswered.with_help("none of the selected members is stopped; `health` shows the state of their hosts")
+        );
+    }
+    complete_plan(&mut plan, &view, given, &options);
+    let hosts = if ctx.replay().is_some() { Vec::new() } else { list_drivers(ctx, &plan)? };
+    let fit = ctx.run_cancellable(try_join_all(hosts.iter().map(|host| host.check_profile_dirs(ctx)))).await;
+    fit.map_err(Error::mark_not_sent)?;
+    let loaded = join_all(hosts.iter().map(|host| host.check_unit_loaded(ctx))).await;
+    plan.refusals.extend(loaded.iter().filter_map(|checked| to_refusal(checked.as_ref().err()?)));
+    run_on_hosts(ctx, plan, &view, &options, None).await
+}
+
+fn list_drivers(ctx: &CallContext<'_>, plan: &ChangePlan) -> Result<Vec<MemberDriver>> {
+    plan.actions().filter_map(|action| action.host_name()).map(|name| require_driver(ctx, name)).collect()
+}
+
+/// Plans the start of the stopped members. Members that cannot start are skipped, unless the user named them.
+fn plan_start(
+    ctx: &CallContext<'_>,
+    operation: &'static str,
+    view: &ClusterView,
+    members: Vec<Member>,
+    is_named: bool,
+) -> ChangePlan {
+    let is_stopped =
+        |m: &Member| view.hosting.find_host(&m.name).is_some_and(|host| host.view.process == HostProcessState::Stopped);
+    let start =
+        |Member { name, peer_urls, .. }| StartWithoutQuorum::StartMember(StartMember { name, peer_urls }).into();
+    let mut actions: Vec<ChangeAction> = members.into_iter().filter(is_stopped).map(start).collect();
+    if !is_named && actions.iter().any(|action| check_action(action, view).is_empty()) {
+        actions.retain(|action| {
+            let reasons: Vec<_> =
+                check_action(action, view).iter().map(|it| format!("{}: {}", it.message, it.remedy)).collect();
+            if !reasons.is_empty() {
+                let message = format!("{} will not be started: {}", action.target_label(view), reasons.join("; "));
+                ctx.send_event(&OperationEvent::Warning { message });
+            }
+            reasons.is_empty()
+        });
+    }
+    let add_step =
+        |plan: ChangePlan, action| plan.with_step(action, "the member is stopped, and no other member responds");
+    actions.into_iter().fold(ChangePlan::new(operation, view), add_step)
+}
+
+/// The start of a member with its existing data. The journal records it like any other start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum StartWithoutQuorum {
+    StartMember(StartMember),
+}
+
+impl StartWithoutQuorum {
+    #[expect(clippy::unused_self, reason = "the list of actions asks each group for its word")]
+    pub(super) fn word(&self) -> &'static str {
+        StartMember::WORD
+    }
+
+    fn start(&self) -> &StartMember {
+        let Self::StartMember(start) = self;
+        start
+    }
+}
+
+#[async_trait(?Send)]
+impl Action for StartWithoutQuorum {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits { runs_together: true, starts_process: true, ..ActionTraits::ON_HOSTS }
+    }
+
+    fn target_label(&self, view: &ClusterView) -> String {
+        self.start().target_label(view)
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        self.start().host_name()
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        self.start().predict(view);
+    }
+
+    /// A member with unreadable data could create a new cluster.
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        self.start().refuse(view, refusals);
+        let name = &self.start().name;
+        if let Some(DataOwner::Unknown(why)) = view.host_data(name) {
+            let message = format!("the data of {name} cannot be read: {why}");
+            let remedy = format!(
+                "check the member's data directory, or run `member replace {}` once the other members are \
+                     healthy",
+                quote_argument(name)
+            );
+            refusals.push(refusal(RefusalCode::DataMissing, message, remedy));
+        }
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        require_driver(step.ctx, &self.start().name)?.start(step.ctx, None, step.timeout).await?;
+        Ok(StepEffect::default())
+    }
+
+    /// The last member waits for all. If too few members run for a quorum, there is nothing to wait for.
+    async fn clean_up(&self, run: &Executor<'_>) -> Result<()> {
+        if run.plan().actions().next_back().and_then(|last| last.host_name()) != self.host_name() {
+            return Ok(());
+        }
+        let (started, before) = (list_drivers(run.ctx, run.plan())?, run.last_view.borrow().clone());
+        let is_started = |m: &&MemberView| started.iter().any(|host| host.member_name() == m.member.name);
+        if before.voters().filter(|m| is_started(m) || is_process_running(&before, m)).count() < before.quorum_size() {
+            let message = "too few members are running for a quorum; start the other members too".to_owned();
+            run.ctx.send_event(&OperationEvent::Warning { message });
+            return Ok(());
+        }
+        let served = poll_until(run.ctx, "the started members are healthy", run.timeout, async || {
+            for host in &started {
+                check_still_running(run.ctx, host).await?;
+            }
+            Ok(match observe_cluster(run.cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
+                Ok(view) if view.has_quorum() && view.members.iter().filter(is_started).all(MemberView::is_serving) => {
+                    WaitStatus::Ready(view)
+                }
+                Ok(view) => WaitStatus::NotYet(format!(
+                    "{} of {} voters are healthy",
+                    view.healthy_voters(),
+                    view.voters().count()
+                )),
+                Err(error) if is_no_response(&error) || error.is_retryable() => {
+                    WaitStatus::NotYet(error.to_single_line())
+                }
+                Err(error) => return Err(error),
+            })
+        });
+        run.last_view.replace(write_while(run.ctx, &before, served).await?);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::exhaustive::ActionSamples;
+
+    impl ActionSamples for StartWithoutQuorum {
+        /// Its journal entry is read back as a [`StartMember`], whose samples stand for both.
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            Vec::new()
+        }
+    }
+
+    #[test]
+    fn journal_entry_equals_that_of_a_normal_start() {
+        let start = StartMember { name: "infra1".to_owned(), peer_urls: vec!["http://a:1".to_owned()] };
+        let actions: [ChangeAction; 2] = [StartWithoutQuorum::StartMember(start.clone()).into(), start.into()];
+        let [without_quorum, usual] = actions.map(|action| (action.word(), serde_json::to_value(&action).unwrap()));
+        assert_eq!(without_quorum, usual);
+    }
+}

@@ -1,0 +1,121 @@
+//! Stops a member's process, temporarily or permanently.
+
+use async_trait::async_trait;
+use etcdsh_base::error::Result;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::escape_word;
+use etcdsh_host::{DataOwner, HostProcessState, HostWork};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::view::ClusterView;
+use serde::{Deserialize, Serialize};
+
+use crate::actions::{Action, ActionTraits, MemberDowntime};
+use crate::engine::{RunningStep, StepEffect};
+use crate::guard::check_quorum_not_corrupt;
+use crate::hosts::{ClosureCall, HostClosures, check_host_identity, require_driver};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopMember {
+    /// Zero if the owner of the process is unknown.
+    pub id: MemberId,
+    pub name: String,
+}
+
+#[async_trait(?Send)]
+impl Action for StopMember {
+    fn traits(&self) -> ActionTraits {
+        let (downtime, quorum_risk) = (MemberDowntime::Lasting, ("stopping the member", None));
+        ActionTraits { stops_process: true, downtime, quorum_risk, ..ActionTraits::LOCKED }
+    }
+
+    fn target_member(&self) -> Option<MemberId> {
+        Some(self.id)
+    }
+
+    fn target_label(&self, view: &ClusterView) -> String {
+        if self.id == MemberId(0) { escape_word(&self.name) } else { view.member_label(self.id) }
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, _allow: &[RefusalCode]) -> Result<()> {
+        // The guards decide whether a process in an unknown state may be skipped.
+        if view.hosting.knows_process(&self.name)
+            && let Some(host) = find_driver(ctx, &self.name)?
+        {
+            host.check_profile_dirs(ctx).await?;
+            host.precheck_work(ctx, HostWork::Stop).await?;
+        }
+        Ok(())
+    }
+
+    fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
+        (view.process_state(&self.name)? == HostProcessState::Stopped)
+            .then(|| "the member's process is not running".to_owned())
+    }
+
+    fn is_waived(&self, view: &ClusterView, allow: &[RefusalCode]) -> bool {
+        allow.contains(&RefusalCode::ProcessUnknown) && !view.hosting.knows_process(&self.name)
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        *view = view.predict_without(self.id);
+        // During a rename the host knows the member by both names.
+        let hosts = view.hosts_mut().filter(|host| {
+            host.name == self.name || matches!(host.data, DataOwner::Member { member, .. } if member == self.id)
+        });
+        hosts.for_each(|host| host.process = HostProcessState::Stopped);
+    }
+
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        if let Some(last) = view.get(self.id).filter(|m| view.is_waiting_for_quorum(m))
+            && view.voters().all(|m| m.member.id == self.id || m.known_status().is_none())
+        {
+            let message =
+                format!("{} is the last running member that has the cluster's data", last.member.display_name());
+            refusals.push(refusal(
+                RefusalCode::LastVoter,
+                message,
+                "keep this member running, and start the other members",
+            ));
+        }
+        check_quorum_not_corrupt(view, self.id, refusals);
+        check_host_identity(view, self.id, &self.name, refusals);
+    }
+
+    fn find_closure(&self, closures: HostClosures, _view: &ClusterView) -> Option<ClosureCall> {
+        ClosureCall::for_host(closures, "stop", &self.name, Some(self.id), None)
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        if let Some(effect) = step.call_closure(self)? {
+            return Ok(effect);
+        }
+        require_driver(step.ctx, &self.name)?.stop(step.ctx, step.timeout).await?;
+        Ok(StepEffect::default())
+    }
+
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        step.wait_until_shown(|_| true).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::exhaustive::{ActionSamples, VoterEffect};
+
+    impl ActionSamples for StopMember {
+        fn list_samples(view: &ClusterView) -> Vec<Self> {
+            view.members.iter().map(|m| StopMember { id: m.member.id, name: String::new() }).collect()
+        }
+
+        fn voter_effect(&self, _voters: usize) -> VoterEffect {
+            VoterEffect::TakesDown(self.id)
+        }
+    }
+}

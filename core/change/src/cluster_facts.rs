@@ -1,0 +1,36 @@
+//! The facts of `doctor`, with those that only a plan or a journal knows.
+
+use std::time::Duration;
+
+use etcdsh_base::error::Result;
+use etcdsh_base::value::{Value, parse_time};
+use etcdsh_observe::ClusterView;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, sample_cluster};
+use etcdsh_observe::local_history::runs::{StepRecord, list_runs};
+
+use crate::ChangeAction;
+use crate::recovery::add_diagnosis;
+
+/// Gathers all facts.
+///
+/// # Errors
+/// No member responds, or the call was interrupted.
+pub async fn gather_facts(
+    ctx: &CallContext<'_>,
+    sample: Duration,
+    read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
+) -> Result<ClusterFacts> {
+    let facts = sample_cluster(ctx, sample, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
+    Ok(ClusterFacts { own_elections: list_own_elections(&ctx.caller_dirs().state, &facts.view), ..facts })
+}
+
+/// Lists the times at which changes from this host stopped a member or moved the leadership.
+fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
+    let is_disturbing = |step: &StepRecord| {
+        serde_json::from_value::<ChangeAction>(step.action.clone()).is_ok_and(|it| it.traits().may_change_leader())
+    };
+    let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
+    let steps = runs.flat_map(|run| run.steps).filter(is_disturbing);
+    steps.filter_map(|step| parse_time(&Value::Text(step.time))).collect()
+}

@@ -1,0 +1,542 @@
+//! The lock for changes that affect members. Only one such change runs at a time, from any host. The lock is a key in
+//! the cluster, on a lease that its holder keeps alive, because two operators share no disk. Where etcd cannot hold it,
+//! a file on this host does. It separates operators, but safety does not depend on it: the cluster is checked again
+//! before each step.
+
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::file::{FileWriteError, LockedFile};
+use etcdsh_base::id::{ClusterId, LeaseId, Revision};
+use etcdsh_base::units::KeyBytes;
+use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
+use etcdsh_client::rpc::{Cluster, Node};
+use etcdsh_host::sandbox::process::{ProcessCondition, ProcessHandle};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::keys::KeySelection;
+use etcdsh_observe::view::ClusterView;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+
+use crate::ChangePlan;
+use crate::engine::NoHealthyVoter;
+
+pub const LOCK_KEY: &str = "etcdsh/change";
+/// The lock file in the state directory.
+const LOCK_FILE: &str = "restore.lock";
+/// The lifetime of the lock after its holder has died.
+const LOCK_TTL: Duration = Duration::from_secs(30);
+/// The delay before another attempt to release the lock.
+const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The interval between renewals of the lease.
+const RENEW_INTERVAL: Duration = Duration::from_secs(8);
+/// The interval between writes while a member starts.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time limit for one endpoint, before the next one is tried.
+pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The holder of the lock, as stored in the key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct LockHolder {
+    run: String,
+    operation: String,
+    machine: String,
+    /// The boot id and process namespace, which make the process id unique. Other hosts and containers may have the
+    /// same name.
+    #[serde(default)]
+    place: String,
+    process: ProcessHandle,
+}
+
+impl LockHolder {
+    fn from_plan(plan: &ChangePlan, run: &str) -> Self {
+        let (run, operation) = (run.to_owned(), plan.operation.to_owned());
+        LockHolder {
+            run,
+            operation,
+            machine: read_hostname(),
+            place: read_process_scope(),
+            process: ProcessHandle::current(),
+        }
+    }
+
+    fn describe_holder(&self) -> String {
+        let [run, operation, machine] =
+            [&self.run, &self.operation, &self.machine].map(|t| etcdsh_base::units::escape_word(t));
+        format!("{operation}, run {run} on {machine}")
+    }
+
+    /// Returns whether the holder still runs. This is only known for processes on this host.
+    fn is_running(&self) -> Option<bool> {
+        let here = self.machine == read_hostname() && self.place == read_process_scope();
+        here.then(|| !matches!(self.process.condition(), ProcessCondition::Ended(_)))
+    }
+}
+
+fn read_hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Returns the boot id and process namespace of this process.
+fn read_process_scope() -> String {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let processes = std::fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+    format!("{} {}", boot.trim(), processes.display())
+}
+
+/// A lock that is held until it is released or its holder dies.
+pub(crate) struct ChangeLock {
+    voters: LockEndpoints,
+    lease: Option<LeaseId>,
+    renewing: Option<JoinHandle<()>>,
+}
+
+impl ChangeLock {
+    /// Acquires the lock. It waits as long as a step may take, and at least until the lease of a dead holder on another
+    /// host has expired.
+    ///
+    /// # Errors
+    /// Another change still holds the lock, or the cluster did not respond.
+    pub(crate) async fn acquire(
+        ctx: &CallContext<'_>,
+        view: &ClusterView,
+        plan: &ChangePlan,
+        run: &str,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let value = serde_json::to_vec(&LockHolder::from_plan(plan, run)).map_err(Error::internal)?;
+        let voters = LockEndpoints::from_view(ctx, view)?;
+        let mut holder: Option<LockHolder> = None;
+        let (start, mut tries) = (Instant::now(), 0);
+        let acquired =
+            poll_until(ctx, "no other change is in progress", timeout.max(LOCK_TTL + RENEW_INTERVAL), async || {
+                tries += 1;
+                match ctx.run_cancellable(try_acquire(&voters, tries - 1, &value)).await {
+                    Ok(LockAttempt::Acquired(lease)) => Ok(WaitStatus::Ready(Some(lease))),
+                    // A holder that is known to run will not lose the lock.
+                    Ok(LockAttempt::Held(Some(current)))
+                        if current.is_running() == Some(true) && start.elapsed() >= timeout =>
+                    {
+                        Err(ChangeInProgress { holder: current.describe_holder() }.into())
+                    }
+                    Ok(LockAttempt::Held(current)) => {
+                        let status = current
+                            .as_ref()
+                            .map_or_else(|| "another change holds the lock".to_owned(), LockHolder::describe_holder);
+                        holder = current;
+                        Ok(WaitStatus::NotYet(status))
+                    }
+                    // A user without write permission lacks the root role. Later requests would fail too, while a
+                    // member is down.
+                    Err(error) if error.code() == codes::PERMISSION_DENIED && plan.has_step(|it| it.stops_process) => {
+                        Err(MissingRootRole { source: error }.into())
+                    }
+                    // A cluster that is full or has corrupt data accepts no writes, but must still be repairable.
+                    Err(error)
+                        if matches!(error.code(), codes::NOSPACE | codes::CORRUPT | codes::PERMISSION_DENIED) =>
+                    {
+                        ctx.send_event(&OperationEvent::Warning { message: explain_missing_lock(&error) });
+                        Ok(WaitStatus::Ready(None))
+                    }
+                    Err(error) if error.is_retryable() => Ok(WaitStatus::NotYet(error.to_single_line())),
+                    Err(error) => Err(error),
+                }
+            })
+            .await;
+        let lease = acquired.map_err(|error| match (error.code(), holder) {
+            (WaitTimedOut::CODE, Some(holder)) => ChangeInProgress { holder: holder.describe_holder() }.into(),
+            _ => error,
+        })?;
+        let renewing = lease.map(|lease| tokio::spawn(renew_lease(voters.clone(), lease)));
+        Ok(ChangeLock { voters, lease, renewing })
+    }
+
+    /// Returns false if the cluster refused to write it.
+    pub(super) fn is_held(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Releases the lock. If no endpoint responds, as during an election, a background task retries until the lease has expired. This
+    /// process may live on, so others would take it for an active holder.
+    pub(crate) async fn release(mut self) {
+        let Some(lease) = self.lease.take() else { return };
+        if revoke_lease(&self.voters, lease).await {
+            return;
+        }
+        let (voters, end) = (self.voters.clone(), Instant::now() + LOCK_TTL);
+        tokio::spawn(async move {
+            while Instant::now() < end && !revoke_lease(&voters, lease).await {
+                sleep(RELEASE_RETRY_DELAY).await;
+            }
+        });
+    }
+}
+
+/// The ID of the lease that a run of `maintain` holds: "etcdshmt" in ASCII.
+const MAINTENANCE_LEASE: LeaseId = LeaseId(0x6574_6364_7368_6d74);
+/// Its lifetime after its holder has died, and the interval between its renewals.
+const MAINTENANCE_TTL: Duration = Duration::from_secs(15);
+const MAINTENANCE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lock of `maintain`: a lease with a fixed ID, which etcd grants only once. It has no key, so it needs no right to write, adds no
+/// revision, and leaves no key in the backup that its holder saves.
+pub struct MaintenanceLock {
+    voters: LockEndpoints,
+    renewing: JoinHandle<()>,
+}
+
+impl MaintenanceLock {
+    /// Acquires the lock, or returns none if an active run holds it. Only an active run renews or revokes its lease, so
+    /// this waits for the lease of a killed run to expire.
+    ///
+    /// # Errors
+    /// The cluster cannot hold the lock.
+    pub async fn acquire(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Option<Self>> {
+        let voters = LockEndpoints::from_view(ctx, view)?;
+        let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
+        let (deadline, margin) = (|| voters.cluster.call_deadline(), 2 * MAINTENANCE_RENEW_INTERVAL);
+        let mut expiry: Option<Instant> = None;
+        let is_acquired =
+            poll_until(ctx, "the maintenance lock is renewed or expires", 4 * MAINTENANCE_TTL, async || {
+                let asked = Instant::now();
+                let lease = node.lease_status(MAINTENANCE_LEASE, deadline()).await?;
+                let remaining = lease.map(|lease| Duration::from_secs(lease.remaining.unsigned_abs()));
+                match (remaining, expiry) {
+                    (Some(left), Some(end)) if left > margin && asked + left > end + margin => {
+                        return Ok(WaitStatus::Ready(false));
+                    }
+                    (None, Some(end)) if Instant::now() + margin < end => return Ok(WaitStatus::Ready(false)),
+                    (Some(left), _) => drop(expiry.get_or_insert(Instant::now() + left)),
+                    (None, _) => match node
+                        .lease_lock()
+                        .grant_lease_with_id(MAINTENANCE_LEASE, MAINTENANCE_TTL, deadline())
+                        .await
+                    {
+                        Ok(_) => return Ok(WaitStatus::Ready(true)),
+                        Err(_) if node.has_lease(MAINTENANCE_LEASE, deadline()).await? => expiry = None,
+                        Err(error) => return Err(error),
+                    },
+                }
+                Ok(WaitStatus::NotYet("another run of maintain holds the lock".to_owned()))
+            });
+        let is_acquired = is_acquired.await?;
+        Ok(is_acquired
+            .then(|| MaintenanceLock { renewing: tokio::spawn(renew_maintenance_lease(voters.clone())), voters }))
+    }
+
+    pub async fn release(self) {
+        if !self.renewing.is_finished() {
+            revoke_lease(&self.voters, MAINTENANCE_LEASE).await;
+        }
+    }
+}
+
+impl Drop for MaintenanceLock {
+    fn drop(&mut self) {
+        self.renewing.abort();
+    }
+}
+
+/// Renews the lease until it may have expired. From then on, a lease with this ID may be that of another run.
+async fn renew_maintenance_lease(voters: LockEndpoints) {
+    let (mut renewed, mut failures) = (Instant::now(), 0);
+    loop {
+        sleep(MAINTENANCE_RENEW_INTERVAL).await;
+        let asked = Instant::now();
+        let Some(node) =
+            voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < renewed + MAINTENANCE_TTL)
+        else {
+            return;
+        };
+        match node.lease_lock().renew_lease(MAINTENANCE_LEASE, asked + ENDPOINT_TIMEOUT).await {
+            Ok(()) => renewed = asked,
+            Err(_) => failures += 1,
+        }
+    }
+}
+
+/// The lock on this host, held until it is dropped. A run never waits for it, because the plan could become stale
+/// without a cluster to check it against.
+pub struct LocalLock(Vec<LockedFile>);
+
+impl LocalLock {
+    /// Excludes all other runs that lock this host. The cluster that a restore replaces may be unknown.
+    pub fn for_restore(state: &Path) -> Result<Self> {
+        LocalLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock, RestoreInProgress.into())
+    }
+
+    /// Excludes restores, and other changes of the same cluster. After a power failure, many clusters may be started at
+    /// once.
+    pub(super) fn for_change(state: &Path, cluster: ClusterId) -> Result<Self> {
+        let lock =
+            LocalLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
+        let busy = ChangeInProgress { holder: "a run on this host".to_owned() };
+        lock.with_file(state, &format!("change-{cluster}.lock"), File::try_lock, busy.into())
+    }
+
+    /// Excludes other runs of `maintain` with this name. Returns none if there is one.
+    pub fn for_maintenance(state: &Path, name: &str) -> Option<Self> {
+        match LocalLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
+            Ok(lock) => Some(lock),
+            Err(error) if error.code() == RestoreInProgress::CODE => None,
+            // A state directory that cannot be written must not prevent the backup.
+            Err(_) => Some(LocalLock(Vec::new())),
+        }
+    }
+
+    fn with_file(
+        mut self,
+        state: &Path,
+        name: &str,
+        try_lock: fn(&File) -> Result<(), TryLockError>,
+        busy: Error,
+    ) -> Result<Self> {
+        let path = state.join(name);
+        let file = (DirBuilder::new().recursive(true).mode(0o700).create(state))
+            .and_then(|()| OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path))
+            .map_err(|source| FileWriteError::from_io("open", &path, source))?;
+        // Other errors come from file systems without locks.
+        if let Err(TryLockError::WouldBlock) = try_lock(&file) {
+            return Err(busy);
+        }
+        self.0.push(LockedFile(file));
+        Ok(self)
+    }
+}
+
+pub(super) async fn revoke_lease(voters: &LockEndpoints, lease: LeaseId) -> bool {
+    for node in voters.nodes_for_attempt(0) {
+        if node.lease_lock().revoke_lease(lease, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns an error that names the current holder of the lock, unless there is none or it is known to have ended.
+pub(crate) async fn find_change_in_progress(ctx: &CallContext<'_>, view: &ClusterView) -> Option<Error> {
+    let query = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), false);
+    for node in LockEndpoints::from_view(ctx, view).ok()?.nodes_for_attempt(0) {
+        let asked = ctx.run_cancellable(node.read_range(&query, Instant::now() + ENDPOINT_TIMEOUT)).await;
+        let Ok(page) = asked else { continue };
+        let holder: LockHolder = serde_json::from_slice(&page.items.first()?.value).ok()?;
+        return (holder.is_running() != Some(false))
+            .then(|| ChangeInProgress { holder: holder.describe_holder() }.into());
+    }
+    None
+}
+
+impl Drop for ChangeLock {
+    fn drop(&mut self) {
+        if let Some(renewing) = &self.renewing {
+            renewing.abort();
+        }
+    }
+}
+
+enum LockAttempt {
+    Acquired(LeaseId),
+    Held(Option<LockHolder>),
+}
+
+async fn try_acquire(voters: &LockEndpoints, tries: usize, value: &[u8]) -> Result<LockAttempt> {
+    let mut last = None;
+    for node in voters.nodes_for_attempt(tries) {
+        match try_acquire_at(&voters.cluster, &node, value).await {
+            // Only a request that was never sent may go to another endpoint at once.
+            Err(error) if error.send_state() == Some(SendState::Never) => last = Some(error),
+            other => return other,
+        }
+    }
+    Err(last.unwrap_or_else(|| NoHealthyVoter.into()))
+}
+
+async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<LockAttempt> {
+    let (lease_lock, deadline) = (node.lease_lock(), || cluster.call_deadline());
+    let lease = lease_lock.grant_lease(LOCK_TTL, deadline()).await?;
+    let acquired = lease_lock.try_acquire(LOCK_KEY, value, lease, deadline()).await;
+    let holder = match acquired {
+        Ok(None) => return Ok(LockAttempt::Acquired(lease)),
+        Ok(Some(holder)) => Ok(holder),
+        Err(error) => Err(error),
+    };
+    // If the response was lost, the key may be ours. It expires with its lease.
+    let _ = lease_lock.revoke_lease(lease, deadline()).await;
+    let holder = holder?;
+    let lock_holder: Option<LockHolder> = serde_json::from_slice(&holder.value).ok();
+    if lock_holder.as_ref().and_then(LockHolder::is_running) == Some(false) {
+        lease_lock.delete_stale_lock(LOCK_KEY, &holder, deadline()).await?;
+    }
+    Ok(LockAttempt::Held(lock_holder))
+}
+
+/// The endpoints for requests about the lock.
+#[derive(Clone)]
+pub(super) struct LockEndpoints {
+    pub(super) cluster: Arc<Cluster>,
+    /// The voters that served when the change was approved, leader first. An isolated member cannot respond here, and a learner refuses.
+    first: Vec<Endpoint>,
+}
+
+impl LockEndpoints {
+    pub(super) fn from_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Self> {
+        let first = view.list_serving_voters().into_iter().filter_map(|m| m.endpoint.clone()).collect();
+        Ok(LockEndpoints { cluster: Arc::clone(ctx.require_cluster()?), first })
+    }
+
+    /// Returns these endpoints, then those of all voters known by now. Each attempt starts with the next one, so an endpoint that did not
+    /// respond is not first again.
+    pub(super) fn nodes_for_attempt(&self, tries: usize) -> Vec<Arc<Node>> {
+        let tls = self.cluster.profile().tls.is_set();
+        let members = self.cluster.known_members();
+        let voters = members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_urls);
+        let mut endpoints = self.first.clone();
+        for endpoint in voters.filter_map(|url| Endpoint::parse(url, tls).ok()) {
+            if !endpoints.contains(&endpoint) {
+                endpoints.push(endpoint);
+            }
+        }
+        let turn = tries.checked_rem(endpoints.len()).unwrap_or_default();
+        endpoints.rotate_left(turn);
+        endpoints.iter().filter_map(|endpoint| self.cluster.node(endpoint).ok()).collect()
+    }
+}
+
+/// Renews the lease until the task is aborted. An endpoint that does not respond is skipped.
+async fn renew_lease(voters: LockEndpoints, lease: LeaseId) {
+    loop {
+        sleep(RENEW_INTERVAL).await;
+        for node in voters.nodes_for_attempt(0) {
+            if node.lease_lock().renew_lease(lease, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+/// Adds an entry to the raft log each second while a member starts. From 3.6 on, a member that has received a snapshot refuses its own
+/// registration until it has applied another entry, and an idle cluster has none.
+pub(crate) async fn write_while<T>(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    wait: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let voters = LockEndpoints::from_view(ctx, view)?;
+    let write = async {
+        loop {
+            sleep(WRITE_INTERVAL).await;
+            for node in voters.nodes_for_attempt(0) {
+                if node.lease_lock().append_entry(LOCK_KEY, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
+                    break;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        done = Box::pin(wait) => done,
+        never = write => never,
+    }
+}
+
+/// Returns the warning for a change without a lock.
+fn explain_missing_lock(error: &Error) -> String {
+    format!(
+        "continuing without the cluster lock, so changes from other hosts are not blocked: {}",
+        error.to_single_line()
+    )
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the current user is not permitted to change the cluster, so no member was stopped")]
+#[info(code = "permission_denied", sent = SendState::Never)]
+#[help("connect as a user that has the root role")]
+struct MissingRootRole {
+    source: Error,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("another change is in progress: {holder}")]
+#[info(code = "change_under_way", sent = SendState::Never, retryable)]
+#[help("wait until the other change has finished; `change list` shows it on the host where it is running")]
+struct ChangeInProgress {
+    holder: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("a restore, or a change that runs without the cluster lock, is in progress on this host")]
+#[info(code = "restore_in_progress", sent = SendState::Never)]
+#[help("wait until the other run has finished; `change list` shows its state")]
+struct RestoreInProgress;
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_base::test_errors::summarize_errors;
+
+    use super::*;
+
+    fn build_holder(process: ProcessHandle) -> LockHolder {
+        let text = |text: &str| text.to_owned();
+        let (run, operation) = (text("20261126T031500Z-defrag-87b8"), text("defrag"));
+        LockHolder { run, operation, machine: read_hostname(), place: read_process_scope(), process }
+    }
+
+    #[test]
+    fn local_lock_separates_restores_and_changes_of_one_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        let state = home.path().join("state");
+        let lock_restore = || LocalLock::for_restore(&state).map_err(|error| error.code());
+        let lock_change = |id| LocalLock::for_change(&state, ClusterId(id)).map_err(|error| error.code());
+        let restore = lock_restore().unwrap();
+        assert_eq!([lock_restore().err(), lock_change(1).err()], [Some("restore_in_progress"); 2]);
+        drop(restore);
+        let change = lock_change(1).unwrap();
+        let refusals = [lock_restore().err(), lock_change(1).err(), lock_change(2).err()];
+        assert_eq!(refusals, [Some("restore_in_progress"), Some("change_under_way"), None]);
+        drop(change);
+        assert!(lock_restore().is_ok());
+    }
+
+    #[test]
+    fn holder_is_gone_when_its_process_has_ended() {
+        let here = build_holder(ProcessHandle::current());
+        let elsewhere = LockHolder { machine: "another".to_owned(), ..here.clone() };
+        let contained = LockHolder { place: "of the same name".to_owned(), ..here.clone() };
+        // The same process id, but another start time.
+        let ended = serde_json::to_value(&here).unwrap();
+        let mut ended: serde_json::Value = ended;
+        ended["process"]["started"] = "another time".into();
+        let ended: LockHolder = serde_json::from_value(ended).unwrap();
+        assert_eq!(
+            [&here, &elsewhere, &contained, &ended].map(LockHolder::is_running),
+            [Some(true), None, None, Some(false)]
+        );
+    }
+
+    #[test]
+    fn missing_lock_is_explained() {
+        let error = Error::internal("no claim");
+        assert!(explain_missing_lock(&error).ends_with("no claim"));
+    }
+
+    #[test]
+    fn lock_errors_name_holder_and_role() {
+        let holder =
+            LockHolder { machine: "bastion".to_owned(), ..build_holder(ProcessHandle::current()) }.describe_holder();
+        let rights = MissingRootRole { source: Error::internal("no claim") };
+        assert!(holder.contains("defrag") && holder.contains("bastion"));
+        insta::assert_snapshot!(summarize_errors([ChangeInProgress { holder }.into(), rights.into()]), @"
+        change_under_way: 20261126T031500Z-defrag-87b8
+          help: `change list`
+        permission_denied:
+          because:
+          help:
+        ");
+    }
+}

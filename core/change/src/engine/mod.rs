@@ -1,0 +1,422 @@
+//! The executor of approved plans: journal, lock, the steps in order, and the report. It knows actions only by [`Action`].
+//!
+//! [`Action`]: crate::actions::Action
+
+pub mod journal;
+pub mod lock;
+pub mod named_lock;
+mod step;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::event::{OperationEvent, StepOutcome};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::value::to_value;
+use etcdsh_base::wait::sleep;
+use etcdsh_client::rpc::Cluster;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::local_history::runs::{RunRecord, list_runs};
+use etcdsh_observe::members::{ObserveDepth, observe_cluster};
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::view::ClusterView;
+use futures_util::future::join_all;
+use tracing::Instrument;
+
+use crate::actions::restore_cluster::ClusterRestore;
+use crate::actions::{ChangeAction, MemberDowntime, MoveLeader, find_reason_to_skip};
+use crate::engine::journal::{JournalEntry, RunJournal};
+use crate::engine::lock::{ChangeLock, LocalLock, write_while};
+use crate::guard::{self, ApprovedPlan, PlanRefused};
+use crate::hosts::HostClosures;
+use crate::report::{ChangeReport, ChangeStopped, QuorumReport, StepReport};
+use crate::resume::find_completion;
+use crate::{ChangeOptions, ChangePlan, PlanStep, report_dry_run};
+use step::StepResult;
+
+pub use step::OutcomeUnknown;
+pub use step::{RunningStep, StepEffect};
+pub(crate) use step::{WritePermit, assess_serving, assess_shown, describe_health, describe_wait};
+
+/// The time for which a server may refuse a change because connections have not settled. Its own limit is five seconds.
+const CONNECTION_SETTLE_TIME: Duration = Duration::from_secs(15);
+/// The time limit of the last observation after Ctrl-C.
+const FINAL_OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The lowest expected copy speed, in bytes a second.
+const MIN_COPY_SPEED: i64 = 5_000_000;
+
+/// The state of a run, which all its steps share.
+pub struct Executor<'r> {
+    pub(crate) ctx: &'r CallContext<'r>,
+    pub(crate) cluster: &'r Arc<Cluster>,
+    pub(crate) approved: &'r ApprovedPlan,
+    /// The time limit of a step.
+    pub(crate) timeout: Duration,
+    pub(crate) closures: HostClosures,
+    /// The new cluster, if the plan is a restore.
+    pub(crate) restore: Option<&'r ClusterRestore>,
+    /// The ID that the server assigned to an added member.
+    pub(crate) added: Cell<Option<MemberId>>,
+    /// The cluster as it was when the last step was confirmed.
+    pub(crate) last_view: RefCell<ClusterView>,
+    /// Set once this run or the interrupted one has applied a step. The cluster then needs time to settle.
+    has_applied_step: Cell<bool>,
+}
+
+/// Approves and executes a plan that acts on hosts only, or reports it as a dry run. The cluster need not respond.
+pub async fn run_on_hosts(
+    ctx: &CallContext<'_>,
+    plan: ChangePlan,
+    before: &ClusterView,
+    options: &ChangeOptions,
+    restore: Option<&ClusterRestore>,
+) -> Result<ChangeReport> {
+    if options.dry_run {
+        return Ok(report_dry_run(plan, before, &options.allow));
+    }
+    let approved = guard::approve_plan(plan, before, &options.allow)?;
+    execute_plan(ctx, approved, before, options.wait.to_duration(), HostClosures::default(), restore).await
+}
+
+/// Executes a plan.
+///
+/// # Errors
+/// [`ChangeStopped`], with the report so far, if a step failed or Ctrl-C was pressed; a journal error before anything was changed; or
+/// another change holds the lock.
+pub(crate) async fn execute_plan(
+    ctx: &CallContext<'_>,
+    approved: ApprovedPlan,
+    before: &ClusterView,
+    timeout: Duration,
+    closures: HostClosures,
+    restore: Option<&ClusterRestore>,
+) -> Result<ChangeReport> {
+    if let Some(replay) = ctx.replay() {
+        return crate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
+    }
+    let plan = approved.plan();
+    let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
+    let resumes = ctx.resume_state().map(|state| state.run.as_str());
+    journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
+    let mut report = ChangeReport::new(plan, before, Some(journal.path()));
+    let lock = acquire_lock(ctx, before, plan, journal.run_id(), timeout).await;
+    let (lock, local_lock) =
+        lock.inspect_err(|error| drop(journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) })))?;
+    let run = Executor {
+        ctx,
+        cluster: ctx.require_cluster()?,
+        approved: &approved,
+        timeout,
+        closures,
+        restore,
+        added: Cell::new(None),
+        last_view: RefCell::new(before.clone()),
+        has_applied_step: Cell::new(ctx.resume_state().is_some()),
+    };
+    let done = async {
+        if lock.is_some() {
+            run.check_members_unchanged().await?;
+        }
+        if lock.is_some() || local_lock.is_some() {
+            check_not_resumed(ctx, journal.run_id())?;
+        }
+        run.run_steps(before, &journal, &mut report).await
+    };
+    let done = done.await;
+    drop(local_lock);
+    if let Some(lock) = lock {
+        lock.release().await;
+    }
+    // Every step is in the journal already, so a missing last line loses nothing.
+    let _ = journal.write_entry(JournalEntry::End { ok: done.is_ok(), code: done.as_ref().err().map(Error::code) });
+    let after = run.observe_finally().await;
+    (report.ok, report.after, report.member_id) = (done.is_ok(), QuorumReport::from_view(&after), run.added.get());
+    plan.actions().for_each(|action| action.finish(&run, &after, &mut report));
+    if let Err(error) = done {
+        return Err(match restore {
+            Some(restore) => restore.abort(error, |error| run.explain_stop(report, &after, error)).await,
+            None => run.explain_stop(report, &after, error),
+        });
+    }
+    report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
+    let result = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
+    let times = report.steps.iter().map(|step| step.took.to_duration());
+    let took: Duration =
+        if plan.has_step(|it| it.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
+    Ok(report.with_result(took, result))
+}
+
+/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock. Where etcd
+/// cannot hold the lock, this host does.
+async fn acquire_lock(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &ChangePlan,
+    run: &str,
+    timeout: Duration,
+) -> Result<(Option<ChangeLock>, Option<LocalLock>)> {
+    if !plan.actions().any(|action| action.traits().needs_lock && find_reason_to_skip(view, action).is_none()) {
+        return Ok((None, None));
+    }
+    let lock = match find_lock_obstacle(view) {
+        Some(message) => {
+            ctx.send_event(&OperationEvent::Warning { message });
+            None
+        }
+        None => Some(ChangeLock::acquire(ctx, view, plan, run, timeout).await.map_err(Error::mark_not_sent)?),
+    };
+    if lock.as_ref().is_some_and(ChangeLock::is_held) {
+        return Ok((lock, None));
+    }
+    Ok((lock, Some(LocalLock::for_change(&ctx.caller_dirs().state, plan.cluster_id)?)))
+}
+
+/// Returns why the lock cannot be written, if the cluster accepts no writes.
+fn find_lock_obstacle(view: &ClusterView) -> Option<String> {
+    let has = match view.alarms.first() {
+        // A member that rejects writes for lack of space raises its own alarm.
+        Some(alarm) => format!("a {} alarm", alarm.kind.word().to_uppercase()),
+        None if !view.accepts_writes() => "no quorum".to_owned(),
+        None => return None,
+    };
+    Some(format!(
+        "continuing without the cluster lock, so changes from other hosts are not blocked: etcd cannot hold the lock \
+         while the cluster has {has}"
+    ))
+}
+
+/// Checks that no other run resumed the same change while this one waited for the lock.
+fn check_not_resumed(ctx: &CallContext<'_>, id: &str) -> Result<()> {
+    let Some(state) = ctx.resume_state() else { return Ok(()) };
+    let all = list_runs(&ctx.caller_dirs().state);
+    // A run without steps is still waiting for the lock too.
+    let is_other_resume =
+        |run: &&RunRecord| run.id != id && run.resumes.as_ref() == Some(&state.run) && !run.steps.is_empty();
+    match all.iter().find(is_other_resume) {
+        Some(other) => {
+            Err(Error::from(AlreadyResumed { run: state.run.clone(), by: other.id.clone() }).mark_not_sent())
+        }
+        None => Ok(()),
+    }
+}
+
+impl<'r> Executor<'r> {
+    pub(crate) fn plan(&self) -> &'r ChangePlan {
+        self.approved.plan()
+    }
+
+    pub(crate) fn allows(&self, code: RefusalCode) -> bool {
+        self.approved.allowed_codes().contains(&code)
+    }
+
+    /// Returns the time limit for a step that copies or reads a whole database. It grows with the size of the database.
+    pub(crate) fn copy_timeout(&self) -> Duration {
+        let largest = self.last_view.borrow().statuses().map(|status| status.db_size).max();
+        self.timeout + Duration::from_secs(u64::try_from(largest.unwrap_or(0) / MIN_COPY_SPEED).unwrap_or(0))
+    }
+
+    /// Returns the time limit for connections to settle, and for the effect of a lost response to show.
+    pub(crate) fn settle_timeout(&self) -> Duration {
+        self.timeout.min(CONNECTION_SETTLE_TIME)
+    }
+
+    pub(crate) async fn observe_members(&self) -> Result<ClusterView> {
+        self.ctx.run_cancellable(observe_cluster(self.cluster, ObserveDepth::Reads)).await
+    }
+
+    /// Like [`Self::observe_members`], but fails if missing permissions hide their health.
+    pub(crate) async fn observe(&self) -> Result<ClusterView> {
+        self.observe_members().await?.require_access()
+    }
+
+    /// Checks that the membership did not change while this run waited for the lock.
+    async fn check_members_unchanged(&self) -> Result<()> {
+        let view = self.observe_members().await.map_err(Error::mark_not_sent)?;
+        let now: BTreeSet<_> = view.members.iter().map(|m| m.member.id).collect();
+        let is_same = now == self.plan().members.iter().copied().collect() || self.allows(RefusalCode::StalePlan);
+        if is_same { Ok(()) } else { Err(PlanRefused::stale_plan(self.plan().operation).into()) }
+    }
+
+    /// Runs the steps in order, and stops at the first error. Steps that run at the same time all run to their end.
+    async fn run_steps(&self, before: &ClusterView, journal: &RunJournal, report: &mut ChangeReport) -> Result<()> {
+        let plan = self.plan();
+        for action in plan.actions() {
+            action.prepare(self).await.map_err(Error::mark_not_sent)?;
+        }
+        let numbered: Vec<(&PlanStep, usize)> = plan.steps.iter().zip(1..).collect();
+        let runs_together = |step: &PlanStep| step.action.traits().runs_together;
+        let mut done = Ok(());
+        for group in numbered.chunk_by(|(a, _), (b, _)| runs_together(a) && runs_together(b)) {
+            if done.is_err() {
+                let skip = |(step, _): &(&PlanStep, usize)| {
+                    StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO)
+                };
+                report.steps.extend(group.iter().map(skip));
+                continue;
+            }
+            for &(step, number) in group {
+                self.ctx.send_event(&OperationEvent::Step { number, of: numbered.len(), step: step.describe(before) });
+            }
+            let runs = group.iter().map(|&(step, number)| self.run_planned_step(step, number, before, journal));
+            for (row, ended) in join_all(runs).await.into_iter().flatten() {
+                report.steps.push(row);
+                done = done.and(ended);
+            }
+        }
+        done?;
+        for action in plan.actions() {
+            action.clean_up(self).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a step of the plan, after the leadership transfer that it may need.
+    async fn run_planned_step(
+        &self,
+        step: &PlanStep,
+        number: usize,
+        before: &ClusterView,
+        journal: &RunJournal,
+    ) -> Vec<(StepReport, Result<()>)> {
+        let mut results = Vec::new();
+        if let Some(transfer) = self.find_leader_transfer(&step.action).await {
+            results.push(self.run_and_record_step(&transfer, number, before, journal).await);
+        }
+        if results.iter().all(|(_, ended)| ended.is_ok()) {
+            results.push(self.run_and_record_step(step, number, before, journal).await);
+        }
+        results
+    }
+
+    /// Returns a leadership transfer that is needed before a member is taken down. The member may have become the leader after planning.
+    async fn find_leader_transfer(&self, action: &ChangeAction) -> Option<PlanStep> {
+        if action.traits().downtime == MemberDowntime::None || self.find_earlier_completion(action).is_some() {
+            return None;
+        }
+        let (id, view) = (action.target_member()?, self.observe_members().await.ok()?);
+        let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
+        let next = view.choose_transferee().filter(|_| leads && find_reason_to_skip(&view, action).is_none())?;
+        let action = MoveLeader { to: next.member.id, from: Some(id) }.into();
+        Some(PlanStep { action, reason: "the current leader is about to go down".to_owned() })
+    }
+
+    /// Returns the reason to skip an action that an earlier run completed, if the cluster cannot show it.
+    fn find_earlier_completion(&self, action: &ChangeAction) -> Option<String> {
+        find_completion(self.ctx.resume_state()?, action)
+    }
+
+    async fn run_and_record_step(
+        &self,
+        step: &PlanStep,
+        number: usize,
+        before: &ClusterView,
+        journal: &RunJournal,
+    ) -> (StepReport, Result<()>) {
+        let (start, word, last_endpoint, added) =
+            (Instant::now(), step.action.word(), RefCell::new(None), self.added.get());
+        let span = tracing::info_span!("step", number, step = word);
+        let work = Box::pin(self.run_step(step, number, journal, &last_endpoint)).instrument(span.clone());
+        let ended =
+            if step.action.traits().needs_log_entries { write_while(self.ctx, before, work).await } else { work.await };
+        let StepResult { outcome, effect: StepEffect { detail, result, .. }, error } =
+            ended.unwrap_or_else(StepResult::from_error);
+        let entry = JournalEntry::Outcome { number, step, outcome: outcome.word(), detail: &detail, result: &result };
+        let written = journal.write_entry(entry);
+        self.ctx.send_event(&OperationEvent::Outcome {
+            number,
+            step: word.to_owned(),
+            outcome,
+            detail: detail.clone(),
+        });
+        let row = StepReport { detail, result, ..StepReport::new(step, before, outcome, start.elapsed()) };
+        let new_id = self.added.get().filter(|_| added.is_none());
+        let member = new_id.map_or_else(|| row.target.clone(), |id| format!("{} ({id})", row.target));
+        let endpoint = last_endpoint.take().map(tracing::field::display);
+        tracing::info!(parent: &span, member, endpoint, took = ?start.elapsed(), outcome = outcome.word(), "step");
+        (row, error.or(written.err()).map_or(Ok(()), Err))
+    }
+
+    /// Observes the cluster once more for the report. A failure is ignored, and after Ctrl-C this wait is short.
+    async fn observe_finally(&self) -> ClusterView {
+        if self.plan().has_step(|it| it.is_on_hosts) {
+            return self.last_view.borrow().clone();
+        }
+        let given_up = async {
+            self.ctx.cancel_token().cancelled().await;
+            sleep(FINAL_OBSERVE_TIMEOUT).await;
+        };
+        let observed = tokio::select! {
+            observed = observe_cluster(self.cluster, ObserveDepth::Reads) => observed.ok(),
+            () = given_up => None,
+        };
+        observed.unwrap_or_else(|| self.last_view.borrow().clone())
+    }
+
+    fn explain_stop(&self, report: ChangeReport, after: &ClusterView, mut error: Error) -> Error {
+        if let Some(advice) =
+            self.plan().actions().find_map(|action| action.advise_after_stop(self, after, error.code()))
+        {
+            error = error.with_help(&advice);
+        }
+        // An error thrown by a closure keeps its original value.
+        let native = error.take_native();
+        Error::from(ChangeStopped {
+            operation: report.operation.clone(),
+            done: report.count_done().min(report.plan.len()),
+            of: report.plan.len(),
+            by_closure: self.closures.has_closure(),
+            profile: self.cluster.profile().name.clone(),
+            report: to_value(&report.with_summary()).ok(),
+            source: error,
+        })
+        .with_native(native)
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the plan is for cluster {planned}, but the endpoints now belong to cluster {found}")]
+#[info(code = "cluster_mismatch")]
+#[help("check the endpoints; the other cluster was not changed")]
+pub struct ClusterChanged {
+    pub planned: ClusterId,
+    pub found: ClusterId,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {run} was already resumed by run {by}")]
+#[info(code = "already_resumed")]
+#[help("`change show {by}` shows the steps of the later run; if that run did not finish, run `change resume {by}`")]
+pub struct AlreadyResumed {
+    pub run: String,
+    pub by: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("no healthy voter is available")]
+#[info(code = "no_quorum", sent = SendState::Never)]
+#[help("restart the voters first; `health` shows which ones are down")]
+pub struct NoHealthyVoter;
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_base::id::MemberId;
+    use etcdsh_client::rpc::{Alarm, AlarmKind};
+    use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+
+    use super::*;
+
+    #[test]
+    fn missing_lock_is_explained() {
+        let view = |state, alarms| {
+            let leader = build_member(1, TestMemberState::Healthy, false, Some(1), 0);
+            ClusterView { alarms, ..build_view(vec![leader, build_member(2, state, false, Some(1), 0)]) }
+        };
+        let full = vec![Alarm { member_id: MemberId(1), kind: AlarmKind::NoSpace }];
+        assert_eq!(find_lock_obstacle(&view(TestMemberState::Healthy, vec![])), None);
+        assert!(find_lock_obstacle(&view(TestMemberState::Healthy, full)).unwrap().contains("NOSPACE"));
+        assert!(find_lock_obstacle(&view(TestMemberState::Down, vec![])).unwrap().contains("quorum"));
+    }
+}

@@ -1,0 +1,446 @@
+//! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the cluster; the others are
+//! pure. A plan consists of [`actions`]; [`guard`] approves it, and [`engine`] executes it.
+//!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
+
+#![warn(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "stdout carries the plugin protocol; only front ends print"
+)]
+
+pub mod access;
+pub mod actions;
+pub mod cluster_facts;
+pub mod engine;
+pub mod guard;
+pub mod hosts;
+pub mod observe_keys;
+pub mod overrides;
+pub mod recovery;
+pub mod refusals;
+pub mod replay;
+pub mod replay_faults;
+pub mod report;
+pub mod resume;
+#[cfg(test)]
+mod tests;
+
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use etcdsh_base::args::{Args, BadArgument, Param};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::Member;
+use etcdsh_base::units::ElapsedTime;
+use etcdsh_base::value::{Record, Value};
+use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
+use etcdsh_observe::call::context::{CallContext, ResumeState};
+use etcdsh_observe::call::operation::Operation;
+use etcdsh_observe::call::spec::{Capability, OperationSpec};
+use etcdsh_observe::edits::KeyDifference;
+use etcdsh_observe::keys::NewValue;
+use etcdsh_observe::members::compare_statuses;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
+use serde::Serialize;
+
+use crate::actions::{ActionTraits, find_reason_to_skip, predict_after};
+use crate::engine::ClusterChanged;
+use crate::hosts::observe_member_hosts;
+use crate::report::QuorumReport;
+
+pub use actions::ChangeAction;
+pub use actions::access::PasswordRequest;
+pub use hosts::HostClosures;
+pub use report::ChangeReport;
+
+etcdsh_base::args! {
+    /// The options of all changes.
+    pub struct ChangeOptions() {
+        /// Show the plan and any refusals without changing anything.
+        dry_run: bool,
+        /// Override the safety checks with these codes.
+        allow: Vec<RefusalCode>,
+        /// Timeout for each step.
+        wait: ElapsedTime = "1min",
+    }
+}
+
+/// A change of a cluster: a spec, arguments, and a pure plan.
+pub trait ClusterChange: 'static {
+    /// The name, help and examples.
+    const SPEC: OperationSpec;
+    /// The arguments, without the shared options.
+    type Args: Args;
+
+    /// Plans the change. All decisions are made here.
+    ///
+    /// # Errors
+    /// The arguments do not fit the observed cluster.
+    fn plan(view: &ClusterView, args: Self::Args) -> Result<ChangePlan>;
+
+    /// Returns the hosts that the change needs; none if it only sends RPCs.
+    fn host_requirements(_args: &Self::Args) -> Option<HostRequirements> {
+        None
+    }
+
+    /// Returns the user who gets a new password, if the change sets one. It is read after the plan is approved, and the plan never has it.
+    fn password_request(_args: &Self::Args) -> Option<PasswordRequest> {
+        None
+    }
+
+    /// Gathers further data for the plan, and completes the arguments.
+    fn prepare_args(
+        _ctx: &CallContext<'_>,
+        _view: &mut ClusterView,
+        args: Self::Args,
+    ) -> impl Future<Output = Result<Self::Args>> {
+        std::future::ready(Ok(args))
+    }
+
+    /// Runs the change if no member responds. Most changes cannot.
+    fn run_unreachable(
+        _ctx: &CallContext<'_>,
+        _args: ChangeArgs<Self::Args>,
+        unanswered: Error,
+    ) -> impl Future<Output = Result<ChangeReport>> {
+        std::future::ready(Err(unanswered))
+    }
+}
+
+/// The hosts that a change needs.
+#[derive(Debug, Clone, Default)]
+pub struct HostRequirements {
+    /// The closures that replace the profile's drivers.
+    pub closures: HostClosures,
+    /// Further members, which may no longer be in the member list.
+    pub extra_members: Vec<String>,
+}
+
+/// The plan of a change: complete steps, based on one view of the cluster. The plan that a user reads is the plan that runs.
+#[derive(Debug, Clone, Serialize)]
+pub struct ChangePlan {
+    pub operation: &'static str,
+    pub cluster_id: ClusterId,
+    /// The members at the time of planning. If they change, the plan is stale.
+    pub members: Vec<MemberId>,
+    pub steps: Vec<PlanStep>,
+    /// The arguments for planning again after an interruption, with all decisions made. They differ from the given ones if the cluster can
+    /// no longer resolve those, such as the name of a removed member.
+    #[serde(rename = "again")]
+    pub resume_args: Record,
+    /// Set if a closure acts on the hosts.
+    pub by_closure: bool,
+    /// The refusals of the change as a whole. Each step may be safe although the change is a mistake, such as the replacement of a healthy
+    /// member.
+    #[serde(skip)]
+    pub refusals: Vec<StepRefusal>,
+    /// The value that the plan writes to a key.
+    #[serde(skip)]
+    pub new_value: Option<NewValue>,
+    /// The edits that the plan applies.
+    #[serde(skip)]
+    pub difference: Option<KeyDifference>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PlanStep {
+    #[serde(flatten)]
+    pub action: ChangeAction,
+    pub reason: String,
+}
+
+impl PlanStep {
+    fn describe(&self, view: &ClusterView) -> String {
+        let name_target = || format!("{} {}", self.action.word(), self.action.target_label(view)).trim_end().to_owned();
+        self.action.announce().unwrap_or_else(name_target)
+    }
+}
+
+impl ChangePlan {
+    /// Creates an empty plan for the observed cluster.
+    pub fn new(operation: &'static str, view: &ClusterView) -> Self {
+        ChangePlan {
+            operation,
+            cluster_id: view.cluster_id,
+            members: view.members.iter().map(|m| m.member.id).collect(),
+            steps: Vec::new(),
+            resume_args: Record::new(),
+            by_closure: false,
+            refusals: Vec::new(),
+            new_value: None,
+            difference: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_step(mut self, action: impl Into<ChangeAction>, reason: impl Into<String>) -> Self {
+        self.steps.push(PlanStep { action: action.into(), reason: reason.into() });
+        self
+    }
+
+    /// Stores an argument for planning again.
+    #[must_use]
+    pub fn with_resume_argument(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+        self.resume_args.insert(name, value);
+        self
+    }
+
+    pub(crate) fn actions(&self) -> impl DoubleEndedIterator<Item = &ChangeAction> {
+        self.steps.iter().map(|step| &step.action)
+    }
+
+    fn has_step(&self, is_wanted: impl Fn(ActionTraits) -> bool) -> bool {
+        self.actions().any(|action| is_wanted(action.traits()))
+    }
+}
+
+/// The adapter from a change to an operation.
+pub struct ChangeOperation<C>(PhantomData<C>);
+
+/// The arguments of a change, with the shared options.
+pub struct ChangeArgs<A> {
+    pub args: A,
+    /// The arguments as given, for the journal.
+    pub given: Record,
+    pub options: ChangeOptions,
+}
+
+impl<A> ChangeArgs<A> {
+    /// Starts the stopped members that `choose` selects, with their existing data.
+    pub async fn start_stopped(
+        self,
+        ctx: &CallContext<'_>,
+        operation: &'static str,
+        choose: impl FnOnce(&ClusterView, A) -> Result<Vec<Member>>,
+        is_named: bool,
+        unanswered: Error,
+    ) -> Result<ChangeReport> {
+        let ChangeArgs { args, given, options } = self;
+        actions::start_without_quorum::start_stopped(
+            ctx,
+            operation,
+            |view| choose(view, args),
+            is_named,
+            (given, options),
+            unanswered,
+        )
+        .await
+    }
+}
+
+impl<A: Args> Args for ChangeArgs<A> {
+    const PARAMS: &'static [Param] = A::PARAMS;
+    const SHARED_PARAMS: &'static [Param] = ChangeOptions::PARAMS;
+
+    fn read(record: Record) -> Result<Self, BadArgument> {
+        let shared = |name: &str| ChangeOptions::PARAMS.iter().any(|param| param.name == name);
+        let (options, args) = record.into_iter().partition::<Vec<_>, _>(|(name, _)| shared(name));
+        let options = ChangeOptions::read(options.into_iter().collect())?;
+        let given: Record = args.into_iter().collect();
+        Ok(ChangeArgs { args: A::read(given.clone())?, given, options })
+    }
+
+    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
+        ChangeOptions::fits(name, value.clone()).and_then(|()| A::fits(name, value))
+    }
+}
+
+impl<C: ClusterChange> Operation for ChangeOperation<C> {
+    const SPEC: OperationSpec = C::SPEC.for_change();
+    type Args = ChangeArgs<C::Args>;
+    type Report = ChangeReport;
+
+    async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
+        let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
+        let ctx = for_keys.as_ref().unwrap_or(ctx);
+        let may_lack_input = ctx.follows_dry_run && args.options.dry_run;
+        match run_change::<C>(ctx, args).await {
+            Err(error)
+                if may_lack_input
+                    && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease")) =>
+            {
+                let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
+                let (name, problem) = (C::SPEC.name, error.to_single_line());
+                let summary = format!(
+                    "{name} was not checked, because it may depend on a change that this dry run has not made: {problem}"
+                );
+                ctx.warn(summary.clone());
+                Ok(ChangeReport { summary, ..report_dry_run(ChangePlan::new(name, &view), &view, &[]) })
+            }
+            done => done.map(ChangeReport::with_summary),
+        }
+    }
+}
+
+/// The errors for something that an earlier change can create.
+const MISSING_INPUT_CODES: [&str; 4] =
+    [codes::LEASE_NOT_FOUND, codes::MEMBER_NOT_FOUND, codes::ROLE_NOT_FOUND, codes::USER_NOT_FOUND];
+
+/// Observes the cluster, plans the change, and carries it out unless it is a dry run.
+async fn run_change<C: ClusterChange>(
+    ctx: &CallContext<'_>,
+    ChangeArgs { args, given, options }: ChangeArgs<C::Args>,
+) -> Result<ChangeReport> {
+    let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
+    let mut view = match view.and_then(ClusterView::require_access).map_err(Error::mark_not_sent) {
+        Ok(view) => view,
+        Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
+    };
+    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
+        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
+    }
+    etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), &view);
+    let requirements = C::host_requirements(&args);
+    if let Some(HostRequirements { closures, extra_members: names }) = &requirements {
+        view.hosting = observe_member_hosts(ctx, &view, *closures, names).await?;
+    }
+    wait_until_members_healthy(ctx, &mut view, requirements.as_ref()).await?;
+    add_resume_inputs(&mut view, ctx.resume_state());
+    let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, &view).await) }).await;
+    // Without a majority, no member is known to be worse than another.
+    view.inputs.comparison =
+        comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
+    let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
+    let password = C::password_request(&args);
+    let mut plan = match plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs()) {
+        Err(error) if options.dry_run && error.code() == RefusalCode::NoHost.word() => {
+            return report_without_hosts::<C>(ctx, view, given, &options, &error).await;
+        }
+        plan => plan?,
+    };
+    let diagnosed = refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
+    ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
+    let closures = requirements.map(|on| on.closures).unwrap_or_default();
+    hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
+    if options.dry_run {
+        let predict_start = |action: &ChangeAction| match action {
+            ChangeAction::AddMember(add) if ctx.predicts_result => add.predict_start(&predict_view(&plan, &view)),
+            _ => None,
+        };
+        let start = plan.actions().find_map(predict_start);
+        return Ok(ChangeReport { start, ..report_dry_run(plan, &view, &options.allow) });
+    }
+    // Without a quorum the lock cannot be acquired.
+    let needs_lock = view.confirmed && plan.has_step(|it| it.needs_lock);
+    let approved = match guard::approve_after_catch_up(plan, &view, &options.allow) {
+        // Another change may have taken the member down, so its progress matters more than the refusal.
+        Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
+            return Err(engine::lock::find_change_in_progress(ctx, &view).await.unwrap_or_else(|| refused.into()));
+        }
+        result => result?,
+    };
+    let password = password.filter(|_| ctx.replay().is_none());
+    if let Some(request) =
+        password.filter(|_| approved.plan().actions().any(|action| find_reason_to_skip(&view, action).is_none()))
+    {
+        // Nothing else sets it, so it is empty here.
+        let _ = ctx.new_password.set(request.read(ctx)?);
+    }
+    engine::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures, None)
+        .await
+}
+
+/// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.
+async fn report_without_hosts<C: ClusterChange>(
+    ctx: &CallContext<'_>,
+    mut view: ClusterView,
+    given: Record,
+    options: &ChangeOptions,
+    lack: &Error,
+) -> Result<ChangeReport> {
+    view.hosting = HostAccess::Closure;
+    let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, C::Args::read(given.clone())?)).await?;
+    let plan = plan_change::<C>(&view, args, given, options, ctx.resume_state(), ctx.caller_dirs())?;
+    let mut report = report_dry_run(plan, &view, &options.allow);
+    let (message, remedy) = (lack.to_string(), lack.help().unwrap_or_default());
+    report.refusals.insert(0, StepRefusal { code: RefusalCode::NoHost, message, remedy });
+    Ok(ChangeReport { ok: false, ..report })
+}
+
+/// Adds what the interrupted run did to the inputs of planning.
+pub fn add_resume_inputs(view: &mut ClusterView, resumed: Option<&ResumeState>) {
+    view.inputs.taken_down = resumed.and_then(|state| resume::find_stopped_member(state, view));
+    view.inputs.removed = resumed.map(resume::list_removed).unwrap_or_default();
+}
+
+/// Waits up to five seconds for members that are still starting or have no leader. An interrupted run may have just started them. After
+/// that, the members are assessed as they are.
+async fn wait_until_members_healthy(
+    ctx: &CallContext<'_>,
+    view: &mut ClusterView,
+    requirements: Option<&HostRequirements>,
+) -> Result<()> {
+    let waited = poll_until(ctx, "the running members are healthy", STARTUP_TIMEOUT, async || {
+        let starting = view.list_starting();
+        if starting.is_empty() || ctx.replay().is_some() {
+            return Ok(WaitStatus::Ready(()));
+        }
+        let mut observed = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
+        if let Some(HostRequirements { closures, extra_members: names }) = requirements {
+            observed.hosting = observe_member_hosts(ctx, &observed, *closures, names).await?;
+        }
+        *view = observed;
+        Ok(WaitStatus::NotYet(format!("waiting for {}", starting.join(", "))))
+    });
+    match waited.await {
+        Err(error) if error.code() != WaitTimedOut::CODE => Err(error.mark_not_sent()),
+        _ => Ok(()),
+    }
+}
+
+/// The longest wait for starting members. A small database opens within a second, and an election takes as long. While a large one opens,
+/// observing the member already waits for a response.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.
+pub fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
+    let report = ChangeReport::new(&plan, view, None);
+    let after = predict_view(&plan, view);
+    let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
+    ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
+}
+
+fn predict_view(plan: &ChangePlan, view: &ClusterView) -> ClusterView {
+    plan.steps.iter().fold(view.clone(), |predicted, step| predict_after(&predicted, &step.action))
+}
+
+/// Plans a change, or returns the plan of the interrupted run if all of it is done.
+pub fn plan_change<C: ClusterChange>(
+    view: &ClusterView,
+    args: C::Args,
+    given: Record,
+    options: &ChangeOptions,
+    resumed: Option<&ResumeState>,
+    dirs: &CallerDirs,
+) -> Result<ChangePlan> {
+    let completed = resumed.and_then(|state| resume::find_completed_plan(state, C::SPEC.name, view));
+    let mut plan = completed.map_or_else(|| C::plan(view, args), Ok)?;
+    if let Some(resumed) = resumed {
+        plan.skip_needless_transfers(resumed);
+    }
+    complete_plan(&mut plan, view, given, options);
+    plan.choose_snapshot_files(C::Args::PARAMS.iter().any(|param| param.name == "snapshot"), resumed, dirs)?;
+    Ok(plan)
+}
+
+/// Removes the steps that the user waives, and stores the arguments for a resumed run.
+pub fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions) {
+    plan.steps.retain(|step| !step.action.is_waived(view, &options.allow));
+    // A number without a unit would be read as seconds.
+    plan.resume_args.insert("wait", format!("{}ns", options.wait.0));
+    for (name, value) in given {
+        // A closure cannot be stored, and a default needs no storing.
+        match value {
+            Value::Closure(_) => plan.by_closure = true,
+            Value::Null => {}
+            _ if plan.resume_args.get(&name).is_some() => {}
+            Value::Elapsed(span) => plan.resume_args.insert(name, format!("{span}ns")),
+            value => plan.resume_args.insert(name, value),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Turns findings into refusals of a plan. The guards only count voters; findings show what would break when a member
+//! next starts.
+
+use etcdsh_base::error::Result;
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::value::Value;
+use etcdsh_base::version::VersionSpec;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::diagnosis::checks::run_checks;
+use etcdsh_observe::diagnosis::checks::upgrade::refuse_version;
+use etcdsh_observe::diagnosis::facts::inspection::inspect_cluster;
+use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, PeerPort, gather_ports, parse_peer_urls, probe_peer_url};
+use etcdsh_observe::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans};
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, same_urls};
+
+use crate::actions::add_member::{MAX_LEARNERS, depends_on_settings};
+use crate::actions::{
+    AddMember, MemberDowntime, RemoveMember, RestartMember, UpdatePeerUrls, find_reason_to_skip, predict_after,
+};
+use crate::guard::{refuse_as_server, refuse_not_reached};
+use crate::{ChangeAction, ChangePlan};
+
+/// The argument of a plan that names the version with which its members restart.
+pub const EXPECTED_VERSION: &str = "expect_version";
+
+/// Adds the refusals that follow from findings. Requests are sent only for plans that start, stop or move a member.
+pub async fn add_refusals(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &mut ChangePlan,
+    is_dry_run: bool,
+) -> Result<()> {
+    let (mut refusals, mut closed) = (Vec::new(), Vec::new());
+    let is_start =
+        |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
+    // Without a quorum, the guards refuse everything except starting members.
+    if view.accepts_writes() && list_actions(view, plan).any(is_start) {
+        let facts = gather_ports(ctx, view).await?;
+        refusals.extend(refuse_by_findings(&facts, plan));
+        refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
+        refusals.extend(refuse_expected_version(ctx, &facts, plan).await?);
+        let is_closed = |found: &ClusterFinding| found.code == FindingCode::PEER_URL_UNREACHABLE;
+        closed.extend(run_checks(&facts).into_iter().filter(is_closed).filter_map(|found| found.member_id));
+    }
+    if view.accepts_writes() && list_actions(view, plan).any(|action| find_lost_voter(view, action).is_some()) {
+        refusals.extend(refuse_by_links(view, plan, BrokenLinks::read(ctx, view).await?, &closed));
+    }
+    refusals.extend(refuse_blind_removal(view, plan));
+    for action in list_actions(view, plan) {
+        if let ChangeAction::UpdatePeerUrls(UpdatePeerUrls { id, peer_urls }) = action
+            && let Some(member) = view.get(*id).filter(|_| ctx.replay().is_none())
+        {
+            refusals.extend(try_new_urls(ctx, member, peer_urls).await?);
+        }
+    }
+    plan.refusals.extend(refusals);
+    Ok(())
+}
+
+/// Returns the actions of a plan that have not been applied yet.
+fn list_actions<'p>(view: &'p ClusterView, plan: &'p ChangePlan) -> impl Iterator<Item = &'p ChangeAction> {
+    plan.steps.iter().map(|step| &step.action).filter(|action| find_reason_to_skip(view, action).is_none())
+}
+
+/// Checks the version with which a plan restarts running members. Starting a stopped member takes nothing down, whatever its version.
+async fn refuse_expected_version(
+    ctx: &CallContext<'_>,
+    facts: &ClusterFacts,
+    plan: &ChangePlan,
+) -> Result<Vec<StepRefusal>> {
+    let expected = plan.resume_args.get(EXPECTED_VERSION).and_then(Value::as_text);
+    let Some(to) = expected.and_then(|text| VersionSpec::parse(text).ok()) else { return Ok(Vec::new()) };
+    let is_changed = |member: &MemberView| {
+        member.etcd_version().is_some_and(|from| to.version != if to.exact { from } else { from.first_of_minor() })
+            && plan.actions().any(|action| action.host_name() == Some(&member.member.name))
+    };
+    let mut changed = facts.view.clone();
+    changed.members.retain(is_changed);
+    if changed.members.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(refuse_version(facts, to, &inspect_cluster(ctx, &changed, to.cluster_version()).await?))
+}
+
+/// Returns the findings that a plan would turn into an outage.
+pub(crate) fn refuse_by_findings(facts: &ClusterFacts, plan: &ChangePlan) -> Vec<StepRefusal> {
+    let to_refusal = |found: ClusterFinding| {
+        let ((code, plans), member) = (found.refusal?, facts.view.get(found.member_id?)?);
+        let message = format!("{}: {}", member.member.display_name(), found.message);
+        is_refused(&facts.view, plan, member, plans).then_some(StepRefusal { code, message, remedy: found.remedy })
+    };
+    run_checks(facts).into_iter().filter_map(to_refusal).collect()
+}
+
+fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans: RefusedPlans) -> bool {
+    let is_removed =
+        list_actions(view, plan).any(|action| *action == ChangeAction::from(RemoveMember { id: member.member.id }));
+    list_actions(view, plan).any(|action| match (action, plans) {
+        (ChangeAction::RestartMember(_), _) if view.members.len() == 1 => false,
+        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::OwnRestart) => *id == member.member.id,
+        // A member that is down has no peer connections to lose.
+        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::NewLinks) => {
+            view.get(*id).is_some_and(|restarted| view.assess_member(restarted) != MemberVerdict::Down)
+        }
+        // A replacement at another address does not inherit the fault.
+        (ChangeAction::AddMember(AddMember { peer_urls, .. }), RefusedPlans::Joins | RefusedPlans::NewLinks) => {
+            !is_removed || view.members.len() == 1 || same_urls(peer_urls, &member.member.peer_urls)
+        }
+        _ => false,
+    })
+}
+
+/// Returns the healthy voter that an action takes down or removes.
+fn find_lost_voter(view: &ClusterView, action: &ChangeAction) -> Option<MemberId> {
+    let is_lost = action.traits().downtime != MemberDowntime::None || matches!(action, ChangeAction::RemoveMember(_));
+    let member = view.get(action.target_member()?)?;
+    (is_lost && member.is_serving() && !member.member.is_learner).then_some(member.member.id)
+}
+
+/// Refuses a plan that takes down a voter on which the others depend, because they are not connected to each other. Members whose
+/// peer URL is `closed` lose the link between them when one of them restarts.
+fn refuse_by_links(
+    view: &ClusterView,
+    plan: &ChangePlan,
+    mut broken: BrokenLinks,
+    closed: &[MemberId],
+) -> Option<StepRefusal> {
+    let mut predicted = view.clone();
+    for action in list_actions(view, plan) {
+        let next = predict_after(&predicted, action);
+        if let Some(id) = find_lost_voter(&predicted, action) {
+            let without = next.predict_without(id);
+            // If too few voters remain, the guards refuse.
+            if without.has_quorum() && broken.limit_tolerance(&without, 0) < 0 {
+                let name = |id| view.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name());
+                let pairs: Vec<_> = broken.0.iter().map(|(a, b)| format!("{} and {}", name(*a), name(*b))).collect();
+                let message = format!(
+                    "the cluster would have no quorum without {}, because there would be no peer connection between {}",
+                    name(id),
+                    pairs.join(", or ")
+                );
+                let remedy =
+                    "first make sure that the members can reach each other's peer URLs; `doctor` shows the cause";
+                return Some(StepRefusal { code: RefusalCode::PeerLinkDown, message, remedy: remedy.to_owned() });
+            }
+            if action.traits().stops_process && closed.contains(&id) {
+                broken.0.extend(closed.iter().map(|other| (id.min(*other), id.max(*other))).filter(|(a, b)| a != b));
+                broken.0.sort();
+                broken.0.dedup();
+            }
+        }
+        predicted = next;
+    }
+    None
+}
+
+/// Refuses to remove a member that may be healthy. If too few voters are reachable for a quorum, the guards refuse
+/// instead.
+fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
+    let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember(RemoveMember { id }) if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
+    (view.has_quorum() && list_actions(view, plan).any(is_blind)).then(|| refuse_not_reached(view))
+}
+
+/// Predicts whether the server would reject another learner. The guards cannot tell, because --max-learners may come
+/// from a variable or a file.
+fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<StepRefusal> {
+    let (view, [only]) = (&facts.view, plan.steps.as_slice()) else { return None };
+    let answer = only.action.check_accepted(view).err()?;
+    let limit = facts.members.iter().filter_map(|known| known.setting(&["max-learners"])?.parse().ok()).min();
+    let is_full = view.learners().count() >= limit.unwrap_or(MAX_LEARNERS);
+    (is_full && depends_on_settings(&answer, view)).then(|| refuse_as_server(&only.action, view, &answer))
+}
+
+/// Connects to the new peer URLs of a member. A missing response is only a warning, because a member may be updated
+/// before it moves.
+async fn try_new_urls(ctx: &CallContext<'_>, member: &MemberView, urls: &[String]) -> Result<Option<StepRefusal>> {
+    let name = member.member.display_name();
+    for url in parse_peer_urls(member, urls) {
+        match probe_peer_url(ctx.require_cluster()?, &url, false).await {
+            PeerPort::OtherScheme(actual) => {
+                return Ok(Some(StepRefusal {
+                    code: RefusalCode::PeerSchemeDiffers,
+                    message: format!("the port of {url} accepts connections only as {actual}"),
+                    remedy: format!("configure {name} to listen at the new URL first"),
+                }));
+            }
+            PeerPort::Failed(_) => {
+                let message = format!(
+                    "{url} is unreachable from this host; {name} must listen at that URL before any other member restarts"
+                );
+                ctx.send_event(&OperationEvent::Warning { message });
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
+}

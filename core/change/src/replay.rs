@@ -1,0 +1,183 @@
+//! Changes on a recording. They apply to the replay as the planner predicts them, and never to the file.
+
+use std::time::Duration;
+
+use etcdsh_base::error::Result;
+use etcdsh_base::event::StepOutcome;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::value::Value;
+use etcdsh_client::rpc::StatusResponse;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::diagnosis::facts::{MemberFacts, PeerPort};
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::replay::{Recording, Replay};
+use etcdsh_observe::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
+
+use crate::ChangePlan;
+use crate::actions::start_member::build_start_config;
+use crate::actions::{AddMember, ChangeAction, RestartMember, find_reason_to_skip, simulate_step};
+use crate::hosts::HostClosures;
+use crate::report::{ChangeReport, QuorumReport, StepReport};
+
+/// Applies a step as the planner predicts it. Predictions omit elections.
+pub(crate) fn apply_step(recording: &mut Recording, action: &ChangeAction) {
+    let mut view = recording.to_view();
+    simulate_step(&mut view, action);
+    let is_target = |m: &&MemberView| action.host_name() == Some(&m.member.name);
+    let started = view.members.iter().find(is_target).filter(|_| action.traits().starts_process).map(|m| m.member.id);
+    if let Some(id) = started {
+        start_without_leader(recording, &mut view, id);
+    }
+    replace_view(recording, view);
+}
+
+/// Lets a member respond while there is no leader, and elects one if enough voters run.
+fn start_without_leader(recording: &Recording, view: &mut ClusterView, id: MemberId) {
+    let former = recording.former.iter().rev().filter_map(|(member, _)| member.known_status());
+    let Some(status) = view.statuses().chain(former).next().cloned().filter(|_| !view.confirmed) else { return };
+    if let Some(m) = view.get_mut(id) {
+        m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..status }));
+        m.serializable = Some(Ok(()));
+    }
+    let running: Vec<_> = view.voters().filter(|m| m.known_status().is_some()).map(|m| m.member.id).collect();
+    set_leader(view, running.first().copied().filter(|_| running.len() >= view.quorum_size()));
+}
+
+/// Replaces the cluster, and fits the facts of its members to it.
+pub(crate) fn replace_view(recording: &mut Recording, mut view: ClusterView) {
+    if view.confirmed && view.working_voters() < view.quorum_size() {
+        set_leader(&mut view, None);
+    }
+    let runs = |view: &ClusterView, id| view.get(id).is_some_and(|m| m.known_status().is_some());
+    let has_ended =
+        |m: &MemberView| view.get(m.member.id).is_none() || (m.known_status().is_some() && !runs(&view, m.member.id));
+    let ended = recording.facts.each_member().filter(|(member, _)| has_ended(member));
+    recording.former.extend(ended.map(|(member, known)| (member.clone(), known.clone())));
+    view.members.sort_by(|a, b| a.member.compare_by_name(&b.member));
+    let ids: Vec<_> = view.members.iter().map(|m| m.member.id).collect();
+    let started: Vec<_> = ids.iter().filter(|id| runs(&view, **id) && !runs(&recording.facts.view, **id)).collect();
+    let mut members: Vec<_> = view.members.iter_mut().map(|member| derive_facts(recording, member)).collect();
+    for known in &mut members {
+        let is_new = started.contains(&&known.id);
+        let linked = ids.iter().filter(|id| is_new || started.contains(id));
+        linked.for_each(|id| known.metrics.iter_mut().flatten().for_each(|metrics| metrics.add_link(*id)));
+    }
+    (recording.hosts, recording.facts.members) = (view.hosting.clone(), members);
+    (recording.facts.later, recording.facts.view) = (Some(view.clone()), view);
+}
+
+/// Returns the facts of a member after a change. One that starts has the host and the addresses of the last one
+/// with its name.
+fn derive_facts(recording: &Recording, member: &mut MemberView) -> MemberFacts {
+    let unknown = MemberFacts::unknown(member.member.id, "the member does not respond");
+    let before = recording.facts.each_member().find(|(m, _)| m.member.id == member.member.id);
+    let Some((before, known)) = before else { return unknown };
+    match (before.known_status(), member.known_status()) {
+        (Some(_), None) => {
+            member.latency = None;
+            MemberFacts { metrics: unknown.metrics, lists: unknown.lists, ..known.clone() }
+        }
+        (None, Some(_)) => {
+            let is_namesake =
+                |(m, _): &&(MemberView, _)| !before.member.has_started() && m.member.name == member.member.name;
+            let (origin, known) =
+                recording.former.iter().rfind(is_namesake).map_or((before, known), |(m, known)| (m, known));
+            member.member.client_urls.clone_from(&origin.member.client_urls);
+            (member.endpoint, member.evidence) = (origin.endpoint.clone(), PeerEvidence::None);
+            let all = recording.facts.members.iter().chain(recording.former.iter().map(|(_, known)| known));
+            let metrics =
+                all.into_iter().find(|other| other.both_metrics().is_some()).map(|other| other.metrics.clone());
+            MemberFacts {
+                metrics: metrics.unwrap_or(unknown.metrics.clone()),
+                settings: known.settings.clone(),
+                knows_all_settings: known.knows_all_settings,
+                client_port: known.client_port.clone(),
+                peer_port: known.peer_port.clone().filter(|port| !matches!(port, PeerPort::Failed(_))),
+                machine: known.machine.clone(),
+                ..unknown
+            }
+        }
+        _ => known.clone(),
+    }
+}
+
+/// Sets what the running members report with this leader, or without a quorum.
+fn set_leader(view: &mut ClusterView, leader: Option<MemberId>) {
+    view.confirmed = leader.is_some();
+    view.statuses_mut().for_each(|status| status.leader = leader);
+    let read = leader.map(drop).ok_or_else(|| MemberFailure::without_request("no_leader", "the member has no leader"));
+    let voters = view.members.iter_mut().filter(|m| m.known_status().is_some() && !m.member.is_learner);
+    voters.for_each(|voter| voter.linearizable = Some(read.clone()));
+}
+
+/// Returns the name under which the host check of a step is recorded, if the step has a member.
+pub fn name_host_check(view: &ClusterView, action: &ChangeAction) -> Option<String> {
+    let member = action.host_name().or_else(|| Some(&view.get(action.target_member()?)?.member.name))?;
+    let defragments = matches!(action, ChangeAction::RestartMember(RestartMember { defragment: true, .. }));
+    Some(format!("{}{} {member}", action.word(), if defragments { " defragment" } else { "" }))
+}
+
+/// Returns what the check of a step on its host has found, unless the user allows it.
+pub(crate) fn check_host(
+    replay: &Replay,
+    view: &ClusterView,
+    action: &ChangeAction,
+    allow: &[RefusalCode],
+) -> Result<()> {
+    let answer = name_host_check(view, action).and_then(|name| replay.lock().answers.get(&name).cloned());
+    let Some(Err(failure)) = answer else { return Ok(()) };
+    let is_waived = allow.iter().any(|code| code.word() == failure.code) || find_reason_to_skip(view, action).is_some();
+    if is_waived { Ok(()) } else { Err(failure.into()) }
+}
+
+/// Applies an approved plan, in place of the executor.
+///
+/// # Errors
+/// A closure has failed.
+pub(crate) fn apply_plan(
+    replay: &Replay,
+    ctx: &CallContext<'_>,
+    plan: &ChangePlan,
+    before: &ClusterView,
+    closures: HostClosures,
+) -> Result<ChangeReport> {
+    let mut report = ChangeReport::new(plan, before, None);
+    replay.lock().facts.view.inputs.access.clone_from(&before.inputs.access);
+    for step in &plan.steps {
+        let view = replay.lock().to_view();
+        let (outcome, detail) = match find_reason_to_skip(&view, &step.action) {
+            Some(reason) => (StepOutcome::Already, reason),
+            None => (StepOutcome::Done, "predicted".to_owned()),
+        };
+        if ctx.simulated_runs.is_some() && outcome == StepOutcome::Done {
+            let called = step.action.find_closure(closures, &view).map(|closure| closure.call(ctx)).transpose()?;
+            if called.flatten().is_some() {
+                ctx.warn(format!(
+                    "the closure has run no program for {}; the replay assumes that it has done its task",
+                    step.action.word()
+                ));
+            }
+        }
+        let mut recording = replay.lock();
+        if let ChangeAction::AddMember(AddMember { name, peer_urls, .. }) = &step.action
+            && !plan.has_step(|it| it.starts_process)
+        {
+            recording.added.push((name.clone(), peer_urls.clone()));
+        }
+        apply_step(&mut recording, &step.action);
+        let view = &recording.facts.view;
+        if let (ChangeAction::AddMember(added), Some(id)) = (&step.action, step.action.find_added_member(view)) {
+            let start = build_start_config(&added.name, id, view);
+            (report.member_id, report.start) = (Some(id), start.map(|start| Value::Record(start.to_record())));
+        }
+        report.steps.push(StepReport { detail, ..StepReport::new(step, before, outcome, Duration::ZERO) });
+    }
+    let mut recording = replay.lock();
+    if let Some(access) = recording.facts.view.inputs.access.take() {
+        recording.store(crate::access::USERS_AND_ROLES, Ok(access));
+    }
+    (report.executed, report.ok, report.after) = (true, true, QuorumReport::from_view(&recording.facts.view));
+    report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
+    let voters = report.describe_voters();
+    Ok(ChangeReport { summary: format!("replay of {}: {voters}; nothing was sent", plan.operation), ..report })
+}

@@ -1,0 +1,502 @@
+//! Reports of changes: real, as a dry run, or in the error of one that stopped early.
+
+use std::path::Path;
+use std::time::Duration;
+
+use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, SendState};
+use etcdsh_base::event::StepOutcome;
+use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_base::units::{ElapsedTime, quote_argument};
+use etcdsh_base::value::{Record, Value};
+use etcdsh_base::{codes, record};
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::state::MemberState;
+use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, to_i64};
+
+use crate::{ChangePlan, PlanStep};
+
+etcdsh_base::choice! {
+    /// The state of the cluster as a whole.
+    pub enum QuorumVerdict {
+        /// Every member is healthy.
+        Healthy = "healthy",
+        /// There is a quorum, but a member is unhealthy, or an alarm belongs to no current member.
+        Degraded = "degraded",
+        /// Too few voters are healthy for a quorum: no writes, and no linearizable reads.
+        NoQuorum = "no_quorum",
+    }
+}
+
+record! {
+    /// The quorum of a cluster, in numbers.
+    pub struct QuorumReport {
+        /// State of the cluster: healthy, degraded or no_quorum.
+        verdict: QuorumVerdict,
+        /// Severity, which decides the exit code: warning if only learners are unhealthy, otherwise error; null if the
+        /// cluster is healthy.
+        #[role(Verdict)]
+        severity: Option<ReleaseSeverity>,
+        /// Number of voters.
+        voters: i64,
+        /// Number of voters that serve linearizable reads, or that take part in the quorum but are not reachable from
+        /// this host.
+        healthy_voters: i64,
+        /// Number of voters needed for a quorum.
+        quorum: i64,
+        /// Number of additional voter failures that the cluster tolerates. Negative if too many have already failed.
+        tolerance: i64,
+        /// Number of learners.
+        learners: i64,
+        /// The leader's name.
+        leader: Option<String>,
+        /// The newest revision of the store.
+        revision: Option<Revision>,
+        /// The members that have failed or have an alarm, by name, or by ID if they have no name yet.
+        down: Vec<String>,
+        /// The members that are running with their data and waiting for the others to form a quorum.
+        waiting: Vec<String>,
+        /// The members that are not reachable from this host, although nothing shows that they have failed.
+        not_reached: Vec<String>,
+        /// The cluster's ID, in hex.
+        cluster_id: ClusterId,
+        /// The state of each member that is not healthy, by its name.
+        #[role(Detail)]
+        states: Value,
+        /// True if every member is healthy and no alarm is active.
+        #[role(Detail)]
+        healthy: bool,
+        /// The members that are down, waiting or not reached, as one string; null if there are none.
+        #[role(Detail)]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        reason: Option<String>,
+    }
+}
+
+impl QuorumReport {
+    /// Calculates the quorum of an observed cluster.
+    pub fn from_view(view: &ClusterView) -> Self {
+        let has_failed = |m: &&MemberView| {
+            !matches!(view.assess_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
+                || view.has_different_data(m.member.id)
+                || view.member_state(m) == MemberState::Diverged
+                || !view.list_member_alarms(m).is_empty()
+        };
+        let (waiting, down): (Vec<_>, Vec<_>) =
+            view.members.iter().filter(has_failed).partition(|m| view.is_waiting_for_quorum(m));
+        let list_names = |members: &[&MemberView]| members.iter().map(|m| m.member.display_name()).collect();
+        let (healthy_voters, quorum) = (to_i64(view.working_voters()), to_i64(view.quorum_size()));
+        let verdict = if healthy_voters < quorum {
+            QuorumVerdict::NoQuorum
+        } else if down.is_empty() && view.orphaned_alarms().next().is_none() {
+            QuorumVerdict::Healthy
+        } else {
+            QuorumVerdict::Degraded
+        };
+        let is_harmless = |m: &&MemberView| {
+            m.member.is_learner
+                && !m.has_failed_with(&[codes::CLUSTER_MISMATCH])
+                && !view.has_different_data(m.member.id)
+        };
+        let severity = match verdict {
+            QuorumVerdict::Healthy => None,
+            QuorumVerdict::Degraded if view.alarms.is_empty() && down.iter().all(is_harmless) => {
+                Some(ReleaseSeverity::Warning)
+            }
+            _ => Some(ReleaseSeverity::Error),
+        };
+        let voting_waiters = to_i64(waiting.iter().filter(|m| !m.member.is_learner).count());
+        let (alarmed, failed): (Vec<_>, Vec<_>) =
+            down.iter().partition(|m| m.is_serving() && !view.list_member_alarms(m).is_empty());
+        let (alarmed, failed): (Vec<String>, Vec<String>) = (list_names(&alarmed), list_names(&failed));
+        let (down, waiting): (Vec<String>, Vec<String>) = (list_names(&down), list_names(&waiting));
+        let not_reached = view.list_not_reached();
+        let groups =
+            [("down", &failed), ("with an alarm", &alarmed), ("waiting", &waiting), ("not reached", &not_reached)];
+        let named = groups
+            .iter()
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(state, names)| format!("{state}: {}", names.join(", ")));
+        let states = view.members.iter().map(|m| (m.member.display_name(), view.member_state(m), m));
+        let states = states
+            .filter(|(_, state, m)| *state != MemberState::Healthy && (view.diagnosis.is_some() || has_failed(m)));
+        QuorumReport {
+            states: Value::Record(states.map(|(name, state, _)| (name, Value::from(state.word()))).collect()),
+            reason: named.reduce(|all, next| format!("{all}; {next}")),
+            cluster_id: view.cluster_id,
+            healthy: verdict == QuorumVerdict::Healthy,
+            verdict,
+            voters: to_i64(view.voters().count()),
+            healthy_voters,
+            quorum,
+            severity,
+            tolerance: healthy_voters + voting_waiters - quorum,
+            learners: to_i64(view.learners().count()),
+            leader: view.find_leader().map(|m| m.member.display_name()),
+            revision: view.newest_revision(),
+            down,
+            waiting,
+            not_reached,
+        }
+    }
+}
+
+record! {
+    /// A step of a plan.
+    pub struct PlannedStep {
+        /// Position in the plan, counted from one.
+        number: i64,
+        /// Name of the action.
+        step: String,
+        /// The affected member.
+        target: String,
+        /// Why the step is needed.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        reason: String,
+    }
+}
+
+record! {
+    /// A step of a run.
+    pub struct StepReport {
+        /// Name of the action.
+        step: String,
+        /// The affected member.
+        target: String,
+        /// The outcome: done, unseen, already, skipped, failed or unknown.
+        outcome: StepOutcome,
+        /// Duration of the step.
+        took: ElapsedTime,
+        /// Details of the outcome.
+        #[role(Detail)]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        detail: String,
+        /// Additional values, such as the space that a defragmentation freed; null if there are none.
+        #[role(Detail)]
+        result: Option<Value>,
+    }
+}
+
+impl StepReport {
+    pub(crate) fn new(step: &PlanStep, view: &ClusterView, outcome: StepOutcome, took: Duration) -> Self {
+        let (step, target) = (step.action.word().to_owned(), step.action.target_label(view));
+        StepReport { step, target, outcome, took: took.into(), detail: String::new(), result: None }
+    }
+}
+
+record! {
+    /// The report of a change, or its plan for a dry run.
+    pub struct ChangeReport {
+        /// Summary of the result.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        summary: String,
+        /// Reasons why the plan would currently be refused. A real run waits for a lagging member instead of refusing.
+        refusals: Vec<StepRefusal>,
+        /// The executed steps.
+        steps: Vec<StepReport>,
+        /// The planned steps.
+        #[role(Fallback)]
+        plan: Vec<PlannedStep>,
+        /// True if every step was done or, for a dry run, if the change would not be refused.
+        #[role(Verdict)]
+        ok: bool,
+        /// False for a dry run.
+        #[role(Detail)]
+        executed: bool,
+        /// The operation's name.
+        #[role(Detail)]
+        operation: String,
+        /// The cluster's ID, in hex.
+        #[role(Detail)]
+        cluster_id: ClusterId,
+        /// The quorum before the change.
+        #[role(Detail)]
+        before: QuorumReport,
+        /// The quorum after the change; predicted for a dry run.
+        #[role(Detail)]
+        after: QuorumReport,
+        /// Path of the journal.
+        #[role(Detail)]
+        journal: Option<String>,
+        /// For membership commands, the ID of the added or changed member.
+        #[role(Detail)]
+        member_id: Option<MemberId>,
+        /// For membership commands, the start settings of an added member, as environment variables.
+        #[role(Detail)]
+        start: Option<Value>,
+        /// For `lease grant`, the ID of the lease.
+        #[role(Detail)]
+        lease_id: Option<etcdsh_base::id::LeaseId>,
+    }
+}
+
+impl ChangeReport {
+    /// Returns the report of a plan before its first step. Only a dry run has no journal.
+    pub(crate) fn new(plan: &ChangePlan, before: &ClusterView, journal: Option<&Path>) -> Self {
+        ChangeReport {
+            summary: String::new(),
+            operation: plan.operation.to_owned(),
+            cluster_id: plan.cluster_id,
+            executed: journal.is_some(),
+            ok: false,
+            plan: build_plan_table(plan, before),
+            refusals: Vec::new(),
+            steps: Vec::new(),
+            before: QuorumReport::from_view(before),
+            after: QuorumReport::from_view(before),
+            journal: journal.map(|path| path.to_string_lossy().into_owned()),
+            member_id: None,
+            start: None,
+            lease_id: plan
+                .actions()
+                .find_map(|it| if let crate::ChangeAction::GrantLease(grant) = it { Some(grant.id) } else { None }),
+        }
+    }
+
+    /// Adds the summary of a run that finished, with what its actions say about the result.
+    pub(crate) fn with_result(self, took: Duration, result: Option<String>) -> Self {
+        let (took, result) = (ElapsedTime::from(took).to_words(), result.unwrap_or_else(|| self.describe_voters()));
+        ChangeReport { summary: format!("{} finished in {took}: {result}", self.operation), ..self }
+    }
+
+    /// Adds the summary of any other run, which needs all other fields.
+    pub fn with_summary(self) -> Self {
+        let (operation, planned) = (&self.operation, self.plan.len());
+        let checks =
+            if self.refusals.len() == 1 { "1 check".to_owned() } else { format!("{} checks", self.refusals.len()) };
+        let summary = match (self.executed, self.ok) {
+            _ if planned == 0 => format!("{operation}: there is nothing to do"),
+            (false, true) => {
+                let quorum = self.describe_new_quorum();
+                format!("dry run of {operation}: nothing was changed; the change would be allowed{quorum}")
+            }
+            (false, false) => {
+                let first = self.refusals.first().map(|refusal| format!(": {}", refusal.message)).unwrap_or_default();
+                format!("dry run of {operation}: nothing was changed, and {checks} failed{first}")
+            }
+            (true, false) => format!("{operation} stopped after {} of {planned} steps", self.count_done()),
+            (true, true) => return self,
+        };
+        ChangeReport { summary, ..self }
+    }
+
+    pub(crate) fn count_done(&self) -> usize {
+        self.steps.iter().filter(|step| matches!(step.outcome, StepOutcome::Done | StepOutcome::Already)).count()
+    }
+
+    pub(crate) fn find_step(&self, word: &str) -> Option<&StepReport> {
+        self.steps.iter().find(|step| step.step == word)
+    }
+
+    pub fn describe_voters(&self) -> String {
+        format!("{} of {} voters are healthy", self.after.healthy_voters, self.after.voters)
+    }
+
+    /// Describes the predicted quorum, if the number of voters changes.
+    fn describe_new_quorum(&self) -> String {
+        let voters =
+            if self.after.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", self.after.voters) };
+        match self.after.tolerance {
+            _ if self.after.voters == self.before.voters => String::new(),
+            ..0 => format!("; the cluster would have {voters} and no quorum"),
+            0 => format!("; the cluster would have {voters} and tolerate no failures"),
+            1 => format!("; the cluster would have {voters} and tolerate 1 failure"),
+            tolerance => format!("; the cluster would have {voters} and tolerate {tolerance} failures"),
+        }
+    }
+}
+
+pub fn build_plan_table(plan: &ChangePlan, view: &ClusterView) -> Vec<PlannedStep> {
+    let build_row = |(number, step): (usize, &PlanStep)| PlannedStep {
+        number: to_i64(number) + 1,
+        step: step.action.word().to_owned(),
+        target: step.action.target_label(view),
+        reason: step.reason.clone(),
+    };
+    plan.steps.iter().enumerate().map(build_row).collect()
+}
+
+/// Follows the command that resumes a run. The CLI replaces it with the command line of the call.
+pub const SAME_CLOSURE: &str = " with the same closure";
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{operation} stopped after {done} of {of} steps")]
+#[info(
+    code = source.code(), argument = source.argument_name(), member = source.member(), endpoint = source.endpoint(),
+    sent = source.send_state(), retryable = source.is_retryable(), outcome = report.as_ref().and_then(describe_report),
+    report = report.clone()
+)]
+#[help(self.suggest_resume())]
+pub struct ChangeStopped {
+    pub operation: String,
+    pub done: usize,
+    pub of: usize,
+    /// Set if a closure acts on the hosts.
+    pub by_closure: bool,
+    /// The profile of the cluster.
+    pub profile: Option<String>,
+    pub report: Option<Value>,
+    pub source: Error,
+}
+
+impl ChangeStopped {
+    /// Returns the ID of the run, for resuming it.
+    fn run_id(&self) -> Option<String> {
+        let journal = self.report.as_ref()?.as_record()?.get("journal")?.as_text()?;
+        Some(std::path::Path::new(journal).file_stem()?.to_string_lossy().into_owned())
+    }
+
+    fn suggest_resume(&self) -> Option<String> {
+        let help = match (self.source.help(), self.source.code() == CallInterrupted::CODE) {
+            (_, true) => {
+                Some("run the command again to create a plan from the current state of the cluster".to_owned())
+            }
+            (help, _) => help,
+        };
+        // After keys were deleted the cluster has to be compacted again, so resuming does not help.
+        let full = self.source.code() == RefusalCode::SpaceNotFree.word();
+        let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full && self.operation != "import");
+        let closure = if self.by_closure { SAME_CLOSURE } else { "" };
+        let profile = self.profile.as_ref().map(|name| format!(" --profile {}", quote_argument(name)));
+        let profile = profile.unwrap_or_default();
+        let resume = run.map(|run| format!("`change resume {run}{profile}`{closure}"));
+        match (help, resume) {
+            (Some(help), Some(resume)) => Some(format!("{help}. To resume the change, run {resume}")),
+            (None, Some(resume)) => Some(format!("to resume the change, run {resume}")),
+            (help, None) => help,
+        }
+    }
+}
+
+/// Ctrl-C was pressed after the last step. An interrupted shell shows no result, so this error carries the report.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("interrupted, but {operation} had already finished")]
+#[info(code = CallInterrupted::CODE, outcome = describe_report(report), report = report.clone())]
+struct InterruptedTooLate {
+    operation: &'static str,
+    report: Value,
+}
+
+/// Builds the error for Ctrl-C after an operation has finished. A dry run has changed nothing.
+pub fn interrupted_after_end(operation: &'static str, report: Value) -> Error {
+    let is_dry_run = matches!(&report, Value::Record(report) if report.get("executed") == Some(&Value::Bool(false)));
+    if is_dry_run { CallInterrupted.into() } else { InterruptedTooLate { operation, report }.into() }
+}
+
+/// Describes the result of a change: a line for each step, and the path of the journal. A report without these is shown
+/// as its scalar fields.
+fn describe_report(report: &Value) -> Option<String> {
+    let Value::Record(report) = report else { return None };
+    let read_text =
+        |record: &Record, name: &str| record.get(name).and_then(Value::as_text).unwrap_or_default().to_owned();
+    let steps = match report.get("steps") {
+        Some(Value::List(steps)) => steps.as_slice(),
+        _ => &[],
+    };
+    let describe_step = |step: &Value| match step {
+        Value::Record(step) => {
+            let [what, target, outcome, detail] =
+                ["step", "target", "outcome", "detail"].map(|name| read_text(step, name));
+            let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
+            let space = if target.is_empty() { "" } else { " " };
+            Some(format!("{what}{space}{target}: {outcome}{detail}"))
+        }
+        _ => None,
+    };
+    let journal = Some(read_text(report, "journal")).filter(|path| !path.is_empty());
+    let mut lines: Vec<_> =
+        steps.iter().filter_map(describe_step).chain(journal.map(|path| format!("journal: {path}"))).collect();
+    if lines.is_empty() {
+        let describe_field = |(name, value): (&str, &Value)| match value {
+            Value::Bool(fact) => Some(format!("{name}: {fact}")),
+            Value::Int(fact) => Some(format!("{name}: {fact}")),
+            Value::Text(fact) | Value::Message(fact) => Some(format!("{name}: {fact}")),
+            _ => None,
+        };
+        lines = report.iter().filter_map(describe_field).collect();
+    }
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_base::test_errors::extract_data;
+
+    use super::*;
+    use crate::engine::NoHealthyVoter;
+
+    fn record<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
+        Value::Record(fields.into_iter().collect())
+    }
+
+    fn step(outcome: &str, detail: &str) -> Value {
+        let text = |text: &str| Value::from(text);
+        let (what, target) = (text("remove_member"), text("infra2 (b)"));
+        record([("step", what), ("target", target), ("outcome", text(outcome)), ("detail", text(detail))])
+    }
+
+    #[test]
+    fn interrupt_after_the_end_reports_the_steps() {
+        let steps = Value::List(vec![step("done", "2 of 2 voters healthy"), step("skipped", "")]);
+        let report =
+            record([("executed", Value::Bool(true)), ("steps", steps), ("journal", Value::from("/changes/a.jsonl"))]);
+        let error = interrupted_after_end("member remove", report.clone());
+        let told = "remove_member infra2 (b): done (2 of 2 voters healthy)\nremove_member infra2 (b): skipped\n\
+                    journal: /changes/a.jsonl";
+        assert_eq!((error.code(), error.outcome_text().as_deref()), ("interrupted", Some(told)));
+        assert_eq!(error.partial_report(), Some(report));
+        assert!(error.to_string().contains("member remove"), "{error}");
+    }
+
+    #[test]
+    fn interrupt_after_the_end_reports_values_without_steps() {
+        let report = record([
+            ("executed", Value::Bool(true)),
+            ("revision", Value::Int(7)),
+            ("token", Value::from("again")),
+            ("journal", Value::Null),
+            ("members", Value::List(Vec::new())),
+        ]);
+        let told = interrupted_after_end("snapshot restore plan", report).outcome_text();
+        assert_eq!(told.as_deref(), Some("executed: true\nrevision: 7\ntoken: again"));
+    }
+
+    #[test]
+    fn stopped_change_names_the_command_that_resumes_it() {
+        let stopped = |of: usize| {
+            let report = record([("journal", Value::from("/changes/20261126T031500Z-defrag-87b8.jsonl"))]);
+            let source = NoHealthyVoter.into();
+            Error::from(ChangeStopped {
+                operation: "defrag".to_owned(),
+                done: 1,
+                of,
+                by_closure: of == 3,
+                profile: Some("prod".to_owned()).filter(|_| of == 3),
+                report: Some(report),
+                source,
+            })
+        };
+        let [several, single] = [stopped(3), stopped(1)].map(|error| error.help().unwrap_or_default());
+        let resume = "`change resume 20261126T031500Z-defrag-87b8 --profile prod`";
+        assert_eq!(extract_data(&several), format!("{resume} `health`"));
+        assert_eq!(extract_data(&single), "`health`");
+        assert!(several.contains("closure"), "{several}");
+    }
+
+    #[test]
+    fn interrupted_dry_run_reports_nothing() {
+        let error = interrupted_after_end(
+            "member remove",
+            record([("executed", Value::Bool(false)), ("journal", Value::Null)]),
+        );
+        assert_eq!((error.to_string().as_str(), error.outcome_text()), ("interrupted", None));
+    }
+
+    #[test]
+    fn interrupt_after_an_operation_without_steps_has_no_outcome() {
+        let rows = Value::List(vec![record([("name", Value::from("infra1"))])]);
+        let error = interrupted_after_end("sandbox start", rows);
+        assert_eq!(error.outcome_text(), None);
+        assert!(error.to_string().contains("sandbox start"), "{error}");
+    }
+}

@@ -1,0 +1,60 @@
+//! What an interrupted run has done. A resumed run plans again, from the membership list and the member ID in the data
+//! directory. A list of finished steps would be wrong after another change, and useless on another host. The journal is
+//! only used for what leaves no trace in the cluster, such as a restart.
+
+use etcdsh_base::error::Result;
+use etcdsh_base::id::MemberId;
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::view::ClusterView;
+use serde::Deserialize;
+
+use crate::ChangePlan;
+use crate::actions::{ChangeAction, find_reason_to_skip};
+
+/// Returns the plan of the run if all of it is done. It may be impossible to plan again: a removed member is gone, and another one may
+/// have its name.
+pub(crate) fn find_completed_plan(
+    resumed: &ResumeState,
+    operation: &'static str,
+    view: &ClusterView,
+) -> Option<ChangePlan> {
+    // Unknown actions make the plan unusable here, so it does not count as completed.
+    let planned: Vec<_> = resumed.planned.iter().map(ChangeAction::deserialize).collect::<Result<_, _>>().ok()?;
+    let all = !planned.is_empty() && planned.iter().all(|action| find_reason_to_skip(view, action).is_some());
+    let reason = || format!("the step was planned by run {}", resumed.run);
+    let add_step = |plan: ChangePlan, action: ChangeAction| plan.with_step(action, reason());
+    all.then(|| planned.into_iter().fold(ChangePlan::new(operation, view), add_step))
+}
+
+/// Returns the actions that were begun, with their outcomes, newest first.
+pub(crate) fn list_begun(resumed: &ResumeState) -> impl Iterator<Item = (ChangeAction, Option<&str>)> {
+    resumed.steps.iter().filter_map(|(step, outcome)| Some((ChangeAction::deserialize(step).ok()?, outcome.as_deref())))
+}
+
+/// Returns the member of the last restart if it does not serve, because the interrupted run took it down.
+pub(crate) fn find_stopped_member(resumed: &ResumeState, view: &ClusterView) -> Option<MemberId> {
+    let id = list_begun(resumed).find(|(action, _)| action.traits().is_restart())?.0.target_member()?;
+    view.get(id).filter(|member| !member.is_serving()).map(|_| id)
+}
+
+/// Returns the reason to skip an action that an earlier run completed, if the cluster cannot show it.
+pub fn find_completion(resumed: &ResumeState, action: &ChangeAction) -> Option<String> {
+    let is_done =
+        action.was_done_by(resumed).unwrap_or_else(|| action.traits().leaves_no_trace && has_done(resumed, action));
+    is_done.then(|| format!("run {} already completed this step", resumed.run))
+}
+
+/// Returns whether an earlier run finished an action.
+pub(crate) fn has_done(resumed: &ResumeState, action: &ChangeAction) -> bool {
+    let Ok(action) = serde_json::to_value(action) else { return false };
+    resumed.steps.iter().any(|(step, outcome)| *step == action && outcome.as_deref() == Some("done"))
+}
+
+/// Returns the members that were removed, or may have been.
+pub(crate) fn list_removed(resumed: &ResumeState) -> Vec<MemberId> {
+    let removed = list_begun(resumed).filter_map(|begun| match begun {
+        (ChangeAction::RemoveMember(removal), outcome) if outcome != Some("failed") => Some(removal.id),
+        _ => None,
+    });
+    removed.collect()
+}

@@ -1,0 +1,511 @@
+//! The data directory and WAL directory of a member: whose data they hold, which process uses them, and how they are
+//! archived and replaced.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::units::ByteSize;
+use etcdsh_base::wait::PROGRESS_INTERVAL;
+use etcdsh_storage::format::wal::{WalMetadata, find_metadata, parse_name};
+use etcdsh_storage::restore::WAL_SIZE;
+
+use crate::machine::{EtcdProcess, HostMachine, current_timestamp, split_path};
+use crate::{DataOwner, HostError, HostWork};
+
+/// The paths to which the old data of a member was moved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ArchivedData {
+    pub data: String,
+    /// Set if the member has a separate WAL directory.
+    pub wal: Option<String>,
+}
+
+impl std::fmt::Display for ArchivedData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.data)?;
+        self.wal.iter().try_for_each(|wal| write!(f, " and {wal}"))
+    }
+}
+
+/// The number of bytes that are read of a WAL file. The first two records are shorter.
+const WAL_HEAD_BYTES: usize = 512;
+/// The suffixes of the files that etcd has in a WAL directory: segments, preallocated segments, and backups of repaired
+/// ones.
+const WAL_FILE_SUFFIXES: [&str; 3] = [".wal", ".tmp", ".broken"];
+
+/// A part of the data to copy: the source directory, the path in it, and the final path on the member's host.
+type CopyRequest<'w> = (PathBuf, &'w str, &'w str);
+
+#[derive(Debug, Clone)]
+pub struct MemberDirs {
+    pub(crate) machine: HostMachine,
+    pub(crate) data: String,
+    /// etcd's WAL directory, if it is outside the data directory.
+    pub(crate) wal: Option<String>,
+    /// The data directory's path inside the container, if it is another one.
+    pub(crate) inside: Option<String>,
+}
+
+impl MemberDirs {
+    pub(crate) fn member_dir(&self) -> String {
+        format!("{}/member", self.data)
+    }
+
+    pub(crate) fn wal_dir(&self) -> String {
+        self.wal.clone().unwrap_or_else(|| format!("{}/member/wal", self.data))
+    }
+
+    /// Reads the owner of the data.
+    pub(crate) async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
+        let wal = self.wal_dir();
+        let files = match self.machine.list_dir(ctx, &wal).await? {
+            Ok(names) => names.unwrap_or_default(),
+            Err(failed) => return Ok(DataOwner::Unknown(failed.to_string())),
+        };
+        if let Some(first) = find_first_wal(files.iter().map(String::as_str)) {
+            let (path, size) = (format!("{wal}/{first}"), WAL_HEAD_BYTES.to_string());
+            let words = ["head", "-c", &size, "--", &path];
+            let done = self.machine.run_query(ctx, &words).await?;
+            return Ok(match self.machine.require_success(&words, done) {
+                Ok(done) => parse_owner(&done.stdout),
+                Err(failed) => DataOwner::Unknown(failed.to_string()),
+            });
+        }
+        Ok(match self.machine.list_dir(ctx, &self.member_dir()).await? {
+            Ok(names) => owner_without_wal(!files.is_empty() || names.is_some_and(|names| !names.is_empty())),
+            Err(failed) => DataOwner::Unknown(failed.to_string()),
+        })
+    }
+
+    /// Checks that the data can be renamed.
+    pub(crate) async fn check_movable(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let member = self.member_dir();
+        let wal = self.wal.as_deref();
+        if let Some(wal) = wal {
+            self.check_only_wal_files(wal, self.machine.list_dir(ctx, wal).await??.as_deref().unwrap_or_default())?;
+            // Only the link would be renamed, and the new WAL would be created in its place.
+            if self.machine.is_true(ctx, &["test", "-L", wal]).await? {
+                return Err(self.not_movable_error(wal, "is a symbolic link"));
+            }
+        } else if self.machine.is_true(ctx, &["test", "-L", &self.wal_dir()]).await? {
+            ctx.send_event(&OperationEvent::Warning {
+                message: symlink_warning(&self.wal_dir(), &self.machine.machine_name()),
+            });
+        }
+        for path in [Some(member.as_str()), wal].into_iter().flatten() {
+            let Some(_) = self.machine.list_dir(ctx, path).await?? else { continue };
+            if self.machine.run_query(ctx, &["stat", "-c", "%m", "--", path]).await?.stdout_text().trim() == path {
+                return Err(self.not_movable_error(path, "is a mount point"));
+            }
+            // A failed disk is often remounted read-only.
+            if !self.machine.is_true(ctx, &["test", "-w", split_path(path).0]).await? {
+                return Err(self.not_movable_error(path, "is in a directory that is not writable"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Archives the data under new names, and returns these. Only `member` in the data directory is renamed, which has
+    /// all of etcd's data. The data directory itself stays, with its owner and mode: it may be a mount point, and etcd
+    /// may not own its parent.
+    pub(crate) async fn archive_data(
+        &self,
+        ctx: &CallerContext<'_>,
+        new: Option<&StagedData>,
+    ) -> Result<Option<ArchivedData>> {
+        let stamp = current_timestamp();
+        let mut moved = Vec::new();
+        // The database is moved first: without its WAL it would look like that of a new member. But a new database must
+        // never be beside the old WAL, and the new WAL comes last, because it says whose data this is.
+        let mut paths = [Some(self.member_dir()), self.wal.clone()];
+        if new.zip(self.wal.as_ref()).is_some_and(|(new, wal)| new.staged_path(wal).is_some()) {
+            paths.reverse();
+        }
+        for path in paths.into_iter().flatten() {
+            let Some(found) = self.machine.list_dir(ctx, &path).await?? else { continue };
+            if self.wal.as_ref() == Some(&path) {
+                self.check_only_wal_files(&path, &found)?;
+            }
+            let archive = format!("{path}.aside-{stamp}");
+            // A command that timed out here may still run later on the host, when the directory belongs to a new
+            // member. The inode makes sure that only the directory that was checked is moved.
+            let inode = self.machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
+            let part = new.filter(|_| path == self.member_dir()).and_then(|new| new.staged_path(&path));
+            let done = self.machine.run_action(&move_command(&path, inode.trim(), &archive, part)).await?;
+            // `mv -n` reports no error if the target exists.
+            if self.machine.list_dir(ctx, &archive).await??.is_none() {
+                return Err(
+                    HostError::MoveFailed { path, place: self.machine.machine_name(), output: done.stderr }.into()
+                );
+            }
+            self.machine.sync_paths(&[split_path(&path).0]).await?;
+            moved.push(archive);
+        }
+        moved.sort_by_key(|archive| !archive.starts_with(&self.member_dir()));
+        let mut moved = moved.into_iter();
+        Ok(moved.next().map(|data| ArchivedData { data, wal: moved.next() }))
+    }
+
+    pub(crate) async fn precheck_archive(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        let archive = async |scratch: &str| {
+            let (old, new) = (format!("{scratch}/a"), format!("{scratch}/b"));
+            self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
+            let inode = self.machine.read_output(ctx, &["stat", "-c", "%i", "--", &old]).await?;
+            let output = self.machine.run_action(&move_command(&old, inode.trim(), &new, None)).await?.stderr;
+            if self.machine.list_dir(ctx, &new).await??.is_none() {
+                return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
+            }
+            if work == HostWork::Restore {
+                let owner = self.machine.read_output(ctx, &["stat", "-L", "-c", "%u:%g", "--", &self.data]).await?;
+                self.machine
+                    .pipe(&["tar", "-cSf", "-", "-T", "/dev/null"], &["tar", "-C", &new, "-xof", "-"], &|_| {})
+                    .await?;
+                self.machine.run_action(&["chown", "-R", owner.trim(), "--", &new]).await?;
+                self.machine.run_action(&["test", "!", "-e", &old]).await?;
+            }
+            Ok(())
+        };
+        for directory in [Some(&*self.data), self.wal.as_ref().map(|wal| split_path(wal).0)].into_iter().flatten() {
+            // A new host has nothing to archive.
+            if self.machine.list_dir(ctx, directory).await??.is_some() {
+                self.machine.run_in_scratch(ctx, directory, &archive).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the data directory exists or can be created, and has space for a database of this size.
+    pub(crate) async fn check_can_receive_data(
+        &self,
+        ctx: &CallerContext<'_>,
+        size: u64,
+        is_created: bool,
+    ) -> Result<()> {
+        if is_created {
+            self.machine.run_in_scratch(ctx, &self.data, async |_| Ok(())).await?;
+        } else {
+            read_owner_ids(ctx, &self.machine, &self.data).await?;
+        }
+        self.check_free_space(ctx, size, WAL_SIZE).await
+    }
+
+    /// Creates the data directory. It gets its name last, so that it never exists with another owner.
+    pub(crate) async fn create_data_dir(&self, owner: &str) -> Result<()> {
+        let part = choose_staged_path(&self.data);
+        self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
+        self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
+        self.machine.run_action(&["mv", "-f", "-T", "--", &part, &self.data]).await?;
+        Ok(self.machine.sync_paths(&[split_path(&self.data).0]).await?)
+    }
+
+    /// Checks that there is space for this many more bytes of a database and of a WAL.
+    pub(crate) async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
+        let wal = self.wal.as_ref().map_or(&*self.data, |wal| split_path(wal).0);
+        let (data, wal) =
+            (self.machine.find_existing(ctx, &self.data).await?, self.machine.find_existing(ctx, wal).await?);
+        let devices = self.machine.read_output(ctx, &["stat", "-L", "-c", "%d", "--", data, wal]).await?;
+        let is_one_disk = devices.lines().next() == devices.lines().last();
+        let disks =
+            if is_one_disk { vec![(data, size.saturating_add(wal_size))] } else { vec![(data, size), (wal, wal_size)] };
+        for (directory, needed) in disks {
+            let disk = self.machine.read_output(ctx, &["stat", "-f", "-c", "%b %a %S", "--", directory]).await?;
+            let stats: Vec<u64> = disk.split_whitespace().flat_map(str::parse).collect();
+            let free = match *stats {
+                // A file system without a size limit reports 0 blocks.
+                [blocks, free, size] if blocks > 0 => free.checked_mul(size),
+                _ => None,
+            };
+            if let Some(free) = free.filter(|free| *free < needed) {
+                return Err(HostError::DiskFull {
+                    path: directory.to_owned(),
+                    place: self.machine.machine_name(),
+                    needed,
+                    free,
+                }
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies a data directory next to the member's own. A separate WAL directory is copied last, because the WAL
+    /// identifies the owner of the data.
+    pub(crate) async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
+        let (new_data, member) = (source.join("member"), self.member_dir());
+        let wanted = match &self.wal {
+            None => vec![(new_data, ".", &*member)],
+            Some(wal) => vec![(new_data.clone(), "./snap", &*member), (new_data.join("wal"), ".", wal)],
+        };
+        StagedData::copy_all(ctx, &self.machine, &self.data, &wanted).await
+    }
+
+    /// Writes a file that is to take the place of the directory `member`.
+    pub(crate) async fn stage_file(&self, text: &str) -> Result<StagedData> {
+        let part = choose_staged_path(&self.member_dir());
+        self.machine.write_text(&part, text).await?;
+        Ok(StagedData { machine: self.machine.clone(), parts: vec![(part, self.member_dir())] })
+    }
+
+    /// Finds the etcd process that uses this data directory. The path may differ in a container, and the same path in
+    /// another container may be another directory, so inodes are compared. One command checks all processes: there may
+    /// be many.
+    pub(crate) async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
+        let all = self.machine.read_processes(ctx, self.machine.list_processes(ctx, "etcd").await?).await?;
+        if all.is_empty() {
+            return Ok(None);
+        }
+        let paths: Vec<String> = all.iter().map(|process| process.locate_file(&process.settings.data_dir())).collect();
+        let mut words = vec!["stat", "-L", "-c", "%d:%i %n", "--", &self.data];
+        words.extend(paths.iter().map(String::as_str));
+        let text = self.machine.run_query(ctx, &words).await?.stdout_text();
+        let find_inode =
+            |path: &str| text.lines().find_map(|line| Some(line.split_once(' ').filter(|(_, name)| *name == path)?.0));
+        let found =
+            all.into_iter().zip(&paths).find(|(process, path)| match (find_inode(&self.data), find_inode(path)) {
+                (Some(own), Some(used)) => used == own,
+                // Without permission, or if the process has just ended, only the paths can be compared.
+                _ => [Some(&self.data), self.inside.as_ref()].contains(&Some(&process.settings.data_dir())),
+            });
+        Ok(found.map(|(process, _)| process))
+    }
+
+    /// Checks that a WAL directory has only etcd's WAL files. It is renamed as a whole, and another member's files
+    /// would be moved with it.
+    fn check_only_wal_files(&self, path: &str, found: &[String]) -> Result<(), HostError> {
+        let is_foreign = |name: &&String| !WAL_FILE_SUFFIXES.iter().any(|end| name.ends_with(end));
+        let Some(name) = found.iter().find(is_foreign).cloned() else { return Ok(()) };
+        Err(HostError::ForeignFileInWalDir { path: path.to_owned(), name, place: self.machine.machine_name() })
+    }
+
+    fn not_movable_error(&self, path: &str, why: &'static str) -> etcdsh_base::Error {
+        HostError::DirNotMovable { path: path.to_owned(), place: self.machine.machine_name(), why }.into()
+    }
+}
+
+/// Returns the warning that the new WAL will not be where the old one was.
+fn symlink_warning(wal: &str, place: &str) -> String {
+    format!(
+        "{wal} on {place} is a symbolic link and is archived with the data; the new WAL will be created inside the data directory"
+    )
+}
+
+/// Returns the command that renames a directory if it has this inode, and moves the new data into its place.
+fn move_command<'w>(path: &'w str, inode: &'w str, archive: &'w str, part: Option<&'w str>) -> Vec<&'w str> {
+    let moved = |from, to| ["-exec", "mv", "-n", "-T", "--", from, to, ";"];
+    let comes = part.map(|part| moved(part, path));
+    let found = ["find", path, "-maxdepth", "0", "-inum", inode].into_iter();
+    found.chain(moved(path, archive)).chain(comes.into_iter().flatten()).collect()
+}
+
+/// Reads the owner of a WAL directory on this host.
+pub fn read_wal_owner(wal: &Path) -> DataOwner {
+    read_local_owner(wal, Some(wal))
+}
+
+/// Reads the owner of a data directory on this host. The WAL directory may be elsewhere.
+pub(crate) fn read_local_owner(data_dir: &Path, wal_dir: Option<&Path>) -> DataOwner {
+    let member = data_dir.join("member");
+    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_path_buf);
+    let names = |directory: &Path| -> std::io::Result<Vec<String>> {
+        let entries = match std::fs::read_dir(directory) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+            other => other?,
+        };
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    };
+    let read = || -> std::io::Result<DataOwner> {
+        let found = names(&wal)?;
+        let Some(first) = find_first_wal(found.iter().map(String::as_str)) else {
+            return Ok(owner_without_wal(!names(&member)?.is_empty() || !found.is_empty()));
+        };
+        Ok(parse_owner(&read_head(&wal.join(first))?))
+    };
+    read().unwrap_or_else(|error| DataOwner::Unknown(format!("cannot read {}: {error}", wal.display())))
+}
+
+fn read_head(file: &Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read;
+    let mut bytes = Vec::with_capacity(WAL_HEAD_BYTES);
+    std::fs::File::open(file)?.take(u64::try_from(WAL_HEAD_BYTES).unwrap_or(u64::MAX)).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the owner of a data directory without a WAL file: unknown if it has other files.
+fn owner_without_wal(files: bool) -> DataOwner {
+    if files {
+        DataOwner::Unknown("the data directory is not empty, but has no WAL file".to_owned())
+    } else {
+        DataOwner::None
+    }
+}
+
+/// Returns the WAL file with the lowest number. Preallocated segments (`.tmp`) and `.broken` ones do not count.
+fn find_first_wal<'n>(names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+    names.filter(|name| parse_name(name, ".wal").is_some()).min()
+}
+
+/// Reads the owner from the first bytes of a WAL file. etcd writes both IDs there and never changes them: a member that is removed and
+/// added again gets a new ID, and its old files keep the old one.
+fn parse_owner(head: &[u8]) -> DataOwner {
+    match find_metadata(head) {
+        Some(WalMetadata { member, cluster }) => DataOwner::Member { member, cluster },
+        None => DataOwner::Unknown("the first WAL file has no member ID".to_owned()),
+    }
+}
+
+/// Returns the owner of a directory, as `UID:GID` for `chown`.
+async fn read_owner_ids(ctx: &CallerContext<'_>, machine: &HostMachine, directory: &str) -> Result<String> {
+    let stat = machine.run_query(ctx, &["stat", "-L", "-c", "%u:%g", "--", directory]).await?;
+    if stat.code != 0 {
+        let missing =
+            HostError::NotFound { what: format!("the data directory {directory}"), place: machine.machine_name() };
+        return Err(etcdsh_base::Error::from(missing)
+            .with_help("on a new host, first create the data directory, owned by the user that runs etcd"));
+    }
+    Ok(stat.stdout_text().trim().to_owned())
+}
+
+/// New data on a member's host, under temporary names next to the final ones. It has the owner of the data directory,
+/// is synced to disk, and is renamed only after the old data was archived. So a failed copy changes nothing, and data
+/// under the final name is always complete.
+#[derive(Debug)]
+pub struct StagedData {
+    machine: HostMachine,
+    /// The temporary path and the final path of each part.
+    parts: Vec<(String, String)>,
+}
+
+impl StagedData {
+    /// Copies all parts or none, with the owner of the directory `owner_source`.
+    pub(crate) async fn copy_all(
+        ctx: &CallerContext<'_>,
+        machine: &HostMachine,
+        owner_source: &str,
+        wanted: &[CopyRequest<'_>],
+    ) -> Result<Self> {
+        let owner = read_owner_ids(ctx, machine, owner_source).await?;
+        let mut copied = StagedData { machine: machine.clone(), parts: Vec::new() };
+        for wanted in wanted {
+            if let Err(error) = copied.copy_part(ctx, &owner, wanted).await {
+                copied.delete_staged().await;
+                return Err(error);
+            }
+        }
+        Ok(copied)
+    }
+
+    async fn copy_part(
+        &mut self,
+        ctx: &CallerContext<'_>,
+        owner: &str,
+        (from, what, to): &CopyRequest<'_>,
+    ) -> Result<()> {
+        let (parent, name) = split_path(to);
+        // Copies for the same data directory that a killed run left behind. `find` would fail if another member's copy
+        // vanished meanwhile.
+        let names = self.machine.list_dir(ctx, parent).await??.unwrap_or_default();
+        for left in names.iter().filter(|found| is_copy_of(found, name)) {
+            self.machine.run_action(&["rm", "-rf", "--", &format!("{parent}/{left}")]).await?;
+        }
+        let part = choose_staged_path(to);
+        self.parts.push((part.clone(), (*to).to_owned()));
+        self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
+        let progress_text = format!("copying {to} to {}", self.machine.machine_name());
+        let moved = throttle(PROGRESS_INTERVAL, |bytes| {
+            ctx.send_event(&OperationEvent::Progress {
+                what: progress_text.clone(),
+                done: ByteSize::new(bytes),
+                total: None,
+            });
+        });
+        let from = from.to_string_lossy();
+        // tar keeps WAL files sparse.
+        let (give, take) = (["tar", "-C", &from, "-cSf", "-", what], ["tar", "-C", &part, "-xof", "-"]);
+        ctx.run_cancellable(async { Ok(self.machine.pipe(&give, &take, &moved).await?) }).await?;
+        self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
+        Ok(self.sync_disk(&part).await?)
+    }
+
+    /// Returns the temporary path of the part for this final path.
+    fn staged_path(&self, path: &str) -> Option<&str> {
+        self.parts.iter().find(|(_, to)| to == path).map(|(part, _)| &**part)
+    }
+
+    /// Moves the parts to their final paths, unless that was done when the old data was archived.
+    ///
+    /// # Errors
+    /// A final path exists, or the host cannot be queried.
+    pub async fn move_into_place(&self) -> Result<(), HostError> {
+        let mut left = Vec::new();
+        for (part, to) in &self.parts {
+            let (waits, path) = (self.path_exists(part).await?, to.clone());
+            match (waits, self.path_exists(to).await?) {
+                (true, true) => return Err(HostError::TargetExists { path, place: self.machine.machine_name() }),
+                (false, true) => {}
+                (_, false) => left.push((part, to)),
+            }
+        }
+        for (part, to) in left {
+            let moved = self.machine.run_action(&["mv", "-n", "-T", "--", part, to]).await?;
+            // `mv -n` reports no error if the target exists.
+            if self.path_exists(part).await? {
+                return Err(HostError::MoveFailed {
+                    path: part.clone(),
+                    place: self.machine.machine_name(),
+                    output: moved.stderr,
+                });
+            }
+            self.sync_disk(split_path(to).0).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a path exists. An unreachable host is an error, not an existing path.
+    async fn path_exists(&self, path: &str) -> Result<bool, HostError> {
+        match self.machine.run_action(&["test", "!", "-e", path]).await {
+            Ok(_) => Ok(false),
+            Err(HostError::CommandFailed { .. }) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes the parts that are not in their final place.
+    pub async fn delete_staged(&self) {
+        for (part, _) in &self.parts {
+            // The next copy deletes leftovers.
+            let _ = self.machine.run_action(&["rm", "-rf", "--", part]).await;
+        }
+    }
+
+    async fn sync_disk(&self, path: &str) -> Result<(), HostError> {
+        self.machine.pipe(&["true"], &["sync", "-f", path], &|_| {}).await
+    }
+}
+
+fn choose_staged_path(path: &str) -> String {
+    let (parent, name) = split_path(path);
+    format!("{parent}/.{name}.etcdsh-{:016x}", etcdsh_base::random::random_number())
+}
+
+/// Returns whether a name is that of an unfinished copy of a directory.
+fn is_copy_of(name: &str, directory: &str) -> bool {
+    name.strip_prefix(&format!(".{directory}.etcdsh-")).is_some_and(|id| id.len() == 16)
+}
+
+/// Passes on the first call, and then at most one per interval.
+pub(crate) fn throttle(every: Duration, report: impl Fn(u64)) -> impl Fn(u64) {
+    let last = Cell::new(None::<Instant>);
+    move |bytes| {
+        if last.get().is_none_or(|last| last.elapsed() >= every) {
+            last.set(Some(Instant::now()));
+            report(bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

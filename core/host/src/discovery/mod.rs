@@ -1,0 +1,322 @@
+//! Finds the etcds of one node, on this host or over ssh, whether they run or not. Nothing is changed there.
+//!
+//! Any pod can run a process named etcd as root, so settings come only from sources that root or the caller controls:
+//! system units and their processes, manifests that root owns, and the caller's own processes outside containers.
+
+mod files;
+mod kubernetes;
+mod processes;
+mod tls;
+mod units;
+
+use std::net::IpAddr;
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{ErrorInfo, Result, SendState};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::Member;
+use etcdsh_base::units::{escape_word, quote_argument};
+
+use crate::data_dirs::MemberDirs;
+use crate::settings::{CONFIG_FILE, EtcdSettings};
+use crate::{DataOwner, StoredState};
+use files::{FileView, NodeAccess};
+
+#[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
+#[info(code = "discovery_failed", sent = SendState::Never)]
+pub enum DiscoveryError {
+    #[error("no etcd was found on {place}")]
+    #[help(
+        "run the command with sudo on an etcd node, or name a node with `profile init --ssh USER@HOST`. If a static pod's \
+            manifest was moved away, move it to the directory etcdsh-parked beside the manifests directory"
+    )]
+    NoEtcd { place: String },
+    #[error("discovery on this host is disabled")]
+    #[help("unset ETCDSH_DISCOVERY, or name a node with `profile init --ssh USER@HOST`")]
+    Disabled,
+    #[error("one of the etcds on {place} must be chosen: {list}")]
+    #[info(code = "discovery_ambiguous")]
+    #[help("write a profile for one of them, for example with `profile init --member {example}`")]
+    Ambiguous { place: String, list: String, example: String },
+    #[error("this user is not allowed to read {} on {place}, which is needed to connect to etcd", escape_word(path))]
+    #[info(code = "discovery_denied")]
+    #[help("run the command with sudo; over ssh, log in as root or as a user who can use sudo without a password")]
+    Denied { place: String, path: String },
+    #[error("the file {} of the etcd on {place} is missing or invalid", escape_word(path))]
+    #[help("restore the file, or use another node of the cluster")]
+    BadFile { place: String, path: String },
+    #[error("the path {} of the etcd on {place} leads outside the mounts of its container", escape_word(path))]
+    #[help("pass `--endpoints`, `--cacert`, `--cert` and `--key`, or set them in a profile")]
+    OutsideMounts { place: String, path: String },
+    #[error("the etcd on {place} requires a client certificate, but none of its certificates can act as a client")]
+    #[help("name a client certificate with `profile init --cert FILE --key FILE`")]
+    NoClientCertificate { place: String },
+    #[error("the etcd on {place} has no client URL that can be used from this host")]
+    #[help("run the command on that node, or forward its port and pass the local URL as `--endpoints`")]
+    NoClientUrl { place: String },
+}
+
+/// Returns whether a call may examine this host. A caller without an environment, such as a test, may not.
+pub fn is_enabled(dirs: &CallerDirs) -> bool {
+    let is_off = |value: String| ["off", "false", "no", "0"].contains(&&*value.to_lowercase());
+    dirs.variables.is_available() && !dirs.variables.read("ETCDSH_DISCOVERY").is_some_and(is_off)
+}
+
+/// What starts an etcd.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EtcdStarter {
+    Unit { unit: String, env_file: Option<String> },
+    StaticPod { manifest: String, file_check: Option<String> },
+    K3s,
+    Caller { pid: String },
+}
+
+impl EtcdStarter {
+    /// Returns its kind in words, and its name.
+    fn split_label(&self) -> (&str, &str) {
+        match self {
+            EtcdStarter::Unit { unit, .. } => ("unit", unit),
+            EtcdStarter::StaticPod { manifest, .. } => ("static pod", manifest),
+            EtcdStarter::K3s => ("embedded in", "k3s"),
+            EtcdStarter::Caller { pid } => ("process", pid),
+        }
+    }
+}
+
+impl std::fmt::Display for EtcdStarter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (kind, name) = self.split_label();
+        write!(f, "{kind} {}", escape_word(name))
+    }
+}
+
+/// An etcd on a node.
+#[derive(Debug, Clone)]
+pub struct FoundEtcd {
+    pub starter: EtcdStarter,
+    /// The reason why its settings are unknown.
+    pub problem: Option<DiscoveryError>,
+    /// The data directory on the node, unless it exists only in a container.
+    pub data_dir: Option<String>,
+    pub wal_dir: Option<String>,
+    node: NodeAccess,
+    /// Paths are those that etcd sees.
+    settings: EtcdSettings,
+    view: FileView,
+}
+
+/// The etcds of a node.
+#[derive(Debug, Clone)]
+pub struct NodeEtcds {
+    place: String,
+    pub etcds: Vec<FoundEtcd>,
+    /// A path that may hide an etcd from this user.
+    denied: Option<DiscoveryError>,
+}
+
+impl NodeEtcds {
+    /// Examines this host, or an ssh destination.
+    pub async fn examine(ctx: &CallerContext<'_>, host: Option<&str>) -> Result<Self> {
+        let node = NodeAccess::open(ctx, host).await?;
+        let mut found = NodeEtcds { place: node.machine.machine_name(), etcds: Vec::new(), denied: None };
+        let mut running = processes::list_running(ctx, &node, "etcd").await?;
+        let (units, unused_units) = units::find_units(ctx, &node, &mut running).await?;
+        found.etcds = units;
+        kubernetes::add_etcds(ctx, &node, &mut found).await?;
+        for process in running.iter().filter(|process| process.is_callers) {
+            let Some((settings, view)) = process.read_setup(ctx, &node).await? else { continue };
+            let starter = EtcdStarter::Caller { pid: process.pid.clone() };
+            let etcd = FoundEtcd::read(ctx, &node, starter, settings, view).await?;
+            match found.etcds.iter_mut().find(|known| known.has_same_data(&etcd)) {
+                Some(known) => *known = FoundEtcd { starter: known.starter.clone(), ..etcd },
+                None => found.etcds.push(etcd),
+            }
+        }
+        if found.is_empty() {
+            found.etcds = unused_units;
+        }
+        Ok(found)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.etcds.is_empty() && self.denied.is_none()
+    }
+
+    /// Returns the only etcd, or the one with this member name, unit, manifest or process ID.
+    pub fn choose(&self, wanted: Option<&str>) -> Result<&FoundEtcd, DiscoveryError> {
+        let place = self.place.clone();
+        let Some(first) = self.etcds.first() else {
+            return Err(self.denied.clone().unwrap_or(DiscoveryError::NoEtcd { place }));
+        };
+        let is_wanted = |etcd: &&FoundEtcd| {
+            let (_, label) = etcd.starter.split_label();
+            wanted.is_none_or(|wanted| [etcd.name(), label, label.trim_end_matches(".service")].contains(&wanted))
+        };
+        if let [only] = self.etcds.iter().filter(is_wanted).collect::<Vec<_>>()[..] {
+            return only.problem.clone().map_or(Ok(only), Err);
+        }
+        let mut problems = self.etcds.iter().filter_map(|etcd| etcd.problem.clone());
+        Err(problems.find(|problem| matches!(problem, DiscoveryError::Denied { .. })).unwrap_or_else(|| {
+            let describe = |etcd: &FoundEtcd| match (&etcd.problem, etcd.list_client_urls().first()) {
+                (None, Some(url)) => etcd.describe_at(url),
+                _ => etcd.starter.to_string(),
+            };
+            let list = self.etcds.iter().map(describe).collect::<Vec<_>>().join("; ");
+            DiscoveryError::Ambiguous { place, list, example: quote_argument(first.starter.split_label().1) }
+        }))
+    }
+}
+
+impl FoundEtcd {
+    /// Completes flags and variables with the config file, and locates the directories.
+    async fn read(
+        ctx: &CallerContext<'_>,
+        node: &NodeAccess,
+        starter: EtcdStarter,
+        settings: EtcdSettings,
+        view: FileView,
+    ) -> Result<Self> {
+        let mut etcd =
+            FoundEtcd { starter, problem: None, data_dir: None, wal_dir: None, node: node.clone(), settings, view };
+        if let Some(path) = etcd.settings.config_file.as_deref().or(etcd.get(CONFIG_FILE)) {
+            let parse = |(path, text): (String, String)| {
+                EtcdSettings::parse_config_file(&text).ok_or_else(|| node.bad_file_error(&path))
+            };
+            match etcd.read_file(ctx, path).await?.and_then(parse) {
+                Ok(settings) => etcd.settings = settings,
+                Err(problem) => return Ok(FoundEtcd { problem: Some(problem), ..etcd }),
+            }
+        }
+        etcd.data_dir = etcd.view.locate(ctx, node, &etcd.settings.data_dir()).await?.ok();
+        if let Some(path) = etcd.get("wal-dir") {
+            etcd.wal_dir = etcd.view.locate(ctx, node, path).await?.ok();
+        }
+        Ok(etcd)
+    }
+
+    /// Reads a file by the path that etcd sees. Returns its path on the node, and its text.
+    async fn read_file(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Result<(String, String), DiscoveryError>> {
+        Ok(match self.view.locate(ctx, &self.node, path).await? {
+            Ok(path) => self.node.read_file(ctx, &path).await?.map(|text| (path, text)),
+            Err(problem) => Err(problem),
+        })
+    }
+
+    /// Returns a setting, unless it is an unset variable of a unit.
+    fn get(&self, flag: &str) -> Option<&str> {
+        self.settings.get(flag).filter(|value| !value.is_empty() && !value.starts_with('$'))
+    }
+
+    fn has_same_data(&self, other: &FoundEtcd) -> bool {
+        self.data_dir.is_some() && self.data_dir == other.data_dir
+    }
+
+    pub fn name(&self) -> &str {
+        self.get("name").unwrap_or("default")
+    }
+
+    /// Returns the ssh destination of its node; none for this host.
+    pub fn ssh_destination(&self) -> Option<&str> {
+        self.node.host.as_deref()
+    }
+
+    pub fn needs_sudo(&self) -> bool {
+        self.node.machine.sudo
+    }
+
+    pub fn machine_name(&self) -> String {
+        self.node.machine.machine_name()
+    }
+
+    pub fn describe_at(&self, endpoint: &Endpoint) -> String {
+        format!("{} at {endpoint} ({})", escape_word(self.name()), self.starter)
+    }
+
+    fn parse_urls(&self, flag: &str, default: &str) -> Vec<Endpoint> {
+        self.get(flag).unwrap_or(default).split(',').filter_map(|url| Endpoint::parse(url, false).ok()).collect()
+    }
+
+    pub fn list_peer_urls(&self) -> Vec<Endpoint> {
+        self.parse_urls("initial-advertise-peer-urls", self.get("listen-peer-urls").unwrap_or("http://localhost:2380"))
+    }
+
+    /// Lists the URLs at which this host may reach it, the most promising first.
+    fn list_client_urls(&self) -> Vec<Endpoint> {
+        let listened = self.parse_urls("listen-client-urls", "http://localhost:2379");
+        let advertised = self.parse_urls("advertise-client-urls", "");
+        let is_served =
+            |url: &&Endpoint| listened.iter().any(|at| at == *url || (is_wildcard(at) && at.port() == url.port()));
+        let mut urls: Vec<_> = advertised.iter().filter(is_served).cloned().collect();
+        urls.extend(listened.iter().cloned());
+        for url in listened.iter().filter(|url| is_wildcard(url)) {
+            urls.extend(self.list_peer_urls().iter().filter_map(|peer| replace_host(url, peer.host())));
+            urls.extend(replace_host(url, "127.0.0.1"));
+        }
+        urls.extend(advertised);
+        let local = listened.iter().filter(|url| url.is_loopback() || is_wildcard(url));
+        urls.extend(local.filter_map(|url| replace_host(url, "localhost")));
+        urls.retain(|url| is_routable(url) || (self.node.host.is_none() && url.is_loopback()));
+        urls
+    }
+
+    /// Returns the members of `--initial-cluster`, or else only this one. They have no IDs. Those on other hosts are
+    /// assumed to have the same client port as this one.
+    pub fn list_initial_members(&self) -> Vec<Member> {
+        let own = self.list_client_urls().into_iter().find(is_routable);
+        let entries = self.get("initial-cluster").unwrap_or_default().split(',').filter_map(|entry| {
+            let (name, url) = entry.split_once('=')?;
+            Some((name.trim(), Endpoint::parse(url, false).ok()?))
+        });
+        let mut entries: Vec<_> = entries.collect();
+        if entries.iter().all(|(name, _)| *name != self.name()) {
+            entries.extend(self.list_peer_urls().into_iter().map(|url| (self.name(), url)));
+        }
+        let mut members: Vec<Member> = Vec::new();
+        for (name, peer) in entries {
+            if let Some(known) = members.iter_mut().find(|known| known.name == name) {
+                known.peer_urls.push(peer.to_string());
+                continue;
+            }
+            members.push(Member {
+                id: MemberId(0),
+                name: name.to_owned(),
+                peer_urls: vec![peer.to_string()],
+                client_urls: own.iter().filter_map(|own| Some(replace_host(own, peer.host())?.to_string())).collect(),
+                is_learner: false,
+            });
+        }
+        members
+    }
+
+    fn member_dirs(&self) -> Option<MemberDirs> {
+        let machine = self.node.machine.clone();
+        Some(MemberDirs { machine, data: self.data_dir.clone()?, wal: self.wal_dir.clone(), inside: None })
+    }
+
+    /// Reads its cluster and its members from its disk, if that has valid data.
+    pub async fn read_stored(&self, ctx: &CallerContext<'_>) -> Option<(ClusterId, StoredState)> {
+        let dirs = self.member_dirs()?;
+        let DataOwner::Member { cluster, .. } = dirs.read_owner(ctx).await.ok()? else { return None };
+        Some((cluster, dirs.read_stored_state(ctx).await.ok().filter(|state| !state.members.is_empty())?))
+    }
+}
+
+/// Returns those of a member's URLs that mean the same on every host.
+pub fn list_routable(urls: &[String]) -> impl Iterator<Item = Endpoint> {
+    urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()).filter(is_routable)
+}
+
+fn is_routable(url: &Endpoint) -> bool {
+    !url.is_loopback() && !is_wildcard(url)
+}
+
+fn is_wildcard(url: &Endpoint) -> bool {
+    url.host().parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
+}
+
+fn replace_host(url: &Endpoint, host: &str) -> Option<Endpoint> {
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    Endpoint::parse(&format!("{host}:{}", url.port()), url.uses_tls()).ok()
+}

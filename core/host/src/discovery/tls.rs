@@ -1,0 +1,167 @@
+//! Chooses the URL, the CA and the client certificate with which to connect to an etcd.
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::Result;
+use etcdsh_base::units::UtcTimestamp;
+use etcdsh_client::profile::TlsSettings;
+use etcdsh_client::rpc::CertificateFacts;
+
+use super::{DiscoveryError, FoundEtcd};
+use crate::machine::split_path;
+
+/// The TLS files of a client, as paths on the node.
+#[derive(Debug, Clone, Default)]
+pub struct ClientFiles {
+    pub cacert: Option<String>,
+    pub cert: Option<String>,
+    pub key: Option<String>,
+}
+
+impl ClientFiles {
+    pub fn into_settings(self) -> TlsSettings {
+        let [cacert, cert, key] = [self.cacert, self.cert, self.key].map(|path| path.map(Into::into));
+        TlsSettings { cacert, cert, key, ..TlsSettings::default() }
+    }
+}
+
+struct CertificateFile {
+    /// The path on the node.
+    path: String,
+    chain: Vec<CertificateFacts>,
+}
+
+impl CertificateFile {
+    fn has_issued(&self, other: &CertificateFile) -> bool {
+        other.chain.iter().any(|issued| self.chain.iter().any(|own| own.subject == issued.issuer))
+    }
+}
+
+impl FoundEtcd {
+    /// Chooses a client URL, if possible one for which its certificate is valid.
+    pub async fn choose_endpoint(&self, ctx: &CallerContext<'_>) -> Result<Option<Endpoint>> {
+        let server = self.read_certificates(ctx, &self.server_certificate_path()).await?.ok();
+        let leaf = server.as_ref().and_then(|server| server.chain.first());
+        let is_rejected = |url: &Endpoint| url.uses_tls() && leaf.is_some_and(|leaf| !leaf.is_valid_for(url.host()));
+        Ok(self.list_client_urls().into_iter().min_by_key(is_rejected))
+    }
+
+    /// Finds the files that a client needs besides those that it has. No private key is read.
+    pub async fn find_client_files(&self, ctx: &CallerContext<'_>, own: &TlsSettings) -> Result<ClientFiles> {
+        let mut files = ClientFiles::default();
+        if !self.parse_urls("listen-client-urls", "").iter().any(Endpoint::uses_tls) {
+            return Ok(files);
+        }
+        if own.cacert.is_none() && own.pin.is_none() {
+            files.cacert = self.find_server_ca(ctx).await?;
+        }
+        // With a trusted CA, etcd requires client certificates even without --client-cert-auth.
+        if own.cert.is_none() && (self.get("trusted-ca-file").is_some() || self.settings.is_on("client-cert-auth")) {
+            (files.cert, files.key) = Some(self.find_client_pair(ctx).await?).unzip();
+        }
+        Ok(files)
+    }
+
+    /// Reads one of its [`ClientFiles`].
+    pub async fn read_client_file(&self, ctx: &CallerContext<'_>, path: &str) -> Result<String> {
+        Ok(self.node.read_file(ctx, path).await??)
+    }
+
+    fn server_certificate_path(&self) -> String {
+        let of_auto_tls = || format!("{}/fixtures/client/cert.pem", self.settings.data_dir());
+        self.get("cert-file").map_or_else(of_auto_tls, str::to_owned)
+    }
+
+    async fn read_certificates(
+        &self,
+        ctx: &CallerContext<'_>,
+        path: &str,
+    ) -> Result<Result<CertificateFile, DiscoveryError>> {
+        Ok(self.read_file(ctx, path).await?.and_then(|(path, text)| match CertificateFacts::parse_pem(&text) {
+            chain if chain.is_empty() => Err(self.node.bad_file_error(&path)),
+            chain => Ok(CertificateFile { path, chain }),
+        }))
+    }
+
+    /// Finds the CA of the server's certificate, which need not be the one that etcd trusts for clients. Without one,
+    /// the CAs of the system apply.
+    async fn find_server_ca(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        let path = self.server_certificate_path();
+        let server = self.read_certificates(ctx, &path).await?;
+        let named = ["trusted-ca-file", "peer-trusted-ca-file"].into_iter().filter_map(|flag| self.get(flag));
+        let beside = ["ca.crt", "ca.pem", "server-ca.crt"].map(|name| format!("{}/{name}", split_path(&path).0));
+        let mut problem = server.as_ref().err().cloned();
+        for candidate in named.chain(beside.iter().map(String::as_str)) {
+            match self.read_certificates(ctx, candidate).await? {
+                Ok(ca) if server.iter().all(|server| ca.has_issued(server)) => return Ok(Some(ca.path)),
+                Err(denied @ DiscoveryError::Denied { .. }) => problem = Some(denied),
+                _ => {}
+            }
+        }
+        match problem {
+            Some(problem) => Err(problem.into()),
+            None => Ok(server.ok().filter(|server| server.has_issued(server)).map(|server| server.path)),
+        }
+    }
+
+    /// Finds a certificate that etcd accepts from a client, and its key. An expired one is the last choice, so that
+    /// the connection reports it.
+    async fn find_client_pair(&self, ctx: &CallerContext<'_>) -> Result<(String, String)> {
+        let trusted = match self.get("trusted-ca-file") {
+            Some(path) => Some(self.read_certificates(ctx, path).await??),
+            None => None,
+        };
+        let (mut expired, mut problem) = (None, None);
+        for (cert, key) in self.list_pairs(ctx).await? {
+            let cert = match self.read_certificates(ctx, &cert).await? {
+                Ok(cert) if trusted.iter().all(|trusted| trusted.has_issued(&cert)) => cert,
+                Err(denied @ DiscoveryError::Denied { .. }) => {
+                    problem.get_or_insert(denied);
+                    continue;
+                }
+                _ => continue,
+            };
+            let Some(leaf) = cert.chain.first().filter(|leaf| leaf.is_for_clients()) else { continue };
+            match self.view.locate(ctx, &self.node, &key).await? {
+                Err(outside) => problem = problem.or(Some(outside)),
+                Ok(key) if !self.node.machine.is_true(ctx, &["test", "-r", &key]).await? => {
+                    problem = problem.or(self.node.find_denial(ctx, &key).await?);
+                }
+                Ok(key) if (leaf.not_before.0..leaf.not_after.0).contains(&UtcTimestamp::now().0) => {
+                    return Ok((cert.path, key));
+                }
+                Ok(key) => expired = expired.or(Some((cert.path, key))),
+            }
+        }
+        let missing = DiscoveryError::NoClientCertificate { place: self.machine_name() };
+        Ok(expired.ok_or(problem.unwrap_or(missing))?)
+    }
+
+    /// Lists certificates with their keys: those for clients in the directory of the server's certificate, and then
+    /// etcd's own.
+    async fn list_pairs(&self, ctx: &CallerContext<'_>) -> Result<Vec<(String, String)>> {
+        let server = self.server_certificate_path();
+        let (directory, own) = split_path(&server);
+        let mut names = match self.view.locate(ctx, &self.node, directory).await? {
+            Ok(directory) => self.node.machine.list_dir(ctx, &directory).await?.ok().flatten().unwrap_or_default(),
+            Err(_) => Vec::new(),
+        };
+        // The client certificates of kubeadm, of k3s and RKE2, and of kubespray.
+        let admin = format!("admin-{}", own.trim_start_matches("member-"));
+        let is_usual = |name: &String| ["healthcheck-client.crt", "client.crt", &admin].contains(&name.as_str());
+        names.sort_by_key(|name| !is_usual(name));
+        let find_key = |name: &String| {
+            let stem = name.strip_suffix(".crt").or(name.strip_suffix(".pem"))?;
+            let key = [format!("{stem}.key"), format!("{stem}-key.pem")].into_iter().find(|key| names.contains(key))?;
+            let is_for_clients =
+                is_usual(name) || (stem.contains("client") && !stem.split(['-', '_']).any(|it| it == "ca"));
+            is_for_clients.then(|| (format!("{directory}/{name}"), format!("{directory}/{key}")))
+        };
+        let find_named = |prefix: &str| {
+            let [cert, key] = ["cert", "key"].map(|kind| self.get(&format!("{prefix}{kind}-file")).map(str::to_owned));
+            cert.zip(key)
+        };
+        let named = ["client-", "", "peer-client-", "peer-"].into_iter().filter_map(find_named);
+        Ok(names.iter().filter_map(find_key).chain(named).collect())
+    }
+}

@@ -1,0 +1,672 @@
+//! The host driver for members that are started and stopped by custom commands, on this host or over ssh.
+//!
+//! The commands are not trusted to do what they say. The process is found by its data directory, and its settings are
+//! read after a start. `start` runs in a session of its own with its output in a file, so it may return at once, wait,
+//! or become etcd.
+//!
+//! Whatever starts etcd at a boot is unknown here. So while a member that is being replaced has no data, a file takes
+//! the place of the directory `member` in its data directory, and no etcd can start there.
+
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::units::escape_word;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_client::profile::{CommandLine, MemberCommands};
+
+use crate::data_dirs::ArchivedData;
+use crate::error::with_state_left;
+use crate::machine::{CommandOutput, EtcdProcess, split_path};
+use crate::releases::SettingOrigin;
+use crate::sandbox::end_of_log;
+use crate::settings::{
+    CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, START_FLAGS, etcd_command, file_name,
+    find_fixed_variable, find_flag, flag_for_variable, is_container_engine, join_only_variable, parse_env_file,
+    set_in_config_file, set_in_env_file, split_script, variable_for_flag, with_flag_in_config_file,
+};
+use crate::{
+    DataOwner, HostDriver, HostError, HostProcessState, HostWork, MemberSite, SHOWN_LOG_LINES, START_IGNORED,
+    StagedData, StartConfiguration, StartProgress, wait_until_stable,
+};
+
+/// The file in the data directory that gets the output of `start`.
+const OUTPUT_FILE: &str = "etcdsh-start.log";
+/// The beginning of the line that follows that output.
+const EXIT_MARK: &str = "etcdsh: the start command has ended with exit code ";
+/// Runs a command in the background. `$0` is the file for its output, which is created anew so that no link is followed; `$1` is the mark.
+const LAUNCH_SCRIPT: &str = r#"rm -f -- "$0" && set -C && : >"$0" && cd / && trap '' HUP && {
+    setsid sh -c '"$@"; echo "$0$?"' "$@" </dev/null >>"$0" 2>&1 &
+}"#;
+/// Prints the path of the program `$0`, if it can be run.
+const LOCATE_SCRIPT: &str = r#"path=$(command -v "$0") && test -f "$path" && test -x "$path" && echo "$path" || true"#;
+/// The time in which etcd must appear after `start` has ended, or end after `stop` has failed.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The content of the file that keeps etcd from starting.
+const GUARD_TEXT: &str = "etcdsh is replacing this member. This file keeps etcd from bootstrapping a new cluster in the meantime.\n\
+                          Run `etcdsh change resume` to continue the replacement and remove this file.\n";
+/// Programs that start another one without the variables of their caller.
+const LAUNCHERS: [&str; 6] = ["sudo", "ssh", "systemctl", "supervisorctl", "sv", "rc-service"];
+const PASS_SETTINGS: &str = "make the start command pass the ETCD_… environment variables on to etcd, and remove the \
+                             corresponding flags, because etcd rejects a flag whose variable is also set; or set \
+                             `env_file` or `config_file` in the profile to the file that contains etcd's settings. \
+                             docs/guides/hosts.md has a complete example script";
+const CORRECT_NAME: &str =
+    "correct --name or ETCD_NAME on that host, or `hosts` in the profile if that host runs a different member";
+
+type Variables<'v> = [(&'v str, String)];
+
+#[derive(Debug)]
+pub(crate) struct CommandDriver {
+    pub(crate) site: MemberSite,
+    pub(crate) commands: MemberCommands,
+    /// The ports of the profile's endpoints.
+    pub(crate) client_ports: Vec<u16>,
+    /// The names of all hosts in the profile.
+    pub(crate) member_names: Vec<String>,
+}
+
+#[async_trait(?Send)]
+impl HostDriver for CommandDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
+        let is_running = self.ask_state(ctx).await? == Some(true) || self.find_process(ctx).await?.is_some();
+        Ok(if is_running { HostProcessState::Running } else { HostProcessState::Stopped })
+    }
+
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        if !self.is_running(ctx).await? {
+            return Ok(());
+        }
+        let words = self.fill(&self.commands.stop, "stop", &[]);
+        let stopped = self.site.machine.with_timeout(timeout).run_action(&prefix_words(&["env"], &words)).await;
+        let check_stopped = async || {
+            Ok(match self.find_process(ctx).await? {
+                Some(process) => WaitStatus::NotYet(format!("process {} is still running", process.pid)),
+                None if self.ask_state(ctx).await? == Some(true) => {
+                    WaitStatus::NotYet("etcd has exited, but the state command still exits with code 0".to_owned())
+                }
+                None => WaitStatus::Ready(()),
+            })
+        };
+        let left = || format!("the stop command of {} was run", self.site.member);
+        let what = format!("{} has stopped", self.site.member);
+        match stopped {
+            Ok(_) => poll_until(ctx, &what, timeout, check_stopped).await.map_err(with_state_left(left)),
+            // A command that has stopped etcd and failed afterwards must not leave the member stopped in the middle of a restart.
+            Err(error) => poll_until(ctx, &what, GRACE_PERIOD, check_stopped).await.map_err(|_| error.into()),
+        }
+    }
+
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        if self.process_state(ctx).await? != HostProcessState::Stopped {
+            return with.map_or(Ok(()), |_| Err(self.site.running_error(START_IGNORED)));
+        }
+        match with {
+            Some(with) => {
+                self.check_start_config(ctx, Some(with)).await?;
+                self.start_without_data(ctx, &with.to_variables(), timeout).await
+            }
+            None if self.read_owner(ctx).await? == DataOwner::None => {
+                self.start_without_data(ctx, &join_only_variable(), timeout).await
+            }
+            None => self.run_start(ctx, &[], &[], timeout, |_| None).await,
+        }
+    }
+
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        let name = variable_for_flag(flag);
+        if self.has_own_setting(ctx, flag).await? {
+            return self.restart(ctx, timeout).await;
+        }
+        if let Some(file) = &self.commands.config_file {
+            return with_flag_in_config_file(ctx, &self.site.machine, (file, flag), self.restart(ctx, timeout)).await;
+        }
+        self.stop(ctx, timeout).await?;
+        let variable = [(name.as_str(), DEFRAGMENT_THRESHOLD.to_owned())];
+        self.run_start(ctx, &variable, &variable, timeout, |_| None).await?;
+        match self.find_process(ctx).await?.map(|process| process.settings) {
+            Some(settings) if !settings.is_on(flag) && !settings.hides_variables => Err(self
+                .site
+                .setting_error(format!("etcd was restarted, but did not receive the variable {name}"), flag)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        self.check_stopped(ctx).await?;
+        self.remove_join_guard(ctx).await?;
+        if new.is_some() { self.site.dirs.archive_data(ctx, new).await } else { self.replace_by_guard(ctx).await }
+    }
+
+    async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
+        match (self.ask_state(ctx).await?, self.find_process(ctx).await?) {
+            (Some(false), Some(process)) => Err(self
+                .site
+                .stray_process_error(&process.pid, "the start command, according to the state command")
+                .with_help(
+                    "correct `state` in the profile so that it exits with code 0 while etcd is running, or stop the process manually",
+                )),
+            (state, process) => Ok(state == Some(true) || process.is_some()),
+        }
+    }
+
+    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
+        match self.site.dirs.read_owner(ctx).await? {
+            DataOwner::Unknown(_) if self.has_join_guard(ctx).await? => Ok(DataOwner::None),
+            owner => Ok(owner),
+        }
+    }
+
+    /// Without a process, the settings are read from the files that the profile names.
+    async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        let MemberSite { machine, dirs, .. } = &self.site;
+        if let Some(process) = self.find_process(ctx).await? {
+            // A link or a container gives the same directory another path. The process was found by its data directory.
+            let wal = process.locate_file(process.settings.get("wal-dir").unwrap_or_default());
+            let is_same_wal =
+                dirs.wal.is_some() && machine.is_true(ctx, &["test", &wal, "-ef", &dirs.wal_dir()]).await?;
+            let mut settings = process.settings;
+            settings.all.retain(|setting| setting.name != "data-dir" && !(setting.name == "wal-dir" && is_same_wal));
+            return Ok(settings);
+        }
+        let variables = match &self.commands.env_file {
+            Some(file) => parse_env_file(&machine.read_text(ctx, file).await.unwrap_or_default()),
+            None => Vec::new(),
+        };
+        let mut settings = EtcdSettings::new(&[], &variables);
+        settings.read_config_file(ctx, machine, self.commands.config_file.clone()).await;
+        // They may be paths in a container.
+        Ok(settings.map_dirs(|_| None))
+    }
+
+    async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        match &self.site.log {
+            Some(file) => self.site.machine.read_last_lines(ctx, file).await,
+            None => Ok(self.read_start_output(ctx).await?.0),
+        }
+    }
+
+    async fn explain_exit(&self, ctx: &CallerContext<'_>, _: Option<String>) -> Result<Option<String>> {
+        let (lines, code) = self.read_start_output(ctx).await?;
+        let last_line = end_of_log(&lines, 1).pop().map(|line| format!(": {line}")).unwrap_or_default();
+        Ok(code.filter(|code| *code != 0).map(|code| format!("the start command exited with code {code}{last_line}")))
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let site = &self.site;
+        if find_flag(&split_words(&self.read_start_script(ctx).await?), "force-new-cluster").is_some() {
+            return Err(HostError::ForceNewCluster { member: site.member.clone(), by: site.about.clone() }.into());
+        }
+        if self.find_process(ctx).await?.is_none()
+            && let Some(process) = self.find_namesake(ctx).await?
+        {
+            let (member, by, profile) = (site.member.clone(), site.about.clone(), site.dirs.data.clone());
+            let dir = process.settings.data_dir();
+            return Err(HostError::DirMismatch { member, by, setting: "data_dir", dir, profile }.into());
+        }
+        site.check_settings(&site.dirs, &self.read_settings(ctx).await?)
+    }
+
+    async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
+        self.check_profile_dirs(ctx).await?;
+        let (settings, script) = (self.read_settings(ctx).await?, self.read_start_script(ctx).await?);
+        let problem = settings.find_start_problem(&self.site.member);
+        let problem = problem.or_else(|| Some((find_script_problem(&script, &self.commands)?, PASS_SETTINGS)));
+        let problem = problem.or_else(|| {
+            let name = find_other_name(&script, &self.site.member, &self.member_names)?;
+            Some((format!("etcd is started with the name {name}, so it would act as that member"), CORRECT_NAME))
+        });
+        problem.map_or(Ok(()), |(why, help)| Err(self.site.ignored_error(why, help)))
+    }
+
+    async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
+        if self.commands.config_file.is_some() || self.has_own_setting(ctx, flag).await? {
+            return Ok(None);
+        }
+        if let Some(file) = self.read_settings(ctx).await?.config_file {
+            return Ok(Some(format!(
+                "etcd reads only its config file {file}, which is not `config_file` in the profile"
+            )));
+        }
+        let script = self.read_start_script(ctx).await?;
+        Ok(find_launcher(&script).filter(|_| !self.commands.start.has_field("start")))
+    }
+
+    /// `start` and `stop` cannot be tried, so it is checked that their programs can run. `state` is run.
+    async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        let (machine, MemberCommands { start, stop, env_file, config_file, .. }) = (&self.site.machine, &self.commands);
+        for (task, command) in [("stop", stop), ("start", start)] {
+            let program = self.fill(command, task, &[]).into_iter().next().unwrap_or_default();
+            self.check_program(ctx, &program, &format!("the {task} command")).await?;
+        }
+        self.is_running(ctx).await?;
+        if work == HostWork::Stop {
+            return Ok(());
+        }
+        self.check_program(ctx, "setsid", "etcdsh").await?;
+        let launch = async |scratch: &str| self.launch(&format!("{scratch}/a"), &[], &["true".to_owned()]).await;
+        machine.run_in_scratch(ctx, &self.site.dirs.data, launch).await?;
+        let edited = match work {
+            HostWork::Replace => config_file.as_ref().or(env_file.as_ref()),
+            HostWork::RestartWithSetting => config_file.as_ref(),
+            _ => None,
+        };
+        match edited {
+            Some(file) => machine.precheck_edit(ctx, file).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The data may be lost already. Otherwise `archive_data` sets the guard.
+    async fn set_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let MemberSite { machine, dirs, .. } = &self.site;
+        if self.read_owner(ctx).await? == DataOwner::None
+            && !machine.is_true(ctx, &["test", "-e", &dirs.member_dir()]).await?
+        {
+            self.replace_by_guard(ctx).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        if self.has_join_guard(ctx).await? {
+            self.site.machine.run_action(&["rm", "-f", "--", &self.site.dirs.member_dir()]).await?;
+        }
+        Ok(())
+    }
+}
+
+impl CommandDriver {
+    /// Returns the words of a command for this member.
+    fn fill(&self, command: &CommandLine, task: &str, start: &Variables<'_>) -> Vec<String> {
+        let find_field = |field: &str| match field {
+            "name" => self.site.member.clone(),
+            "data_dir" => self.site.dirs.data.clone(),
+            _ => task.to_owned(),
+        };
+        command.fill(find_field, start)
+    }
+
+    /// Runs `state`, if the profile has it. As for init scripts, 0 means running, and 1 to 3 mean stopped.
+    async fn ask_state(&self, ctx: &CallerContext<'_>) -> Result<Option<bool>> {
+        let Some(state) = &self.commands.state else { return Ok(None) };
+        let words = self.fill(state, "state", &[]);
+        let words = prefix_words(&["env"], &words);
+        match self.site.machine.run_query(ctx, &words).await? {
+            done if done.code <= 3 => Ok(Some(done.code == 0)),
+            done => Err(Error::from(self.site.machine.command_error(&words, &done)).with_help(
+                "correct `state` in the profile so that it exits with code 0 while etcd is running, and with 1, 2 or 3 otherwise",
+            )),
+        }
+    }
+
+    /// Finds an etcd with the member's name that listens on a port of the profile, whatever its data directory.
+    async fn find_namesake(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
+        let machine = &self.site.machine;
+        let all = machine.read_processes(ctx, machine.list_processes(ctx, "etcd").await?).await?;
+        Ok(all.into_iter().find(|EtcdProcess { settings, .. }| {
+            let mut urls = settings.get("listen-client-urls").unwrap_or("http://localhost:2379").split(',');
+            let has_port = |url: &str| self.client_ports.iter().any(|port| url.ends_with(&format!(":{port}")));
+            settings.get("name") == Some(&self.site.member) && urls.any(has_port)
+        }))
+    }
+
+    /// Archives the data, and moves the file that keeps etcd from starting into its place in the same command.
+    async fn replace_by_guard(&self, ctx: &CallerContext<'_>) -> Result<Option<ArchivedData>> {
+        self.create_data_dir(ctx).await?;
+        let guard = self.site.dirs.stage_file(GUARD_TEXT).await?;
+        let archive = async {
+            let archived = self.site.dirs.archive_data(ctx, Some(&guard)).await?;
+            guard.move_into_place().await?;
+            Ok(archived)
+        };
+        let archived = archive.await;
+        guard.delete_staged().await;
+        archived
+    }
+
+    async fn has_join_guard(&self, ctx: &CallerContext<'_>) -> Result<bool> {
+        self.site.machine.is_true(ctx, &["test", "-f", &self.site.dirs.member_dir()]).await
+    }
+
+    /// Returns whether each start has a setting. The variables of a running process are ignored: they may be from an
+    /// earlier call.
+    async fn has_own_setting(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<bool> {
+        let mut settings = self.read_settings(ctx).await?;
+        settings.all.retain(|setting| setting.origin != SettingOrigin::Variable);
+        let is_flag = find_flag(&split_words(&self.read_start_script(ctx).await?), flag).is_some();
+        Ok(is_flag || settings.is_on(flag))
+    }
+
+    async fn locate_program(&self, ctx: &CallerContext<'_>, program: &str) -> Result<Option<String>> {
+        let path = self.site.machine.read_output(ctx, &["env", "sh", "-c", LOCATE_SCRIPT, program]).await?;
+        Ok(path.lines().next().map(str::to_owned))
+    }
+
+    async fn check_program(&self, ctx: &CallerContext<'_>, program: &str, user: &str) -> Result<()> {
+        let place = self.site.machine.machine_name();
+        let Some(path) = self.locate_program(ctx, program).await? else {
+            return Err(HostError::ProgramMissing { program: program.to_owned(), user: user.to_owned(), place }.into());
+        };
+        let head = self.site.machine.read_head(ctx, &path).await?;
+        let has_crlf = head.starts_with("#!") && head.split('\n').next().is_some_and(|line| line.ends_with('\r'));
+        // The mark of UTF-16 is not valid UTF-8.
+        if has_crlf || head.starts_with(['\u{feff}', '\u{fffd}']) {
+            return Err(HostError::ScriptEncoding { path, place }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the start command with the text of its scripts, and of the files that these read with `.` or `source`.
+    async fn read_start_script(&self, ctx: &CallerContext<'_>) -> Result<String> {
+        let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", &[]));
+        let program = self.locate_program(ctx, words.first().map_or("", String::as_str)).await?;
+        let mut text = words.join(" ");
+        for path in program.iter().chain(words.iter().skip(1).filter(|word| word.starts_with('/'))) {
+            let head = machine.read_head(ctx, path).await?;
+            if head.starts_with("#!") || path.ends_with(".sh") {
+                text = format!("{text}\n{head}");
+            }
+        }
+        let mut sourced = String::new();
+        for pair in split_words(&text).windows(2) {
+            if let ["." | "source", path] = *pair
+                && path.starts_with('/')
+                && self.commands.env_file.as_deref() != Some(path)
+            {
+                sourced = format!("{sourced}\n{}", machine.read_head(ctx, path).await?);
+            }
+        }
+        Ok(text + &sourced)
+    }
+
+    /// Starts a member that must join. One that would bootstrap a cluster, or take the ID of another member, is killed at
+    /// once, and what it has written is archived.
+    async fn start_without_data(
+        &self,
+        ctx: &CallerContext<'_>,
+        variables: &Variables<'_>,
+        timeout: Duration,
+    ) -> Result<()> {
+        let (machine, script) = (&self.site.machine, self.read_start_script(ctx).await?);
+        let mut passed = variables.to_vec();
+        passed.retain(|(name, _)| !has_own_flag(&script, &flag_for_variable(name)));
+        let mut environment = &[][..];
+        match (&self.commands.config_file, &self.commands.env_file) {
+            (Some(file), _) => drop(machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await?),
+            (_, Some(file)) => machine.edit_or_create_file(ctx, file, |old| set_in_env_file(old, &passed, &[])).await?,
+            _ => environment = &passed,
+        }
+        self.remove_join_guard(ctx).await?;
+        let mut harmful_pid = None;
+        let own_name = variables.iter().find(|(name, _)| *name == "ETCD_NAME").map(|(_, name)| name.as_str());
+        let find_problem = |process: &EtcdProcess| {
+            let (why, help) = find_join_problem(&process.settings, own_name)?;
+            harmful_pid = Some(process.pid.clone());
+            Some(self.site.ignored_error(format!("{why}, so the process was killed"), help))
+        };
+        // Ctrl-C must not leave a process whose settings were never checked.
+        let ctx = &ctx.without_cancellation();
+        let Err(error) = self.run_start(ctx, environment, &passed, timeout, find_problem).await else {
+            return self.warn_of_hidden_settings(ctx).await;
+        };
+        if let Some(pid) = &harmful_pid {
+            // It may have ended by itself. If it keeps running, the stop fails.
+            let _ = machine.run_action(&["env", "sh", "-c", r#"kill -s KILL "$0""#, pid]).await;
+            self.stop(ctx, timeout).await?;
+        }
+        if harmful_pid.is_some() || !matches!(self.read_owner(ctx).await, Ok(DataOwner::Member { .. })) {
+            // This sets the guard again. The first error is the one that matters.
+            let _ = self.archive_data(ctx, None).await;
+        }
+        Err(match error.code() {
+            codes::HOST_MEMBER_ENDED if harmful_pid.is_none() => error.with_help(PASS_SETTINGS),
+            _ => error,
+        })
+    }
+
+    async fn warn_of_hidden_settings(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        if self.read_settings(ctx).await?.get(CLUSTER_STATE).is_none() {
+            let name = &self.site.member;
+            let message = format!(
+                "cannot read the environment of {name}; if the member does not join, stop it, because it may have bootstrapped a new cluster"
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+
+    /// Runs `start` with variables in its environment and for `{start}`. Waits until a process without a problem keeps running.
+    async fn run_start(
+        &self,
+        ctx: &CallerContext<'_>,
+        environment: &Variables<'_>,
+        field: &Variables<'_>,
+        timeout: Duration,
+        mut find_problem: impl FnMut(&EtcdProcess) -> Option<Error>,
+    ) -> Result<()> {
+        let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", field));
+        self.create_data_dir(ctx).await?;
+        self.launch(&self.output_path(), environment, &words).await?;
+        let mut ended = None;
+        let read_progress = async || {
+            if let Some(process) = self.find_process(ctx).await? {
+                return find_problem(&process).map_or(Ok(StartProgress::Running(process.pid)), Err);
+            }
+            let (lines, code) = self.read_start_output(ctx).await?;
+            Ok(match code {
+                None => StartProgress::Waiting(
+                    "the start command is running, but no etcd process uses the data directory yet".to_owned(),
+                ),
+                Some(0)
+                    if ended.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD
+                        || self.ask_state(ctx).await? == Some(true) =>
+                {
+                    StartProgress::Waiting("no process named etcd uses the data directory yet".to_owned())
+                }
+                // With a log of its own, the output is that of the command and not of etcd.
+                Some(code) if code != 0 && self.site.log.is_some() && !lines.is_empty() => {
+                    let stderr = end_of_log(&lines, SHOWN_LOG_LINES).join("\n");
+                    let done = CommandOutput { code, stdout: Vec::new(), stderr };
+                    return Err(machine.command_error(&prefix_words(&[], &words), &done).into());
+                }
+                Some(_) => StartProgress::Exited,
+            })
+        };
+        let left = || format!("the start command of {} was run", self.site.member);
+        match wait_until_stable(self, ctx, timeout, read_progress).await.map_err(with_state_left(left)) {
+            Err(error) if error.code() == codes::HOST_MEMBER_ENDED => {
+                // It may run with another data directory.
+                self.check_profile_dirs(ctx).await?;
+                let help = "make sure that the start command runs a binary named etcd with the profile's \
+                            `data_dir`; if etcd logs to a file, set `log` to see the cause";
+                Err(error.with_help(help))
+            }
+            started => started,
+        }
+    }
+
+    /// Creates a missing data directory, with the owner that could have created it.
+    async fn create_data_dir(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let (machine, data) = (&self.site.machine, &self.site.dirs.data);
+        if machine.list_dir(ctx, data).await??.is_none() {
+            machine.run_action(&["mkdir", "-p", "-m", "700", "--", data]).await?;
+            // Only root may change the owner, and only root needs to.
+            let _ = machine.run_action(&["chown", &format!("--reference={}", split_path(data).0), "--", data]).await;
+        }
+        Ok(())
+    }
+
+    /// `env` comes after ssh and sudo, which pass no variables on.
+    async fn launch(&self, output: &str, environment: &Variables<'_>, command: &[String]) -> Result<()> {
+        let mut words: Vec<String> = environment.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        words.extend(["sh", "-c", LAUNCH_SCRIPT, output, EXIT_MARK].map(str::to_owned));
+        words.extend_from_slice(command);
+        self.site.machine.run_action(&prefix_words(&["env"], &words)).await?;
+        Ok(())
+    }
+
+    fn output_path(&self) -> String {
+        format!("{}/{OUTPUT_FILE}", self.site.dirs.data)
+    }
+
+    /// Returns the last lines that `start` and its processes have printed, and its exit code once it has ended.
+    async fn read_start_output(&self, ctx: &CallerContext<'_>) -> Result<(Vec<String>, Option<i32>)> {
+        let (machine, path) = (&self.site.machine, self.output_path());
+        if !machine.is_true(ctx, &["test", "-f", &path]).await? {
+            return Ok((Vec::new(), None));
+        }
+        let mut lines = machine.read_last_lines(ctx, &path).await?;
+        let code = lines.iter().find_map(|line| line.rsplit_once(EXIT_MARK)?.1.parse().ok());
+        lines.retain(|line| !line.starts_with(EXIT_MARK));
+        Ok((lines, code))
+    }
+}
+
+fn prefix_words<'w>(prefix: &[&'w str], words: &'w [String]) -> Vec<&'w str> {
+    prefix.iter().copied().chain(words.iter().map(String::as_str)).collect()
+}
+
+/// Returns why a process without data would not join as the member of this name, and a help text.
+fn find_join_problem(settings: &EtcdSettings, own_name: Option<&str>) -> Option<(String, &'static str)> {
+    let state = settings.get(CLUSTER_STATE);
+    if state != Some("existing") && (state.is_some() || !settings.hides_variables) {
+        let state = state.unwrap_or("new");
+        let why = format!("etcd was started with --{CLUSTER_STATE}={state}, which may bootstrap a new cluster");
+        return Some((why, PASS_SETTINGS));
+    }
+    let name = settings.get("name").filter(|name| own_name.is_some_and(|own| own != *name))?;
+    Some((format!("etcd was started with the name {}, and may act as another member", escape_word(name)), CORRECT_NAME))
+}
+
+// A script can do anything, so these functions find only the usual mistakes. The settings of the process show the others.
+
+/// Returns why the start settings would not reach etcd.
+fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String> {
+    if commands.config_file.is_some() {
+        return None;
+    }
+    let words = split_words(script);
+    let knows_settings = has_variable(script, "initial-cluster");
+    if find_flag(&words, CONFIG_FILE).is_some() && !knows_settings {
+        return Some("etcd is started with --config-file, which makes it ignore environment variables".to_owned());
+    }
+    let launcher = find_launcher(script);
+    let drops_variables =
+        commands.env_file.is_some() || launcher.is_some() || words.contains(&"unset") || script.contains("env -u");
+    for flag in START_FLAGS {
+        let (variable, value) = (variable_for_flag(flag), find_flag(etcd_command(&words), flag));
+        // The member keeps its name and URLs.
+        let may_be_fixed = |value: &str| !flag.starts_with("initial-cluster") || value == "existing";
+        if let Some(value) = value.as_deref().filter(|value| has_own_flag(script, flag) && !may_be_fixed(value)) {
+            return Some(format!("etcd is started with --{flag}={value}"));
+        }
+        if value.is_some() && has_variable(script, flag) && !drops_variables {
+            return Some(format!(
+                "etcd is started with --{flag} while {variable} is set, and rejects this combination"
+            ));
+        }
+        let is_read = [format!("${variable}"), format!("${{{variable}")].iter().any(|start| has_word(script, start));
+        if let Some(value) = find_fixed_variable(&words, &variable).filter(|value| !is_read && !may_be_fixed(value)) {
+            return Some(format!("the script itself sets {variable}={value}"));
+        }
+    }
+    launcher.filter(|_| !knows_settings && commands.env_file.is_none() && !commands.start.has_field("start"))
+}
+
+/// Finds the name of another member that a script gives to etcd. A script that has several names may choose among them.
+fn find_other_name<'n>(script: &str, member: &str, names: &'n [String]) -> Option<&'n String> {
+    let words = split_words(script);
+    let find_name = |at| {
+        let rest = words.get(at..words.len().min(at + 2))?;
+        let value = find_flag(rest, "name").or_else(|| Some(rest.first()?.strip_prefix("ETCD_NAME=")?.to_owned()))?;
+        Some(value.trim_matches(['"', '\'']).to_owned()).filter(|value| !value.is_empty())
+    };
+    let given: Vec<String> = (0..words.len()).filter_map(find_name).collect();
+    names.iter().find(|name| *name != member && !given.is_empty() && given.iter().all(|given| given == *name))
+}
+
+/// Describes the program in a script that does not pass on environment variables, if any.
+fn find_launcher(script: &str) -> Option<String> {
+    let launcher = split_words(script).windows(2).find_map(|pair| match *pair {
+        [_, next] if next == "-E" || next.starts_with("--preserve-env") => None,
+        ["env", "-i" | "-"] => Some("env -i"),
+        [program, _] if is_container_engine(program) || LAUNCHERS.contains(&file_name(program)) => Some(program),
+        _ => None,
+    });
+    launcher.map(|program| format!("etcd is started through {program}, which does not pass on environment variables"))
+}
+
+/// Returns whether a script has a flag and does not know its variable, which must not be set then.
+fn has_own_flag(script: &str, flag: &str) -> bool {
+    find_flag(etcd_command(&split_words(script)), flag).is_some() && !has_variable(script, flag)
+}
+
+fn has_variable(script: &str, flag: &str) -> bool {
+    has_word(script, &variable_for_flag(flag))
+}
+
+/// Returns whether a script has this text at the end of a name.
+fn has_word(script: &str, text: &str) -> bool {
+    let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    split_script(script).iter().any(|word| word.split(text).skip(1).any(|rest| !rest.starts_with(is_name)))
+}
+
+fn split_words(script: &str) -> Vec<&str> {
+    let words = split_script(script).into_iter().map(|word| word.trim_matches(['"', '\'', '(', ';']));
+    words.filter(|word| *word != "\\").collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case("exec etcd --name $1 --initial-advertise-peer-urls http://a:1 --initial-cluster-token t", None)]
+    #[case("# no --initial-cluster\nexec etcd --initial-cluster-state existing", None)]
+    #[case("export ETCD_INITIAL_CLUSTER_STATE=${ETCD_INITIAL_CLUSTER_STATE:-new}\netcd &", None)]
+    #[case("all=$ETCD_INITIAL_CLUSTER; unset ETCD_INITIAL_CLUSTER\netcd --initial-cluster $all", None)]
+    #[case("docker run --name etcd -e ETCD_INITIAL_CLUSTER -e ETCD_INITIAL_CLUSTER_STATE image", None)]
+    #[case("sudo -E -u etcd etcd", None)]
+    #[case("etcd \\\n --initial-cluster \\\n a=http://a:1", Some("--initial-cluster=a=http://a:1"))]
+    #[case("etcd \"--initial-cluster-state=new\"", Some("--initial-cluster-state=new"))]
+    #[case("etcd --initial-cluster \"$ETCD_INITIAL_CLUSTER\"", Some("while ETCD_INITIAL_CLUSTER is set"))]
+    #[case("export ETCD_INITIAL_CLUSTER_STATE=new\netcd", Some("ETCD_INITIAL_CLUSTER_STATE=new"))]
+    #[case("ETCD_INITIAL_CLUSTER=a=b\necho $ETCD_INITIAL_CLUSTER_STATE", Some("ETCD_INITIAL_CLUSTER=a=b"))]
+    #[case("etcd --config-file /etc/etcd.yml", Some("--config-file"))]
+    #[case("sudo -u etcd etcd", Some("sudo"))]
+    #[case("env -i etcd", Some("env -i"))]
+    #[case("/usr/bin/docker start etcd", Some("docker"))]
+    fn usual_mistakes_of_a_script_are_found(#[case] script: &str, #[case] expected: Option<&str>) {
+        let command = CommandLine::parse("start", "/bin/member", &[], "member").unwrap();
+        let commands =
+            MemberCommands { start: command.clone(), stop: command, state: None, env_file: None, config_file: None };
+        match (find_script_problem(script, &commands), expected) {
+            (Some(problem), Some(expected)) => assert!(problem.contains(expected), "{problem}"),
+            (problem, _) => assert_eq!(problem.as_deref(), expected),
+        }
+    }
+
+    #[rstest]
+    #[case("exec etcd --name b --data-dir /d", Some("b"))]
+    #[case("etcd \\\n --name='b'", Some("b"))]
+    #[case("export ETCD_NAME=\"b\"\netcd", Some("b"))]
+    #[case("etcd --name a", None)]
+    #[case("ETCD_NAME=b\netcd --name $1", None)]
+    #[case("case $1 in b) etcd --name b;; a) etcd --name a;; esac", None)]
+    #[case("start-stop-daemon --name etcd --start", None)]
+    #[case("# etcd --name b\netcd", None)]
+    fn name_of_another_member_is_found(#[case] script: &str, #[case] expected: Option<&str>) {
+        let names = ["a", "b"].map(str::to_owned);
+        assert_eq!(find_other_name(script, "a", &names).map(String::as_str), expected);
+    }
+}

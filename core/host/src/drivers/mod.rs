@@ -1,0 +1,6 @@
+//! The implementations of [`HostDriver`](crate::HostDriver), one in each file.
+
+pub(crate) mod command;
+pub(crate) mod sandbox;
+pub(crate) mod static_pod;
+pub(crate) mod systemd;

@@ -1,0 +1,134 @@
+//! The host driver for members of a sandbox, which run on this host.
+
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::Result;
+
+use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, read_local_owner};
+use crate::machine::{EtcdProcess, HostMachine};
+use crate::sandbox::{MemberHandle, MemberRow, ProcessState, Sandbox};
+use crate::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
+use crate::{DataOwner, HostDriver, HostProcessState, MemberSite, StartConfiguration};
+
+/// The member need not exist yet: one with a new name can join.
+#[derive(Debug)]
+pub(crate) struct SandboxDriver {
+    site: MemberSite,
+    sandbox: Sandbox,
+}
+
+impl SandboxDriver {
+    pub(crate) fn new(dirs: &CallerDirs, name: &str, member: &str) -> Result<Self> {
+        let (sandbox, machine) = (Sandbox::open(dirs, name)?, HostMachine::new(dirs, None));
+        let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
+        let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None };
+        let about = format!("the sandbox {}", sandbox.name());
+        let site = MemberSite { member: member.to_owned(), about, machine, dirs, log: None, peer_urls: None };
+        Ok(SandboxDriver { site, sandbox })
+    }
+
+    fn find_member(&self) -> Result<Option<MemberHandle>> {
+        let mut members = self.sandbox.members()?.into_iter();
+        Ok(members.find(|member| member.name() == self.site.member))
+    }
+
+    fn member_row(&self) -> Result<Option<MemberRow>> {
+        self.find_member()?.map(|member| member.to_row()).transpose()
+    }
+
+    /// Returns the sandbox, with waits that Ctrl-C cancels.
+    fn cancellable_sandbox(&self, ctx: &CallerContext<'_>) -> Sandbox {
+        self.sandbox.clone().with_cancellation(ctx.cancel_token())
+    }
+}
+
+#[async_trait(?Send)]
+impl HostDriver for SandboxDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn process_state(&self, _: &CallerContext<'_>) -> Result<HostProcessState> {
+        Ok(match self.member_row()?.map(|row| row.state) {
+            // A paused process still has its files and ports open.
+            Some(ProcessState::Running | ProcessState::Paused) => HostProcessState::Running,
+            Some(ProcessState::Exited | ProcessState::Stopped) | None => HostProcessState::Stopped,
+        })
+    }
+
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        match self.find_member()? {
+            Some(_) => self.cancellable_sandbox(ctx).stop_member(&self.site.member, timeout).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        self.cancellable_sandbox(ctx).start_member(&self.site.member, with, &[], timeout).await
+    }
+
+    async fn archive_data(&self, ctx: &CallerContext<'_>, _: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        if self.find_member()?.is_none() {
+            return Ok(None);
+        }
+        let archive = self.cancellable_sandbox(ctx).member(&self.site.member)?.archive_data().await?;
+        Ok(archive.map(|path| ArchivedData { data: path.to_string_lossy().into_owned(), wal: None }))
+    }
+
+    /// Copies the whole data directory: a sandbox archives it as a whole, not only its `member` directory.
+    async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
+        let MemberDirs { machine, data, .. } = &self.site.dirs;
+        StagedData::copy_all(ctx, machine, &source.to_string_lossy(), &[(source.to_owned(), ".", data)]).await
+    }
+
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        let flag = format!("--{flag}={DEFRAGMENT_THRESHOLD}");
+        self.cancellable_sandbox(ctx).start_member(&self.site.member, None, &[flag], timeout).await
+    }
+
+    fn is_known(&self) -> bool {
+        self.peer_urls().is_some()
+    }
+
+    fn is_sandbox(&self) -> bool {
+        true
+    }
+
+    fn peer_urls(&self) -> Option<Vec<String>> {
+        Some(vec![self.find_member().ok()??.peer_url().to_owned()])
+    }
+
+    async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
+        let listed = self.process_id(ctx).await?.map(|pid| (pid, Duration::ZERO));
+        Ok(self.site.machine.read_processes(ctx, listed.into_iter().collect()).await?.pop())
+    }
+
+    async fn process_id(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(self.member_row()?.and_then(|row| row.pid).map(|pid| pid.to_string()))
+    }
+
+    async fn read_owner(&self, _: &CallerContext<'_>) -> Result<DataOwner> {
+        Ok(self.find_member()?.map_or(DataOwner::None, |member| read_local_owner(&member.data_dir(), None)))
+    }
+
+    async fn read_settings(&self, _: &CallerContext<'_>) -> Result<EtcdSettings> {
+        Ok(EtcdSettings::new(&["--name", &self.site.member], &[]))
+    }
+
+    async fn etcd_version(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(self.member_row()?.map(|row| row.version))
+    }
+
+    async fn list_programs(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
+        Ok(self.find_member()?.iter().map(|member| member.etcd_path().to_string_lossy().into_owned()).collect())
+    }
+
+    async fn read_log(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
+        Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
+    }
+}

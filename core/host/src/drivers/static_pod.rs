@@ -1,0 +1,845 @@
+//! The host driver for members that run as static pods. A kubelet runs the manifests in its manifests directory, so a
+//! member is stopped by moving its manifest out, and started by moving it back. After a crash, the manifest's location
+//! is the only state.
+//!
+//! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the driver ends etcd
+//! itself, and restarts the kubelet.
+
+use std::borrow::Borrow;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
+use serde::Deserialize;
+
+use crate::data_dirs::{ArchivedData, MemberDirs};
+use crate::error::with_state_left;
+use crate::machine::{EtcdProcess, current_timestamp};
+use crate::settings::{
+    CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, START_FLAGS, flag_for_variable, join_only_variable,
+    set_in_config_file,
+};
+use crate::{
+    HostDriver, HostError, HostProcessState, HostWork, MemberSite, START_IGNORED, StagedData, StartConfiguration,
+    StartProgress, wait_until_stable,
+};
+
+/// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
+const KUBELET_DELAY: Duration = Duration::from_secs(3);
+/// The time that etcd gets to end after SIGTERM, as from a kubelet.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The command that restarts the kubelet. Its pods keep running.
+const RESTART_KUBELET: [&str; 6] = ["systemctl", "--no-ask-password", "--no-block", "restart", "--", "kubelet.service"];
+/// The directory next to the manifests directory for manifests of stopped members.
+pub(crate) const PARKED: &str = "etcdsh-parked";
+/// The directory where kubelets keep pod logs.
+const POD_LOGS: &str = "/var/log/pods";
+/// The flag below which new flags are written. Every etcd that keeps its data has it.
+const ANCHOR: &str = "data-dir";
+/// The failure threshold of the startup probe: a day, at one probe every 10 s.
+const FAILURE_THRESHOLD: u32 = 8640;
+
+#[derive(Debug)]
+pub(crate) struct StaticPodDriver {
+    pub(crate) site: MemberSite,
+    pub(crate) manifest: String,
+    /// The longest time until the kubelet notices a moved manifest (`fileCheckFrequency`).
+    pub(crate) file_check: Duration,
+    /// The data directory and WAL directory on the host, once the manifest was read.
+    pub(crate) dirs: OnceLock<MemberDirs>,
+}
+
+struct PodState {
+    /// The manifest is in the kubelet's directory.
+    placed: bool,
+    /// A manifest is in the directory for stopped members.
+    parked: bool,
+    process: Option<EtcdProcess>,
+}
+
+impl PodState {
+    /// Returns the state of the process. It is running as long as the kubelet has the manifest and may start the pod.
+    fn process_state(&self) -> HostProcessState {
+        if self.placed || self.process.is_some() { HostProcessState::Running } else { HostProcessState::Stopped }
+    }
+}
+
+#[async_trait(?Send)]
+impl HostDriver for StaticPodDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
+        Ok(self.read_pod_state(ctx).await?.process_state())
+    }
+
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        let pod = self.read_pod_state(ctx).await?;
+        let parked = self.parked_path();
+        if pod.placed {
+            let (directory, _) = split_path(&parked);
+            self.site.machine.run_action(&["mkdir", "-p", "--", directory]).await?;
+            if pod.parked {
+                // The manifest was recreated since the last stop. The older one is kept.
+                self.move_manifest(ctx, &parked, &format!("{parked}.older-{}", current_timestamp())).await?;
+            }
+            self.move_manifest(ctx, &self.manifest, &parked).await?;
+        }
+        // The kubelet stops a process that has run for a while once it notices the moved manifest. In a crash loop the process ends
+        // by itself, and the kubelet could start it again until it has noticed.
+        let steady = pod.process.is_some_and(|process| process.age > self.file_check);
+        let noticed = if pod.placed && !steady { self.file_check } else { Duration::ZERO };
+        let mut away_since = None;
+        let (moved, overdue) = (Instant::now(), self.file_check + KUBELET_DELAY);
+        let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
+        let check_stopped = async || {
+            Ok(match self.find_process(ctx).await? {
+                Some(EtcdProcess { pid, .. }) => {
+                    away_since = None;
+                    if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
+                        self.end_process(ctx, &pid, signal).await?;
+                    }
+                    WaitStatus::NotYet(format!("process {pid} is still running"))
+                }
+                None if away_since.get_or_insert_with(Instant::now).elapsed() >= noticed => WaitStatus::Ready(()),
+                None => WaitStatus::NotYet("the kubelet may not have noticed the moved manifest yet".to_owned()),
+            })
+        };
+        let left = || format!("the manifest was moved to {parked}, so the kubelet will stop the pod");
+        match poll_until(ctx, &format!("{} has stopped", self.site.about), timeout + overdue + noticed, check_stopped)
+            .await
+        {
+            Err(source) if source.code() == WaitTimedOut::CODE => {
+                // Without a working kubelet the member keeps serving, but it would stop permanently once the kubelet is
+                // back.
+                self.move_manifest(ctx, &parked, &self.manifest).await?;
+                let left = format!(
+                    "a stop of {} was requested, but the kubelet did not react and the manifest was moved back",
+                    self.site.about
+                );
+                Err(etcdsh_base::Error::from(HostError::StillPending { left, source })
+                    .with_help("check that the kubelet is running on that host"))
+            }
+            ended => ended.map_err(with_state_left(left)),
+        }
+    }
+
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        let (pod, parked) = (self.read_pod_state(ctx).await?, self.parked_path());
+        if let Some(with) = with {
+            if pod.process_state() != HostProcessState::Stopped {
+                return Err(self.site.running_error(START_IGNORED));
+            }
+            self.write_variables(ctx, &with.to_variables()).await?;
+        }
+        if !pod.placed {
+            self.move_manifest(ctx, &parked, &self.manifest).await?;
+        }
+        let left = || "the manifest is in place, so the kubelet will start the pod".to_owned();
+        self.wait_until_stable(ctx, timeout).await.map_err(with_state_left(left)).map_err(|error| match error.code() {
+            WaitTimedOut::CODE => {
+                error.with_help("restart the kubelet on that host; a kubelet that cannot reach an API server does not apply changed manifests")
+            }
+            _ => error,
+        })
+    }
+
+    /// The flag stays in the manifest: the kubelet would restart the pod once more if it was removed.
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        let add_flag = |old: &str| {
+            let missing =
+                (!parse_settings(old).is_on(flag)).then(|| (flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
+            // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
+            set_flags(&extend_startup_probe(old), missing.into_iter().collect())
+        };
+        self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
+        self.start(ctx, None, timeout).await
+    }
+
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        self.check_stopped(ctx).await?;
+        if new.is_none() {
+            // The manifest may be moved back manually while the data directory is empty.
+            self.write_variables(ctx, &join_only_variable()).await?;
+        }
+        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
+    }
+
+    fn known_dirs(&self) -> &MemberDirs {
+        self.dirs.get().unwrap_or(&self.site.dirs)
+    }
+
+    /// The profile may have the host path or the container path of each directory.
+    async fn resolve_dirs(&self, ctx: &CallerContext<'_>) -> Result<&MemberDirs> {
+        if let Some(dirs) = self.dirs.get() {
+            return Ok(dirs);
+        }
+        let (inside, mounts) = self.read_container(ctx, &self.read_manifest(ctx).await?).await;
+        let locate = |profile: &String, flag: &str| {
+            let is_inside = inside.find_dir(flag) == Some(profile);
+            is_inside.then(|| mounts.host_path(profile)).flatten().unwrap_or_else(|| profile.clone())
+        };
+        let MemberDirs { machine, data, wal, .. } = &self.site.dirs;
+        let data = locate(data, "data-dir");
+        // A volume may be mounted at the default WAL directory.
+        let by_default = || {
+            let wal = container_wal_dir(&inside).filter(|_| inside.find_dir("wal-dir").is_none())?;
+            mounts.host_path(&wal).filter(|wal| *wal != format!("{data}/member/wal"))
+        };
+        let wal = wal.as_ref().map(|wal| locate(wal, "wal-dir")).or_else(by_default);
+        let inside = inside.find_dir("data-dir").map(str::to_owned);
+        Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside }))
+    }
+
+    async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.read_host_settings(ctx, &self.read_manifest(ctx).await?).await)
+    }
+
+    /// Reads the version from the tag of the image.
+    /// The binary in an image is linked statically, so it runs on the host too.
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let stores = ["/var/lib/containerd", "/var/lib/containers", "/var/lib/docker", "/var/lib/rancher"];
+        let test = ["-xdev", "-maxdepth", "12", "-type", "f", "-path", "*/usr/local/bin/etcd"];
+        let done = self.site.machine.run_query(ctx, &[&["find"][..], &stores, &test].concat()).await?;
+        Ok(done.stdout_text().lines().map(str::to_owned).collect())
+    }
+
+    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        // The kubelet would create the directory for root, too.
+        let manifest = self.read_manifest(ctx).await?;
+        Ok((manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser")).then(|| "0".to_owned()))
+    }
+
+    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(image_version(&self.read_manifest(ctx).await?).map(str::to_owned))
+    }
+
+    async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let Some(file) = self.find_log_file(ctx).await? else { return Ok(Vec::new()) };
+        let lines = self.site.machine.read_last_lines(ctx, &file).await?;
+        Ok(lines.iter().map(|line| strip_log_prefix(line).to_owned()).collect())
+    }
+
+    async fn find_parked_manifest(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        let (is_placed, _) = self.find_manifests(ctx).await?;
+        Ok((!is_placed).then(|| self.parked_path()))
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.check_stays_stopped(ctx).await?;
+        let text = self.read_manifest(ctx).await?;
+        self.check_mounts(ctx, &text).await?;
+        let settings = self.read_host_settings(ctx, &text).await;
+        if settings.find_dir("data-dir").is_none() {
+            let what = format!("a line with --data-dir in the manifest {}", self.manifest);
+            let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
+            return Err(etcdsh_base::Error::from(missing).with_help(
+                "add --data-dir to the manifest; etcdsh identifies the member's process by its data directory",
+            ));
+        }
+        self.site.check_settings(self.resolve_dirs(ctx).await?, &settings)
+    }
+
+    /// Also checks that the pod can start after its data directories were archived.
+    async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
+        let text = self.read_manifest(ctx).await?;
+        self.check_editable(ctx, &text).await?;
+        let (dirs, mounts) = (self.resolve_dirs(ctx).await?, EtcdMounts::parse_manifest(&text).unwrap_or_default());
+        let moved = [Some(dirs.member_dir()), dirs.wal.clone()];
+        let Some(directory) = moved.into_iter().flatten().find(|directory| mounts.is_required(directory)) else {
+            return Ok(());
+        };
+        let why = format!(
+            "the manifest has `type: Directory` for {directory}, but that directory is archived before the member starts"
+        );
+        Err(self.site.ignored_error(why, "change the volume to `type: DirectoryOrCreate`"))
+    }
+
+    /// Checks that there is no copy of the manifest in its directory. A kubelet reads every file there and would run
+    /// the copy as soon as the manifest is moved. With an empty data directory and `--initial-cluster-state=new`, that
+    /// would start a new cluster.
+    async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let (directory, own) = split_path(&self.manifest);
+        let names = self.site.machine.list_dir(ctx, directory).await??.unwrap_or_default();
+        let own_dir = &self.resolve_dirs(ctx).await?.data;
+        for name in names.iter().filter(|name| *name != own && !name.starts_with('.')) {
+            let path = format!("{directory}/{name}");
+            // Something unreadable, such as a directory, is not a manifest.
+            let text = self.site.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
+            if self.read_host_settings(ctx, &text).await.find_dir("data-dir") == Some(own_dir) {
+                let (member, by) = (self.site.member.clone(), self.site.about.clone());
+                return Err(HostError::DuplicateManifest { member, by, path }.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
+        let flags = parse_settings(&self.read_manifest(ctx).await?);
+        if flags.is_on(flag) {
+            return Ok(None);
+        }
+        if flags.get(CONFIG_FILE).is_some() {
+            return Ok(Some("etcd uses a config file, which makes it ignore flags".to_owned()));
+        }
+        let has_anchor = flags.literal_value(ANCHOR).is_some();
+        Ok((!has_anchor)
+            .then(|| format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command")))
+    }
+
+    async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        let (machine, parked) = (&self.site.machine, self.parked_path());
+        let park = async |from: &str| {
+            let rename = async |to: &str| {
+                machine.run_action(&["mv", "-n", "-T", "--", from, &format!("{to}/a")]).await?;
+                Ok(())
+            };
+            machine.run_in_scratch(ctx, split_path(&parked).0, rename).await
+        };
+        // A kubelet ignores names that begin with a dot.
+        machine.run_in_scratch(ctx, split_path(&self.manifest).0, park).await?;
+        if matches!(work, HostWork::Replace | HostWork::RestartWithSetting) {
+            for file in [Some(parked), self.read_settings(ctx).await?.config_file].iter().flatten() {
+                machine.precheck_edit(ctx, file).await?;
+            }
+        }
+        // Only a kubelet without an API server needs these two, and there is no way to tell in advance.
+        let signalled = match self.process_id(ctx).await? {
+            Some(pid) => machine.run_action(&["kill", "-s", "0", &pid]).await.map(drop).map_err(Into::into),
+            None => Ok(()),
+        };
+        if let Err(error) = signalled.and(machine.check_sudo_rule(ctx, &RESTART_KUBELET).await) {
+            let message = format!("the change will fail if the kubelet cannot reach an API server: {error}");
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+}
+
+impl StaticPodDriver {
+    async fn read_pod_state(&self, ctx: &CallerContext<'_>) -> Result<PodState> {
+        let (placed, parked) = self.find_manifests(ctx).await?;
+        Ok(PodState { placed, parked, process: self.find_process(ctx).await? })
+    }
+
+    /// Returns whether the manifest is in the kubelet's directory, and whether one is in the directory for stopped
+    /// members.
+    async fn find_manifests(&self, ctx: &CallerContext<'_>) -> Result<(bool, bool)> {
+        let exists = async |path: &str| -> Result<bool> {
+            let (directory, name) = split_path(path);
+            Ok(self
+                .site
+                .machine
+                .list_dir(ctx, directory)
+                .await??
+                .is_some_and(|names| names.iter().any(|known| known == name)))
+        };
+        let (placed, parked) = (exists(&self.manifest).await?, exists(&self.parked_path()).await?);
+        if !placed && !parked {
+            let what = format!("the manifest {}", self.manifest);
+            let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
+            return Err(etcdsh_base::Error::from(missing).with_help(
+                "if you moved the manifest manually, move it back, or into the directory etcdsh-parked next to the manifest directory",
+            ));
+        }
+        Ok((placed, parked))
+    }
+
+    fn parked_path(&self) -> String {
+        let (directory, name) = split_path(&self.manifest);
+        format!("{}/{PARKED}/{name}", split_path(directory).0)
+    }
+
+    /// Reads the manifest, in the kubelet's directory or in the one for stopped members.
+    async fn read_manifest(&self, ctx: &CallerContext<'_>) -> Result<String> {
+        let (is_placed, _) = self.find_manifests(ctx).await?;
+        let path = if is_placed { self.manifest.clone() } else { self.parked_path() };
+        self.site.machine.read_text(ctx, &path).await
+    }
+
+    /// Moves a manifest and checks that it was moved.
+    async fn move_manifest(&self, ctx: &CallerContext<'_>, from: &str, to: &str) -> Result<()> {
+        let done = self.site.machine.run_action(&["mv", "-n", "-T", "--", from, to]).await?;
+        if self.site.machine.list_dir(ctx, from).await??.is_some() {
+            let (path, place) = (from.to_owned(), self.site.machine.machine_name());
+            return Err(HostError::MoveFailed { path, place, output: done.stderr }.into());
+        }
+        // A power failure must not bring the manifest back to an empty data directory.
+        Ok(self.site.machine.sync_paths(&[split_path(from).0, split_path(to).0]).await?)
+    }
+
+    /// Reads etcd's settings with the paths in the container, and the container's mounts.
+    async fn read_container(&self, ctx: &CallerContext<'_>, text: &str) -> (EtcdSettings, EtcdMounts) {
+        // `check_mounts` refuses an invalid manifest before anything is changed.
+        let (mut settings, mounts) = (parse_settings(text), EtcdMounts::parse_manifest(text).unwrap_or_default());
+        let config_file =
+            settings.get(CONFIG_FILE).map(|file| mounts.host_path(file).unwrap_or_else(|| file.to_owned()));
+        settings.read_config_file(ctx, &self.site.machine, config_file).await;
+        (settings, mounts)
+    }
+
+    /// Reads etcd's settings with the paths on the host.
+    async fn read_host_settings(&self, ctx: &CallerContext<'_>, text: &str) -> EtcdSettings {
+        let (settings, mounts) = self.read_container(ctx, text).await;
+        settings.map_dirs(|dir| mounts.host_path(dir).or_else(|| Some(dir.to_owned())))
+    }
+
+    /// Checks that the manifest is valid, and that the member's data is on the host and not only in the container.
+    async fn check_mounts(&self, ctx: &CallerContext<'_>, text: &str) -> Result<()> {
+        if let Err(why) = EtcdMounts::parse_manifest(text) {
+            return Err(self.site.ignored_error(format!("the manifest is invalid: {why}"), "correct the manifest"));
+        }
+        let (inside, mounts) = self.read_container(ctx, text).await;
+        for (setting, dir) in
+            [("data_dir", inside.find_dir("data-dir").map(str::to_owned)), ("wal_dir", container_wal_dir(&inside))]
+        {
+            if let Some(dir) = dir.filter(|dir| mounts.host_path(dir).is_none()) {
+                let (member, by) = (self.site.member.clone(), self.site.about.clone());
+                return Err(HostError::DataInContainer { member, by, setting, dir }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a start configuration can be written into the manifest, or into its config file, and returns the path of that file.
+    async fn check_editable(&self, ctx: &CallerContext<'_>, text: &str) -> Result<Option<String>> {
+        self.check_mounts(ctx, text).await?;
+        let (site, settings) = (&self.site, self.read_host_settings(ctx, text).await);
+        let link = site.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
+        if !link.is_empty() && !link.starts_with('/') {
+            let why = format!(
+                "the manifest is a relative symbolic link to {}, which would break when moved to {PARKED}",
+                link.trim_end()
+            );
+            return Err(site.ignored_error(why, "use an absolute path in the symbolic link"));
+        }
+        if let Some((why, help)) = settings.find_start_problem(&site.member) {
+            return Err(site.ignored_error(why, help));
+        }
+        if let Some(why) = find_manifest_problem(text).filter(|_| settings.config_file.is_none()) {
+            return Err(site.ignored_error(why, "write etcd's flags into the manifest as kubeadm does, one per line"));
+        }
+        site.check_settings(self.resolve_dirs(ctx).await?, &settings)?;
+        Ok(settings.config_file)
+    }
+
+    /// Writes variables of a start configuration into the parked manifest, or into its config file.
+    async fn write_variables(&self, ctx: &CallerContext<'_>, variables: &[(&str, String)]) -> Result<()> {
+        let (machine, parked) = (&self.site.machine, self.parked_path());
+        let text = machine.read_text(ctx, &parked).await?;
+        let mut new = extend_startup_probe(&text);
+        if let Some(file) = self.check_editable(ctx, &text).await? {
+            machine.edit_file(ctx, &file, |old| set_in_config_file(old, variables)).await?;
+        } else {
+            new = set_start_flags(&new, variables);
+        }
+        // A kubelet does not read this directory, so the backup may stay next to the manifest.
+        Ok(machine.replace_file(&parked, Some(&text), &new).await?)
+    }
+
+    async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        let (overdue, mut placed) = (self.file_check + KUBELET_DELAY, Some(Instant::now()));
+        let read_progress = async || {
+            if let Some(process) = self.find_process(ctx).await? {
+                placed = None;
+                return Ok(StartProgress::Running(process.pid));
+            }
+            if placed.take_if(|placed| placed.elapsed() >= overdue).is_some() {
+                self.restart_kubelet(ctx).await?;
+            }
+            Ok(StartProgress::Waiting("the kubelet has not started the pod yet".to_owned()))
+        };
+        wait_until_stable(self, ctx, timeout + overdue, read_progress).await
+    }
+
+    /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone, because nothing
+    /// would start it again.
+    async fn end_process(&self, ctx: &CallerContext<'_>, pid: &str, signal: &str) -> Result<()> {
+        if self.is_kubelet_running(ctx).await? {
+            let outcome = match self.site.machine.run_action(&["kill", "-s", signal, pid]).await {
+                Ok(_) => format!("SIG{signal} was sent to etcd"),
+                Err(error) => error.to_string(),
+            };
+            let message = format!(
+                "the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}",
+                self.site.about
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+
+    /// Restarts a kubelet that runs but has not started the pod.
+    async fn restart_kubelet(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        if self.is_kubelet_running(ctx).await? {
+            // RKE2 runs its kubelet itself, and a unit of that name would be a second one.
+            let is_unit =
+                self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
+            let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
+            let outcome = if is_restarted { "the kubelet was restarted" } else { "restart the kubelet on that host" };
+            let message = format!(
+                "the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}",
+                self.site.about
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
+    }
+
+    async fn is_kubelet_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
+        Ok(!self.site.machine.list_processes(ctx, "kubelet,kubelite,hyperkube").await?.is_empty())
+    }
+
+    /// Finds the newest log of a container named etcd in a pod whose name begins with `etcd-`.
+    async fn find_log_file(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        if let Some(file) = &self.site.log {
+            return Ok(Some(file.clone()));
+        }
+        let words = ["find", POD_LOGS, "-path", "*_etcd-*/etcd/*.log", "-printf", "%T@ %p\n"];
+        let found = self.site.machine.run_query(ctx, &words).await?.stdout_text();
+        let found = found.lines().filter_map(|line| line.split_once(' '));
+        let newest = found.max_by(|(a, _), (b, _)| parse_number(a).total_cmp(&parse_number(b)));
+        Ok(newest.map(|(_, path)| path.to_owned()))
+    }
+}
+
+/// Returns the WAL directory in the container, if the manifest has a data directory or WAL directory.
+fn container_wal_dir(inside: &EtcdSettings) -> Option<String> {
+    inside
+        .find_dir("wal-dir")
+        .map(str::to_owned)
+        .or_else(|| Some(format!("{}/member/wal", inside.find_dir("data-dir")?)))
+}
+
+fn split_path(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+fn parse_number(text: &str) -> f64 {
+    text.parse().unwrap_or_default()
+}
+
+/// Removes the prefix that the container runtime adds to each log line: time, stream, and `F` or `P` for a full or partial line.
+fn strip_log_prefix(line: &str) -> &str {
+    let rest = || {
+        let (_, rest) = line.split_once(' ')?;
+        let (stream, rest) = rest.split_once(' ')?;
+        let (_, rest) = rest.split_once(' ')?;
+        matches!(stream, "stdout" | "stderr").then_some(rest)
+    };
+    rest().unwrap_or(line)
+}
+
+// The manifest is edited as text, so that everything else stays as it is, including comments and order.
+
+/// A flag in a manifest: `- --name=value`, with optional quotes and an optional comment.
+struct ManifestFlag<'l> {
+    before: &'l str,
+    quote: &'static str,
+    flag: &'l str,
+    /// None if there is no `=value`.
+    value: Option<&'l str>,
+    after: &'l str,
+}
+
+/// Splits a list item into the text before its value, the quote, the value, and the rest of the line.
+fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
+    let dash = line.find("- ")?;
+    let (before, rest) = line.split_at_checked(dash + 2)?;
+    if !before.trim_start().starts_with("- ") {
+        return None;
+    }
+    let start = rest.len() - rest.trim_start().len();
+    let (before, rest) = line.split_at_checked(before.len() + start)?;
+    for quote in ["\"", "'"] {
+        if let Some((text, after)) = rest.strip_prefix(quote).and_then(|rest| rest.split_once(quote)) {
+            return Some((before, quote, text, after));
+        }
+    }
+    // A comment begins after a space or tab.
+    let end = [" #", "\t#"].iter().filter_map(|mark| rest.find(mark)).min().unwrap_or(rest.len());
+    let end = rest.split_at_checked(end)?.0.trim_end().len();
+    let (text, after) = rest.split_at_checked(end)?;
+    Some((before, "", text, after))
+}
+
+fn parse_flag(line: &str) -> Option<ManifestFlag<'_>> {
+    let (before, quote, word, after) = parse_list_item(line)?;
+    let bare = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+    Some(match bare.split_once('=') {
+        Some((flag, value)) => ManifestFlag { before, quote, flag, value: Some(value), after },
+        None => ManifestFlag { before, quote, flag: bare, value: None, after },
+    })
+}
+
+/// Returns the line range of etcd's container. Other containers in the pod may have flags with the same names.
+fn find_etcd_container(manifest: &str) -> Range<usize> {
+    let lines: Vec<&str> = manifest.lines().collect();
+    let all = 0..lines.len();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let begins = |line: &str| line.trim_start().starts_with("- ");
+    let says_nothing = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
+    let Some(head) = lines.iter().position(|line| line.trim() == "containers:") else { return all };
+    let behind = || lines.iter().enumerate().skip(head + 1).filter(|(_, line)| !says_nothing(line));
+    let Some(dash) = behind().next().filter(|(_, line)| begins(line)).map(|(_, line)| indent(line)) else { return all };
+    let over = |line: &str| indent(line) < dash || indent(line) == dash && !begins(line);
+    let end = behind().find(|(_, line)| over(line)).map_or(lines.len(), |(at, _)| at);
+    let starts = behind().filter(|(at, line)| *at < end && indent(line) == dash).map(|(at, _)| at);
+    let starts: Vec<usize> = starts.collect();
+    let ends = starts.iter().skip(1).copied().chain([end]);
+    let runs_etcd = |range: &Range<usize>| {
+        let words = |line: &str| -> bool {
+            let listed = parse_list_item(line).map(|(_, _, word, _)| word);
+            let inline = line.split_once("command:").map(|(_, rest)| rest.trim_matches([' ', '[', ']']));
+            let first =
+                inline.and_then(|words| words.split(',').next()).map(|word| word.trim_matches([' ', '"', '\'']));
+            listed.into_iter().chain(first).any(|word| word == "etcd" || word.ends_with("/etcd"))
+        };
+        lines.get(range.clone()).unwrap_or_default().iter().any(|line| words(line))
+    };
+    let mut blocks = starts.iter().copied().zip(ends).map(|(start, end)| start..end);
+    blocks.find(runs_etcd).unwrap_or(all)
+}
+
+fn etcd_flags(manifest: &str) -> impl Iterator<Item = ManifestFlag<'_>> {
+    let within = find_etcd_container(manifest);
+    manifest.lines().skip(within.start).take(within.len()).filter_map(parse_flag)
+}
+
+/// Returns the flags of etcd's command, with the paths in the container.
+fn parse_settings(manifest: &str) -> EtcdSettings {
+    let flags: Vec<_> =
+        etcd_flags(manifest).map(|line| format!("--{}={}", line.flag, line.value.unwrap_or_default())).collect();
+    EtcdSettings::new(&flags.iter().map(String::as_str).collect::<Vec<_>>(), &[])
+}
+
+/// Returns the version in the tag of etcd's image, such as 3.6.16 for `registry.k8s.io/etcd:3.6.16-0`.
+fn image_version(manifest: &str) -> Option<&str> {
+    let images = manifest.lines().filter_map(|line| line.trim().trim_start_matches("- ").strip_prefix("image:"));
+    let names = images.filter_map(|image| image.trim().trim_matches(['"', '\'']).rsplit('/').next());
+    let tag = names.filter_map(|name| name.strip_prefix("etcd:")).next()?;
+    let tag = tag.trim_start_matches('v').split(['-', '@', '_']).next()?;
+    etcdsh_base::version::Version::parse(tag).map(|_| tag)
+}
+
+/// Returns why a start configuration cannot be written into a manifest, or none if it can.
+fn find_manifest_problem(manifest: &str) -> Option<String> {
+    let apart = |line: &ManifestFlag<'_>| line.value.is_none() && START_FLAGS.contains(&line.flag);
+    if let Some(line) = etcd_flags(manifest).find(apart) {
+        return Some(format!("--{} is not written as --{}=VALUE", line.flag, line.flag));
+    }
+    if parse_settings(manifest).get(ANCHOR).is_none_or(str::is_empty) {
+        return Some(format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command"));
+    }
+    None
+}
+
+/// Raises the failure threshold of the startup probe to a day. A new member is not ready until it has received all data, and the kubelet
+/// kills it when its startup probe, or else its liveness probe, has failed too often. The transfer would start over each time.
+fn extend_startup_probe(manifest: &str) -> String {
+    let mut lines: Vec<&str> = manifest.lines().collect();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let within = find_etcd_container(manifest);
+    let probe = |name: &str| {
+        let head = within.clone().find(|at| lines.get(*at).is_some_and(|line| line.trim() == name))?;
+        let (first, below) = lines.get(head..within.end)?.split_first()?;
+        let len = below.iter().take_while(|line| indent(line) > indent(first)).count();
+        Some((head, below.get(..len)?.to_vec(), " ".repeat(indent(first))))
+    };
+    let (startup, liveness) = (probe("startupProbe:"), probe("livenessProbe:"));
+    let replaced = startup.as_ref().map_or(0, |(_, below, _)| below.len() + 1);
+    let Some((head, mut below, margin)) = startup.or(liveness) else { return manifest.to_owned() };
+    below.retain(|line| !line.trim_start().starts_with("failureThreshold:"));
+    let (name, threshold) =
+        (format!("{margin}startupProbe:"), format!("{margin}  failureThreshold: {FAILURE_THRESHOLD}"));
+    lines.splice(head..head + replaced, [name.as_str(), &threshold].into_iter().chain(below));
+    join_lines(&lines, manifest)
+}
+
+/// Joins lines, with a line end after the last one only if the original text has one.
+fn join_lines<L: Borrow<str>>(lines: &[L], from: &str) -> String {
+    lines.join("\n") + if from.ends_with('\n') { "\n" } else { "" }
+}
+
+fn set_start_flags(manifest: &str, variables: &[(&str, String)]) -> String {
+    set_flags(manifest, variables.iter().map(|(name, value)| (flag_for_variable(name), value.clone())).collect())
+}
+
+/// Sets flags of etcd's command in a manifest.
+fn set_flags(manifest: &str, mut missing: Vec<(String, String)>) -> String {
+    let within = find_etcd_container(manifest);
+    let mut lines: Vec<String> = Vec::new();
+    let mut anchor = None;
+    for (at, text) in manifest.lines().enumerate() {
+        let line = parse_flag(text).filter(|_| within.contains(&at));
+        let set = line.as_ref().and_then(|line| missing.iter().position(|(flag, _)| *flag == line.flag));
+        match (line, set) {
+            (Some(ManifestFlag { before, quote, after, .. }), Some(at)) => {
+                let (flag, value) = missing.swap_remove(at);
+                lines.push(format!("{before}{quote}--{flag}={value}{quote}{after}"));
+            }
+            (line, _) => {
+                if let Some(line) = line.filter(|line| line.flag == ANCHOR) {
+                    anchor = Some((lines.len() + 1, line.before.to_owned()));
+                }
+                lines.push(text.to_owned());
+            }
+        }
+    }
+    if let Some((at, before)) = anchor {
+        let more = missing.iter().map(|(flag, value)| format!("{before}--{flag}={value}"));
+        lines.splice(at..at, more.collect::<Vec<_>>());
+    }
+    join_lines(&lines, manifest)
+}
+
+// `--data-dir` in a manifest is a path in the container, which may be another one on the host.
+
+#[derive(Deserialize)]
+struct PodManifest {
+    spec: PodSpec,
+}
+
+#[derive(Deserialize)]
+struct PodSpec {
+    containers: Vec<PodContainer>,
+    volumes: Option<Vec<PodVolume>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodContainer {
+    command: Option<Vec<String>>,
+    args: Option<Vec<String>>,
+    env: Option<Vec<PodVariable>>,
+    volume_mounts: Option<Vec<VolumeMount>>,
+}
+
+#[derive(Deserialize)]
+struct PodVariable {
+    name: String,
+    value: Option<String>,
+}
+
+/// The command line and the environment of etcd's container.
+pub(crate) struct EtcdContainer {
+    pub(crate) words: Vec<String>,
+    pub(crate) variables: Vec<(String, String)>,
+}
+
+/// Parses a manifest in any style of YAML, and expands `$(NAME)` as the kubelet does.
+pub(crate) fn parse_etcd_container(manifest: &str) -> Option<EtcdContainer> {
+    let PodManifest { spec } = serde_saphyr::from_str(manifest).ok()?;
+    let PodContainer { command, args, env, .. } = spec.containers.into_iter().find(PodContainer::runs_etcd)?;
+    let variables: Vec<_> = env.into_iter().flatten().filter_map(|it| Some((it.name, it.value?))).collect();
+    let expand =
+        |word: String| variables.iter().fold(word, |word, (name, value)| word.replace(&format!("$({name})"), value));
+    let words = command.into_iter().chain(args).flatten().map(expand).collect();
+    Some(EtcdContainer { words, variables })
+}
+
+impl PodContainer {
+    fn runs_etcd(&self) -> bool {
+        let mut words = self.command.iter().chain(&self.args).flatten();
+        words.any(|word| word == "etcd" || word.ends_with("/etcd"))
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeMount {
+    name: String,
+    mount_path: String,
+    sub_path: Option<String>,
+    sub_path_expr: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodVolume {
+    name: String,
+    host_path: Option<HostPath>,
+}
+
+#[derive(Deserialize)]
+struct HostPath {
+    path: String,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+}
+
+/// A volume mount of a container.
+#[derive(Debug)]
+struct ContainerMount {
+    at: PathBuf,
+    /// The path on the host, or none for a volume without a host directory.
+    from: Option<PathBuf>,
+    /// True if the pod cannot start while the directory is missing.
+    must_exist: bool,
+}
+
+/// The volume mounts of the container that runs etcd.
+#[derive(Debug, Default)]
+pub(crate) struct EtcdMounts(Vec<ContainerMount>);
+
+impl EtcdMounts {
+    /// Parses the volume mounts in a manifest.
+    ///
+    /// # Errors
+    /// The manifest is not a valid pod.
+    pub(crate) fn parse_manifest(manifest: &str) -> Result<Self, String> {
+        let PodManifest { spec } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
+        let volumes = spec.volumes.unwrap_or_default();
+        let etcd = spec.containers.iter().find(|container| container.runs_etcd()).or(spec.containers.first());
+        let mounts = etcd.and_then(|container| container.volume_mounts.as_ref()).into_iter().flatten();
+        let mount = |mount: &VolumeMount| {
+            let volume = volumes.iter().find(|volume| volume.name == mount.name);
+            let host_path = volume.and_then(|volume| volume.host_path.as_ref());
+            let sub_path = mount.sub_path.as_deref().unwrap_or_default().trim_start_matches('/');
+            // Only the kubelet can expand `subPathExpr`.
+            let from =
+                host_path.filter(|_| mount.sub_path_expr.is_none()).map(|host| Path::new(&host.path).join(sub_path));
+            let must_exist =
+                sub_path.is_empty() && host_path.is_some_and(|host| host.kind.as_deref() == Some("Directory"));
+            ContainerMount { at: PathBuf::from(&mount.mount_path), from, must_exist }
+        };
+        Ok(EtcdMounts(mounts.map(mount).collect()))
+    }
+
+    /// Returns each mount point with its path on the host.
+    pub(crate) fn into_paths(self) -> Vec<(PathBuf, Option<PathBuf>)> {
+        self.0.into_iter().map(|mount| (mount.at, mount.from)).collect()
+    }
+
+    /// Returns whether the pod cannot start while this host directory is missing.
+    fn is_required(&self, directory: &str) -> bool {
+        let is_it = |mount: &ContainerMount| {
+            mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(directory).components()))
+        };
+        self.0.iter().any(|mount| mount.must_exist && is_it(mount))
+    }
+
+    /// Returns the host path for a path in the container, or none if it is in the container only. The innermost mount applies. Without any
+    /// mounts, paths are taken as host paths.
+    fn host_path(&self, inside: &str) -> Option<String> {
+        if self.0.is_empty() {
+            return Some(inside.to_owned());
+        }
+        let covering = self.0.iter().filter_map(|mount| Some((mount, Path::new(inside).strip_prefix(&mount.at).ok()?)));
+        let (mount, rest) = covering.max_by_key(|(mount, _)| mount.at.components().count())?;
+        // Collecting the components removes the trailing slash that an empty rest would leave.
+        let path: PathBuf = mount.from.as_ref()?.join(rest).components().collect();
+        Some(path.to_string_lossy().into_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,712 @@
+//! The host driver for members that run as systemd units, on this host or over ssh.
+//!
+//! A start configuration is written to an environment file that the unit reads last, or into etcd's config file if there is one.
+//! Flags override variables, so a unit with conflicting flags is refused before anything is stopped.
+//!
+//! systemd starts an enabled unit at each boot, and an etcd without data bootstraps a new cluster. So two drop-ins
+//! persist across reboots: one makes a member that is being replaced join the existing cluster, and one keeps a member
+//! that is being restored from starting without a WAL.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+
+use crate::error::with_state_left;
+use crate::machine::READ_LOG_LINES;
+use crate::settings::{
+    CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, DISCOVERY_FLAGS, EtcdSettings, START_FLAGS, etcd_command,
+    find_fixed_variable, find_flag, is_container_engine, join_only_variable, parse_env_file, set_in_config_file,
+    set_in_env_file, split_assignments, split_script, variable_for_flag, with_flag_in_config_file,
+};
+use crate::{
+    HostDriver, HostError, HostProcessState, HostWork, MemberSite, START_IGNORED, StartConfiguration, StartProgress,
+    wait_until_stable,
+};
+
+/// The time that a process may take to end after its unit has stopped.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,Result,ExecMainStatus,User,DynamicUser";
+/// The command that makes systemd read changed units.
+const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
+/// The property with the variables that are set in the unit itself.
+const ENVIRONMENT: &str = "Environment";
+/// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
+/// all usual names.
+const START_FILES: [&str; 2] = ["~etcdsh-start.conf", "etcdsh-start.env"];
+const JOIN_FILES: [&str; 2] = ["~etcdsh-until-joined.conf", "etcdsh-until-joined.env"];
+const RESTORE_FILE: &str = "~etcdsh-until-restored.conf";
+const DEFRAGMENT_FILE: &str = "~etcdsh-defragment.conf";
+/// etcd reports that it is ready only after the defragmentation, and systemd would kill it after 90 s.
+const NO_START_TIMEOUT: &str = "[Service]\nTimeoutStartSec=0\n";
+
+#[derive(Debug)]
+pub(crate) struct SystemdDriver {
+    pub(crate) site: MemberSite,
+    pub(crate) unit: String,
+    /// The environment file for the start configuration. Without it, a file next to the drop-in is used.
+    pub(crate) env_file: Option<String>,
+    /// The directory for drop-ins.
+    pub(crate) drop_ins: Option<String>,
+}
+
+#[async_trait(?Send)]
+impl HostDriver for SystemdDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
+        Ok(match self.read_unit_state(ctx).await?.process_state() {
+            // etcd may have been started without the unit.
+            HostProcessState::Stopped if self.find_process(ctx).await?.is_some() => HostProcessState::Running,
+            process => process,
+        })
+    }
+
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        // A process without the unit, or one that outlives it (`KillMode=process`), is an error before the member is removed.
+        if !self.is_running(ctx).await? {
+            return Ok(());
+        }
+        self.run_systemctl(&["--no-block", "stop"]).await?;
+        let check_stopped = async || {
+            let state = self.read_unit_state(ctx).await?;
+            Ok(if state.process_state() == HostProcessState::Stopped {
+                WaitStatus::Ready(())
+            } else {
+                WaitStatus::NotYet(state.describe_state())
+            })
+        };
+        let left = || format!("a stop of {} was requested", self.site.about);
+        poll_until(ctx, &format!("{} has stopped", self.site.about), timeout, check_stopped)
+            .await
+            .map_err(with_state_left(left))?;
+        let check_gone = async || {
+            let found = self.find_process(ctx).await?;
+            Ok(found.map_or(WaitStatus::Ready(()), |found| {
+                WaitStatus::NotYet(format!("process {} is still running", found.pid))
+            }))
+        };
+        // A container may end shortly after the client that started it. A process that stays is reported below.
+        let _ = poll_until(ctx, &format!("the process of {} has stopped", self.site.about), LINGER_TIMEOUT, check_gone)
+            .await;
+        self.is_running(ctx).await.map(drop)
+    }
+
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        let state = self.read_unit_state(ctx).await?;
+        let stopped = state.process_state() == HostProcessState::Stopped;
+        match with {
+            Some(_) if !stopped => return Err(self.site.running_error(START_IGNORED)),
+            Some(with) => {
+                self.check_start_config(ctx, Some(with)).await?;
+                self.write_variables(ctx, &with.to_variables(), &self.drop_in_dir(), START_FILES).await?;
+                // The guard of an abandoned restore would keep the member from starting.
+                self.remove_restore_guard(ctx).await?;
+            }
+            None if !stopped => return Ok(()),
+            None => {}
+        }
+        // systemd refuses to start a unit that has reached its start limit. For other units this may fail.
+        let _ = self.run_systemctl(&["reset-failed"]).await;
+        self.run_systemctl(&["--no-block", "start"]).await?;
+        let left = || format!("a start of {} was requested", self.site.about);
+        self.wait_until_stable(ctx, timeout, state.get("InvocationID")).await.map_err(with_state_left(left))
+    }
+
+    /// Restarts the unit in one job. A stop also stops the units that require this one, and only a restart job starts them again.
+    async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        let old = self.read_unit_state(ctx).await?;
+        if old.process_state() == HostProcessState::Stopped {
+            return self.start(ctx, None, timeout).await;
+        }
+        let _ = self.run_systemctl(&["reset-failed"]).await;
+        self.run_systemctl(&["--no-block", "restart"]).await?;
+        let check_stopped = async || {
+            let state = self.read_unit_state(ctx).await?;
+            // A unit that was waiting for its automatic restart had no process, so its invocation is compared too.
+            let same = state.main_pid() == old.main_pid() && state.get("InvocationID") == old.get("InvocationID");
+            Ok(if same { WaitStatus::NotYet(state.describe_state()) } else { WaitStatus::Ready(()) })
+        };
+        let left = || format!("a restart of {} was requested", self.site.about);
+        poll_until(ctx, &format!("{} has stopped", self.site.about), timeout, check_stopped)
+            .await
+            .map_err(with_state_left(left))?;
+        self.wait_until_stable(ctx, timeout, old.get("InvocationID")).await.map_err(with_state_left(left))
+    }
+
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        let settings = self.read_settings(ctx).await?;
+        let (file, mut drop_in) = (format!("{}/{DEFRAGMENT_FILE}", self.drop_in_dir()), NO_START_TIMEOUT.to_owned());
+        // etcd does not start with both a flag and its variable.
+        if !settings.is_on(flag) && settings.config_file.is_none() {
+            drop_in += &format!("Environment={}={DEFRAGMENT_THRESHOLD}\n", variable_for_flag(flag));
+        }
+        self.write_drop_in(&file, &drop_in).await?;
+        let restart = self.restart(ctx, timeout);
+        let restarted = match &settings.config_file {
+            Some(config) if !settings.is_on(flag) => {
+                with_flag_in_config_file(ctx, &self.site.machine, (config, flag), restart).await
+            }
+            _ => restart.await,
+        };
+        // Later starts must not defragment. This one may still be defragmenting, so the start timeout stays disabled.
+        self.write_drop_in(&file, NO_START_TIMEOUT).await?;
+        restarted
+    }
+
+    async fn process_id(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        match self.read_unit_state(ctx).await?.main_pid() {
+            "" => Ok(self.find_process(ctx).await?.map(|found| found.pid)),
+            pid => Ok(Some(pid.to_owned())),
+        }
+    }
+
+    async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
+        if self.read_unit_state(ctx).await?.process_state() != HostProcessState::Stopped {
+            return Ok(true);
+        }
+        let Some(process) = self.find_process(ctx).await? else { return Ok(false) };
+        Err(self.site.stray_process_error(&process.pid, &format!("the unit {}", self.unit)))
+    }
+
+    async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.read_setup(ctx).await?.1)
+    }
+
+    /// Runs `etcd --version`, but only if the unit starts etcd itself. A script named etcd might start a member instead of printing the
+    /// version.
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        // A script that starts etcd would ignore the flags.
+        let is_binary = self.etcd_version(ctx).await?.is_some();
+        let state = self.read_unit_state(ctx).await?;
+        Ok(state
+            .command_line()
+            .first()
+            .filter(|_| is_binary)
+            .map(|program| (*program).to_owned())
+            .into_iter()
+            .collect())
+    }
+
+    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        let state = self.read_unit_state(ctx).await?;
+        let line = state.command_line();
+        if state.get("DynamicUser") == "yes" || !self.read_start_script(ctx, &line).await?.is_empty() {
+            return Ok(None);
+        }
+        Ok(match state.get("User") {
+            // Another program may switch to another user.
+            "" => line.first().is_some_and(|program| program.ends_with("/etcd")).then(|| "0".to_owned()),
+            user => Some(user.to_owned()),
+        })
+    }
+
+    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        let state = self.read_unit_state(ctx).await?;
+        let Some(program) = state.command_line().first().copied().filter(|program| program.ends_with("/etcd")) else {
+            return Ok(None);
+        };
+        if !self.read_start_script(ctx, &[program]).await?.is_empty() {
+            return Ok(None);
+        }
+        let done = self.site.machine.run_query(ctx, &[program, "--version"]).await?;
+        Ok(parse_version(&done.stdout_text()))
+    }
+
+    async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        if let Some(file) = &self.site.log {
+            return self.site.machine.read_last_lines(ctx, file).await;
+        }
+        // Log lines of earlier processes do not tell why this one ended.
+        let invocation = match self.read_unit_state(ctx).await?.get("InvocationID") {
+            "" => format!("_SYSTEMD_UNIT={}", self.unit),
+            id => format!("_SYSTEMD_INVOCATION_ID={id}"),
+        };
+        let words = ["journalctl", "--no-pager", "-q", "-o", "cat", "-n", READ_LOG_LINES, &invocation];
+        Ok(self.site.machine.read_output(ctx, &words).await?.lines().map(str::to_owned).collect())
+    }
+
+    async fn explain_exit(&self, ctx: &CallerContext<'_>, last_line: Option<String>) -> Result<Option<String>> {
+        let state = self.read_unit_state(ctx).await?;
+        let (result, status) = (state.get("Result"), state.get("ExecMainStatus"));
+        let last_line = last_line.filter(|_| result == "exit-code").map(|line| format!(": {line}"));
+        let reason = format!("the systemd unit failed ({result}, status {status}){}", last_line.unwrap_or_default());
+        Ok((!["", "success"].contains(&result)).then_some(reason))
+    }
+
+    async fn check_unit_loaded(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let is_changed = self.read_unit_state(ctx).await?.get("NeedDaemonReload") == "yes";
+        if is_changed { Err(HostError::UnitChanged { by: self.site.about.clone() }.into()) } else { Ok(()) }
+    }
+
+    async fn check_start_config(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {
+        let (state, settings) = self.read_setup(ctx).await?;
+        let (site, line) = (&self.site, state.command_line());
+        if settings.config_file.is_none()
+            && let Some((flag, value)) = find_conflict(etcd_command(&line), &site.member, with)
+        {
+            let why = format!("the command line has --{flag}={value}, which overrides the environment");
+            let help = match flag {
+                "name" => {
+                    "remove the flag from ExecStart, or correct `hosts` in the profile if that host runs a different member"
+                }
+                _ => {
+                    "remove the initial cluster flags from ExecStart, including --initial-cluster-state; etcd reads \
+                     them only when it starts without data, and etcdsh sets them in that case"
+                }
+            };
+            return Err(site.ignored_error(why, help));
+        }
+        site.check_settings(&site.dirs, &settings)?;
+        let problem = match settings.find_start_problem(&site.member) {
+            None if settings.config_file.is_none() => {
+                find_override(&state, &self.read_start_script(ctx, &line).await?, self.env_file.as_deref())
+            }
+            problem => problem,
+        };
+        problem.map_or(Ok(()), |(why, help)| Err(site.ignored_error(why, help)))
+    }
+
+    /// Checks that no path, timer or socket unit would start the unit again after a stop.
+    async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        for trigger in self.read_unit_state(ctx).await?.get("TriggeredBy").split_whitespace() {
+            if self.site.machine.is_true(ctx, &["systemctl", "is-active", "--", trigger]).await? {
+                let (member, by, trigger) = (self.site.member.clone(), self.site.about.clone(), trigger.to_owned());
+                return Err(HostError::ActiveTrigger { member, by, trigger }.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
+        let (state, settings) = self.read_setup(ctx).await?;
+        let (has_problem, why) = match settings.config_file {
+            _ if settings.is_on(flag) => return Ok(None),
+            Some(_) => {
+                (settings.get("name").is_none(), "the config file is unreadable, or does not have one setting per line")
+            }
+            None => (
+                !self.read_start_script(ctx, &state.command_line()).await?.is_empty(),
+                "etcd is started by a script or a container engine, which may not pass on environment variables",
+            ),
+        };
+        Ok(has_problem.then(|| why.to_owned()))
+    }
+
+    /// A stop cannot be tried, so sudo and systemd are asked whether they would allow it.
+    async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        let state = self.read_unit_state(ctx).await?;
+        let is_active = state.get("ActiveState") == "active";
+        let verbs: &[&str] = match work {
+            HostWork::Stop => &["stop"],
+            HostWork::Restart | HostWork::RestartWithSetting if is_active => &["restart"],
+            HostWork::Restart | HostWork::RestartWithSetting => &["start"],
+            HostWork::Replace | HostWork::Restore => &["stop", "start"],
+        };
+        for (setting, harmless) in [("RefuseManualStop", ["start"]), ("RefuseManualStart", ["stop"])] {
+            if state.get(setting) == "yes" && verbs != harmless {
+                return Err(HostError::UnitRefuses { by: self.site.about.clone(), setting }.into());
+            }
+        }
+        for verb in verbs {
+            self.site.machine.check_sudo_rule(ctx, &self.systemctl_command(&["--no-block", verb])).await?;
+        }
+        // `reset-failed` needs the same permission as a stop. It also clears the failed state, so for root, who always
+        // has the permission, it is skipped unless the unit is active.
+        let is_root = self.site.machine.sudo || self.site.machine.read_output(ctx, &["id", "-u"]).await?.trim() == "0";
+        if is_active || (!is_root && state.get("ActiveState") != "inactive") {
+            self.run_systemctl(&["reset-failed"]).await?;
+        }
+        if verbs.contains(&"stop") {
+            self.find_process(ctx).await?;
+        }
+        let (file, drop_ins) = match work {
+            HostWork::Stop | HostWork::Restart | HostWork::Restore => return Ok(()),
+            HostWork::RestartWithSetting => (self.read_settings(ctx).await?.config_file, vec![self.drop_in_dir()]),
+            HostWork::Replace => match self.read_settings(ctx).await?.config_file.or_else(|| self.env_file.clone()) {
+                None => (None, vec![self.drop_in_dir(), self.persistent_drop_in_dir()]),
+                file => (file, Vec::new()),
+            },
+        };
+        if let Some(file) = file {
+            self.site.machine.precheck_edit(ctx, &file).await?;
+        }
+        for directory in &drop_ins {
+            self.site.machine.check_sudo_rule(ctx, &DAEMON_RELOAD).await?;
+            let write = async |scratch: &str| Ok(self.site.machine.write_text(&format!("{scratch}/a"), "a").await?);
+            self.site.machine.run_in_scratch(ctx, directory, write).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.write_variables(ctx, &join_only_variable(), &self.persistent_drop_in_dir(), JOIN_FILES).await
+    }
+
+    async fn remove_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.remove_drop_in(ctx, &JOIN_FILES).await
+    }
+
+    async fn set_restore_guard(&self) -> Result<()> {
+        // systemd expands words that begin with a percent sign.
+        let text = format!("[Unit]\nAssertDirectoryNotEmpty={}\n", self.site.dirs.wal_dir().replace('%', "%%"));
+        self.write_drop_in(&format!("{}/{RESTORE_FILE}", self.persistent_drop_in_dir()), &text).await
+    }
+
+    async fn remove_restore_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.remove_drop_in(ctx, &[RESTORE_FILE]).await
+    }
+}
+
+impl SystemdDriver {
+    async fn read_unit_state(&self, ctx: &CallerContext<'_>) -> Result<UnitState> {
+        let words = ["systemctl", "--no-pager", "show", "-p", UNIT_PROPERTIES, "--", &self.unit];
+        let state = UnitState::parse(&self.site.machine.read_output(ctx, &words).await?);
+        let place = self.site.machine.machine_name();
+        if state.get("LoadState") == "masked" {
+            return Err(HostError::UnitMasked { unit: self.unit.clone(), place }.into());
+        }
+        if matches!(state.get("LoadState"), "not-found" | "") {
+            return Err(HostError::NotFound { what: format!("the unit {}", self.unit), place }.into());
+        }
+        Ok(state)
+    }
+
+    /// Reads the unit with its environment files, and the settings that it gives to etcd.
+    async fn read_setup(&self, ctx: &CallerContext<'_>) -> Result<(UnitState, EtcdSettings)> {
+        let mut state = self.read_unit_state(ctx).await?;
+        for file in state.env_files().into_iter().map(str::to_owned).collect::<Vec<_>>() {
+            // A file that is missing or unreadable counts as empty.
+            let text = self.site.machine.read_text(ctx, &file).await.unwrap_or_default();
+            state.env_texts.push((file, text));
+        }
+        let mut settings = state.parse_settings();
+        let config_file = settings.get(CONFIG_FILE).and_then(|file| state.host_path(file));
+        settings.read_config_file(ctx, &self.site.machine, config_file).await;
+        let settings = settings.map_dirs(|dir| state.host_path(dir));
+        Ok((state, settings))
+    }
+
+    /// Returns the unit's start script, or the command line of its container engine. Returns an empty string for other
+    /// programs.
+    async fn read_start_script(&self, ctx: &CallerContext<'_>, line: &[&str]) -> Result<String> {
+        let Some(program) = line.first() else { return Ok(String::new()) };
+        if is_container_engine(program) {
+            return Ok(line.join(" "));
+        }
+        let head = self.site.machine.read_head(ctx, program).await?;
+        Ok(if head.starts_with("#!") { head } else { String::new() })
+    }
+
+    /// Each start of the unit has a new invocation ID; `before` is the old one.
+    async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration, before: &str) -> Result<()> {
+        let read_progress = async || {
+            let state = self.read_unit_state(ctx).await?;
+            let has_run = state.get("InvocationID") != before || state.get("ActiveState") == "failed";
+            Ok(match state.main_pid() {
+                "" if has_run && state.process_state() == HostProcessState::Stopped => StartProgress::Exited,
+                "" if state.get("SubState").starts_with("auto-restart") => StartProgress::Exited,
+                "" => StartProgress::Waiting(state.describe_state()),
+                pid => StartProgress::Running(pid.to_owned()),
+            })
+        };
+        wait_until_stable(self, ctx, timeout, read_progress).await
+    }
+
+    fn systemctl_command<'w>(&'w self, words: &[&'w str]) -> Vec<&'w str> {
+        [&["systemctl", "--no-ask-password"], words, &["--", &self.unit]].concat()
+    }
+
+    async fn run_systemctl(&self, words: &[&str]) -> Result<(), HostError> {
+        self.site.machine.run_action(&self.systemctl_command(words)).await.map(drop)
+    }
+
+    /// Returns the directory for drop-ins that a reboot may remove.
+    fn drop_in_dir(&self) -> String {
+        self.drop_ins.clone().unwrap_or_else(|| format!("/run/systemd/system/{}.d", self.unit))
+    }
+
+    /// Returns the directory for drop-ins that persist across reboots.
+    fn persistent_drop_in_dir(&self) -> String {
+        let own = self.drop_ins.clone().filter(|directory| !directory.trim_start_matches("/var").starts_with("/run/"));
+        own.unwrap_or_else(|| format!("/etc/systemd/system/{}.d", self.unit))
+    }
+
+    /// Writes variables to the config file, the environment file in the profile, or else these files of a drop-in.
+    async fn write_variables(
+        &self,
+        ctx: &CallerContext<'_>,
+        variables: &[(&str, String)],
+        directory: &str,
+        [drop_in, env_file]: [&str; 2],
+    ) -> Result<()> {
+        let (state, settings) = self.read_setup(ctx).await?;
+        let line = state.command_line();
+        if let Some(file) = &settings.config_file {
+            return self.site.machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await.map(drop);
+        }
+        if let Some(file) = &self.env_file {
+            return self
+                .site
+                .machine
+                .edit_or_create_file(ctx, file, |old| set_in_env_file(old, variables, etcd_command(&line)))
+                .await;
+        }
+        let file = format!("{directory}/{env_file}");
+        self.site.machine.write_text(&file, &set_in_env_file("", variables, &line)).await?;
+        // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd would kill it again
+        // and again.
+        let text = format!("[Service]\nEnvironmentFile={file}\nTimeoutStartSec=0\n");
+        self.write_drop_in(&format!("{directory}/{drop_in}"), &text).await
+    }
+
+    async fn write_drop_in(&self, file: &str, text: &str) -> Result<()> {
+        self.site.machine.write_text(file, text).await?;
+        self.site.machine.run_action(&DAEMON_RELOAD).await?;
+        Ok(())
+    }
+
+    /// Removes the files of a persistent drop-in. The drop-in is unloaded before its environment file is deleted, or
+    /// the unit would fail.
+    async fn remove_drop_in(&self, ctx: &CallerContext<'_>, names: &[&str]) -> Result<()> {
+        let directory = self.persistent_drop_in_dir();
+        let found = self.site.machine.list_dir(ctx, &directory).await??.unwrap_or_default();
+        for name in names.iter().filter(|name| found.iter().any(|known| known == *name)) {
+            self.site.machine.run_action(&["rm", "-f", "--", &format!("{directory}/{name}")]).await?;
+            self.site.machine.run_action(&DAEMON_RELOAD).await?;
+            self.site.machine.sync_paths(&[&directory]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The properties of a unit, as `systemctl show` prints them.
+pub(crate) struct UnitState {
+    fields: Vec<(String, String)>,
+    /// The path and content of each environment file, once they were read.
+    pub(crate) env_texts: Vec<(String, String)>,
+}
+
+impl UnitState {
+    pub(crate) fn parse(text: &str) -> Self {
+        UnitState { fields: split_assignments(text.lines().map(str::trim_start)), env_texts: Vec::new() }
+    }
+
+    fn property_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn get(&self, name: &'static str) -> &str {
+        self.property_values(name).next().unwrap_or_default()
+    }
+
+    pub(crate) fn main_pid(&self) -> &str {
+        Some(self.get("MainPID")).filter(|pid| *pid != "0").unwrap_or_default()
+    }
+
+    /// Returns the state of the process. A unit with a queued job counts as running: it may start at any time.
+    pub(crate) fn process_state(&self) -> HostProcessState {
+        let is_queued = !["", "0"].contains(&self.get("Job"));
+        match self.get("ActiveState") {
+            "inactive" | "failed" if self.main_pid().is_empty() && !is_queued => HostProcessState::Stopped,
+            "" => HostProcessState::Unknown,
+            _ => HostProcessState::Running,
+        }
+    }
+
+    fn describe_state(&self) -> String {
+        format!("{} ({})", self.get("ActiveState"), self.get("SubState"))
+    }
+
+    /// Returns the words of the command line in `ExecStart`.
+    pub(crate) fn command_line(&self) -> Vec<&str> {
+        let argv = self.get("ExecStart").split_once("argv[]=").map(|(_, rest)| rest).unwrap_or_default();
+        argv.split_once(" ; ").map_or(argv, |(argv, _)| argv).split_whitespace().collect()
+    }
+
+    /// Returns the environment files in reading order.
+    pub(crate) fn env_files(&self) -> Vec<&str> {
+        self.property_values("EnvironmentFiles").filter_map(|file| file.split(" (").next()).collect()
+    }
+
+    /// Returns the bind mounts of the unit: the host path and the path that the process sees.
+    pub(crate) fn bind_paths(&self) -> impl Iterator<Item = (&str, &str)> {
+        let bind = self
+            .property_values("BindPaths")
+            .chain(self.property_values("BindReadOnlyPaths"))
+            .flat_map(str::split_whitespace);
+        bind.filter_map(|bind| bind.trim_start_matches('-').split_once(':'))
+            .map(|(from, to)| (from, to.split(':').next().unwrap_or_default()))
+    }
+
+    /// Returns the unit's own variables, which systemd shows with shell quotes, and those of its files. The last one of a name applies.
+    pub(crate) fn variables(&self) -> Vec<(String, String)> {
+        let own = shell_words::split(self.get(ENVIRONMENT)).unwrap_or_default();
+        let in_files = self.env_texts.iter().flat_map(|(_, text)| parse_env_file(text));
+        split_assignments(own.iter().map(String::as_str)).into_iter().chain(in_files).collect()
+    }
+
+    fn expand_command_line(&self) -> String {
+        self.expand_variables(&self.command_line().join(" "))
+    }
+
+    /// Expands `$NAME` and `${NAME}` in a command line, as systemd and shells do. Unset variables are kept as they are.
+    pub(crate) fn expand_variables(&self, line: &str) -> String {
+        let variables = self.variables();
+        let mut parts = line.split('$');
+        let first = parts.next().unwrap_or_default().to_owned();
+        parts.fold(first, |line, part| {
+            let end = part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(part.len());
+            let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
+            let (name, rest) = braced.or_else(|| part.split_at_checked(end)).unwrap_or_default();
+            match variables.iter().rfind(|(known, _)| known == name) {
+                Some((_, value)) if !value.is_empty() => format!("{line}{value}{rest}"),
+                _ => format!("{line}${part}"),
+            }
+        })
+    }
+
+    /// Returns etcd's flags and variables, with the paths that the process sees.
+    fn parse_settings(&self) -> EtcdSettings {
+        let line = self.expand_command_line();
+        EtcdSettings::new(etcd_command(&line.split_whitespace().collect::<Vec<_>>()), &self.variables())
+    }
+
+    /// Returns the host path for a path that the process sees. The innermost bind mount or volume applies.
+    fn host_path(&self, path: &str) -> Option<String> {
+        let line = self.expand_command_line();
+        let mounts = self.bind_paths().chain(parse_volumes(&line.split_whitespace().collect::<Vec<_>>()));
+        let mapped = mounts.filter_map(|(from, to)| {
+            let rest = path.strip_prefix(to).filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+            Some((to.len(), format!("{from}{rest}")))
+        });
+        let path = mapped.max_by_key(|(length, _)| *length).map_or_else(|| path.to_owned(), |(_, path)| path);
+        // Only the container engine knows the path of a named volume.
+        Some(path).filter(|path| path.starts_with('/'))
+    }
+}
+
+/// Returns the volumes of a container: the host path and the container path.
+pub(crate) fn parse_volumes<'w>(line: &[&'w str]) -> Vec<(&'w str, &'w str)> {
+    if !line.first().is_some_and(|program| is_container_engine(program)) {
+        return Vec::new();
+    }
+    let values = line.iter().enumerate().filter_map(|(at, word)| match word.split_once('=') {
+        Some((flag, value)) if flag.starts_with('-') => Some((flag, value)),
+        _ => Some((*word, *line.get(at + 1)?)),
+    });
+    let part = |value: &'w str, names: &[&str]| {
+        value
+            .split(',')
+            .filter_map(|part| part.split_once('='))
+            .find_map(|(name, to)| names.contains(&name).then_some(to))
+    };
+    let directories = values.filter_map(|(flag, value)| match flag {
+        "-v" | "--volume" => value.split_once(':').map(|(from, to)| (from, to.split(':').next().unwrap_or_default())),
+        "--mount" => Some((part(value, &["source", "src"])?, part(value, &["target", "destination", "dst"])?)),
+        _ => None,
+    });
+    directories.collect()
+}
+
+/// Returns the first flag on a command line that contradicts the start configuration, with its value. Without a configuration, only the
+/// name and the cluster state are known.
+fn find_conflict(words: &[&str], member: &str, with: Option<&StartConfiguration>) -> Option<(&'static str, String)> {
+    START_FLAGS.into_iter().find_map(|flag| {
+        let value = find_flag(words, flag)?;
+        let is_same = match (with, flag) {
+            (Some(with), _) => with.to_variables().contains(&(&variable_for_flag(flag), value.clone())),
+            (None, "name") => value == member,
+            (None, CLUSTER_STATE) => value == "existing",
+            // The member may be added with the URLs that it has now.
+            (None, _) => flag == "initial-advertise-peer-urls",
+        };
+        (!is_same).then_some((flag, value))
+    })
+}
+
+/// Returns what would override the environment file with the start configuration, and a help text.
+fn find_override(state: &UnitState, script: &str, env_file: Option<&str>) -> Option<(String, &'static str)> {
+    if let Some(own) = env_file {
+        if state.env_files().last() != Some(&own) && !script.contains(own) {
+            let help = "make that file the last EnvironmentFile of the unit, or remove `env_file` from the profile";
+            return Some((format!("{own} is not the last environment file that the unit reads"), help));
+        }
+        if let Some(word) = find_file_override(script) {
+            let why = format!("the start command runs etcd with {word}, which overrides {own}");
+            return Some((why, "remove the setting from the start command; etcdsh writes it to the environment file"));
+        }
+    } else if let Some(word) = find_own_settings(script) {
+        let why = format!("the start command contains `{word}`, which may override the unit's environment");
+        return Some((
+            why,
+            "set `env_file` in the profile to the file from which the start command reads etcd's variables",
+        ));
+    }
+    let in_files = state.env_texts.iter().map(|(file, text)| (file.as_str(), text.as_str()));
+    [(ENVIRONMENT, state.get(ENVIRONMENT))].into_iter().chain(in_files).find_map(|(origin, text)| {
+        let why = format!("{origin} contains {}, which overrides the environment", find_hidden_flag(text)?);
+        Some((why, "remove the flag, and use etcd's environment variables instead"))
+    })
+}
+
+/// Finds a setting in a script or a container's command line that overrides or conflicts with the variables of an environment file. A value
+/// that is itself a variable may come from that file, and is accepted. The flags of a command line without a script are checked elsewhere.
+fn find_file_override(script: &str) -> Option<String> {
+    let words = split_script(script);
+    START_FLAGS.into_iter().find_map(|flag| {
+        let is_fixed = |value: &String| script.starts_with("#!") && !value.is_empty() && !value.contains('$');
+        if let Some(value) = find_flag(etcd_command(&words), flag).filter(is_fixed) {
+            return Some(format!("--{flag}={value}"));
+        }
+        // The name stays the same in any case.
+        let variable = variable_for_flag(flag);
+        find_fixed_variable(&words, &variable).filter(|_| flag != "name").map(|value| format!("{variable}={value}"))
+    })
+}
+
+/// Finds in a start script or container command line what may override the unit's variables: files that it reads, or
+/// settings of its own.
+fn find_own_settings(script: &str) -> Option<&str> {
+    const OWN: [&str; 9] = [
+        "docker run",
+        "podman run",
+        "docker",
+        "podman",
+        "nerdctl",
+        "env-file",
+        "ETCD_INITIAL_CLUSTER",
+        "--initial-cluster",
+        "--config-file",
+    ];
+    let mut lines = script.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    lines.find_map(|line| {
+        let reads = [". ", "source "].iter().any(|word| line.starts_with(word));
+        if reads { Some(line) } else { OWN.into_iter().find(|word| line.contains(word)) }
+    })
+}
+
+/// Finds flags in the values of an environment that would override etcd's variables.
+fn find_hidden_flag(text: &str) -> Option<&str> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
+    let words =
+        lines.flat_map(|line| line.split(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'')));
+    let mut words = words.flat_map(|word| [Some(word), word.split_once('=').map(|(_, value)| value)]).flatten();
+    words.find(|word| {
+        let bare = word.trim_start_matches('-').split('=').next().unwrap_or_default();
+        let is_flag = bare == CONFIG_FILE || START_FLAGS.contains(&bare) || DISCOVERY_FLAGS.contains(&bare);
+        (word.starts_with('-') && is_flag) || word.starts_with("ETCD_CONFIG_FILE=")
+    })
+}
+
+/// Parses the output of `etcd --version`.
+pub(crate) fn parse_version(text: &str) -> Option<String> {
+    text.lines().find_map(|line| line.strip_prefix("etcd Version: ")).map(|version| version.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests;

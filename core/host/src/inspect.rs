@@ -1,0 +1,321 @@
+//! The facts that `health`, `doctor` and `cluster upgrade-check` read on a member's host: its settings, its disks and
+//! memory, its WAL, and why it is unhealthy. Nothing is changed there.
+
+use std::io::Write;
+use std::path::Path;
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::codes;
+use etcdsh_base::error::Result;
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::units::{ByteSize, escape_text};
+use etcdsh_storage::format::wal::parse_name;
+
+use crate::machine::{HostMachine, io_error, split_path};
+use crate::releases::SettingOrigin;
+use crate::sandbox::{end_of_log, find_last_error};
+use crate::{HostError, MemberDriver, SHOWN_LOG_LINES, StartSetting};
+
+/// The number of bytes of a file that one command reads.
+const PIECE: usize = 1024 * 1024;
+/// The number of zero pieces that mark the end of a WAL file, which etcd preallocates. A single one may belong to a value.
+const TRAILING_ZERO_PIECES: usize = 2;
+/// The most WAL files that are copied. Each has 64 MB.
+const MAX_SEGMENTS: usize = 4;
+/// The most characters of a log line that are quoted.
+const MAX_QUOTE: usize = 400;
+
+/// Free space and memory of a host.
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct MachineFacts {
+    /// The disks of the data directory and the WAL directory.
+    pub disks: Vec<DiskFacts>,
+    pub memory: Option<i64>,
+    /// The part of the memory that programs can still get.
+    pub available_memory: Option<i64>,
+    /// The part of the member's process that is in swap.
+    pub in_swap: Option<i64>,
+    /// The directories that replacements and restores have archived, with their sizes.
+    pub old_data: Vec<(String, i64)>,
+    /// True if its unit was edited, and systemd has not read it since.
+    pub is_unit_changed: bool,
+    /// True if its process has a database that was deleted.
+    pub is_database_deleted: bool,
+}
+
+/// The disk of a directory.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DiskFacts {
+    pub mount: String,
+    pub size: i64,
+    /// The free part that etcd can use.
+    pub available: i64,
+}
+
+impl MemberDriver {
+    /// Returns the settings that the member was started with.
+    pub async fn start_settings(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartSetting>> {
+        let name = self.member_name();
+        let what = match self.find_process(ctx).await?.map(|process| process.settings) {
+            None => format!("the process of {name}"),
+            Some(settings) => match &settings.config_file {
+                Some(file) if settings.all.iter().all(|setting| setting.origin != SettingOrigin::File) => {
+                    format!("a line such as `name: {name}` in {file}")
+                }
+                None if settings.hides_variables => format!("a readable process environment for {name}"),
+                _ => return Ok(settings.all),
+            },
+        };
+        Err(HostError::NotFound { what, place: self.machine_name() }.into())
+    }
+
+    /// Reads the free space and memory of the member's host.
+    pub async fn read_machine_facts(&self, ctx: &CallerContext<'_>) -> Result<MachineFacts> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let wal = dirs.wal_dir();
+        let disks = ["df", "-kP", "--", dirs.data.as_str(), wal.as_str()];
+        let disks = machine.run_query(ctx, &disks).await?.stdout_text();
+        let memory = machine.run_query(ctx, &["cat", "--", "/proc/meminfo"]).await?.stdout_text();
+        let status = match self.process_id(ctx).await? {
+            Some(pid) => machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/status")]).await?.stdout_text(),
+            None => String::new(),
+        };
+        // The archived data of a sandbox is deleted with the sandbox.
+        let mut old_data = Vec::new();
+        for path in [Some(dirs.member_dir()), dirs.wal.clone()].iter().flatten().filter(|_| !self.is_sandbox()) {
+            let (directory, name) = split_path(path);
+            let pattern = format!("{name}.aside-*");
+            let words =
+                ["find", "-H", directory, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
+            let parse = |line: &str| {
+                let (size, path) = line.split_once('\t')?;
+                Some((path.to_owned(), size.parse::<i64>().ok()?.checked_mul(1024)?))
+            };
+            old_data.extend(machine.run_query(ctx, &words).await?.stdout_text().lines().filter_map(parse));
+        }
+        old_data.sort();
+        Ok(MachineFacts {
+            disks: parse_disks(&disks),
+            memory: find_kilobytes(&memory, "MemTotal:"),
+            available_memory: find_kilobytes(&memory, "MemAvailable:"),
+            in_swap: find_kilobytes(&status, "VmSwap:"),
+            old_data,
+            is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == codes::UNIT_CHANGED),
+            is_database_deleted: self.check_database_not_deleted(ctx).await.is_err(),
+        })
+    }
+
+    /// Explains why the member is unhealthy. If it responds, its last logged error may be long resolved, and is
+    /// omitted.
+    pub async fn explain_outage(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
+        let log = self.read_log(ctx).await?;
+        let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES));
+        if known.is_some() || is_responding {
+            return Ok(known);
+        }
+        if let Some(error) = find_last_error(&log) {
+            let quote: String = error.chars().take(MAX_QUOTE).collect();
+            return Ok(Some(format!("last error in the member's log: {}", escape_text(&quote.replace('`', "'")))));
+        }
+        let reason = self.explain_exit(ctx, end_of_log(&log, 1).pop()).await?;
+        Ok(reason.map(|reason| escape_text(&reason).to_string()))
+    }
+
+    /// Copies the files that the member reads at its start besides the database: the newest `.snap` file to `snap`, and the WAL from there
+    /// on to `wal`.
+    pub async fn copy_wal(&self, ctx: &CallerContext<'_>, into: &Path) -> Result<()> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let wal = dirs.wal_dir();
+        let snap = format!("{}/member/snap", dirs.data);
+        let newest = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop();
+        let index = newest.as_ref().map_or(0, |((_, index), _)| *index);
+        let segments = list_segments_after(ctx, machine, &wal, index).await?;
+        if segments.is_empty() {
+            return Err(HostError::NotFound { what: format!("the WAL in {wal}"), place: machine.machine_name() }.into());
+        }
+        if segments.len() > MAX_SEGMENTS {
+            let (place, files) = (machine.machine_name(), segments.len());
+            return Err(HostError::WalTooLarge { wal, place, files, most: MAX_SEGMENTS }.into());
+        }
+        let snap = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
+        let log = segments.iter().map(|name| (format!("{wal}/{name}"), into.join("wal"), name));
+        for (from, directory, name) in snap.chain(log) {
+            std::fs::create_dir_all(&directory).map_err(io_error(&["mkdir"]))?;
+            self.copy_file(ctx, &from, &directory.join(name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies a file up to its trailing zeros.
+    async fn copy_file(&self, ctx: &CallerContext<'_>, from: &str, to: &Path) -> Result<()> {
+        let mut file = std::fs::File::create_new(to).map_err(io_error(&["write"]))?;
+        let (input, size) = (format!("if={from}"), format!("bs={PIECE}"));
+        let (mut zeros, mut done) = (0, 0);
+        for piece in 0_usize.. {
+            let skip = format!("skip={piece}");
+            let bytes = self.site().machine.read_bytes(ctx, &["dd", &input, &size, &skip, "count=1"]).await?;
+            file.write_all(&bytes).map_err(io_error(&["write"]))?;
+            done += bytes.len() as u64;
+            let what = format!("copying the WAL of {}", self.member_name());
+            ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: None });
+            zeros = if bytes.iter().all(|byte| *byte == 0) { zeros + 1 } else { 0 };
+            if bytes.len() < PIECE || zeros == TRAILING_ZERO_PIECES {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lists the files of etcd with this suffix in their order, each with the two numbers in its name.
+pub(crate) async fn list_numbered_files(
+    ctx: &CallerContext<'_>,
+    machine: &HostMachine,
+    directory: &str,
+    suffix: &str,
+) -> Result<Vec<((u64, u64), String)>> {
+    let names = machine.list_dir(ctx, directory).await??.unwrap_or_default();
+    let mut files: Vec<_> = names.into_iter().filter_map(|name| Some((parse_name(&name, suffix)?, name))).collect();
+    files.sort();
+    Ok(files)
+}
+
+/// Lists the WAL files that have the entries after a Raft index.
+pub(crate) async fn list_segments_after(
+    ctx: &CallerContext<'_>,
+    machine: &HostMachine,
+    directory: &str,
+    index: u64,
+) -> Result<Vec<String>> {
+    let segments = list_numbered_files(ctx, machine, directory, ".wal").await?;
+    let first = segments.iter().rposition(|((_, first), _)| *first <= index.saturating_add(1)).unwrap_or(0);
+    Ok(segments.into_iter().skip(first).map(|(_, name)| name).collect())
+}
+
+/// Parses the output of `df -kP`. Several directories on one disk give one entry.
+fn parse_disks(text: &str) -> Vec<DiskFacts> {
+    let parse = |line: &str| {
+        let mut words = line.split_whitespace().skip(1);
+        let kilobytes = |word: Option<&str>| word?.parse::<i64>().ok()?.checked_mul(1024);
+        let (size, _, available) = (kilobytes(words.next())?, words.next(), kilobytes(words.next())?);
+        let mount = words.skip(1).collect::<Vec<_>>().join(" ");
+        Some(DiskFacts { mount, size, available })
+    };
+    let mut disks: Vec<DiskFacts> = text.lines().skip(1).filter_map(parse).collect();
+    disks.dedup();
+    disks
+}
+
+/// Finds a size such as `MemTotal:  24576000 kB`.
+fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<i64>().ok()?.checked_mul(1024)
+}
+
+/// Explains why the member is unhealthy, if the log shows one of these reasons.
+pub(crate) fn find_exit_reason(lines: &[String]) -> Option<String> {
+    if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
+        return Some(format!(
+            "peer certificates are rejected ({}); give each member a certificate for its own addresses, signed by a CA that all members \
+             trust",
+            escape_text(quote)
+        ));
+    }
+    let (quote, meaning) = lines.iter().rev().find_map(|line| find_cause(line))?;
+    // The log is untrusted and may contain control characters.
+    Some(format!("{meaning} ({})", escape_text(quote)))
+}
+
+/// Returns whether a log line is about a rejected peer certificate. A rejected client certificate does not keep a
+/// member from serving.
+fn is_rejected_certificate(line: &str) -> bool {
+    let is_about = |words: &[&str]| words.iter().any(|word| line.contains(word));
+    is_about(&["peer", "prober", "rejected connection: ", "cluster response"])
+        && is_about(&["x509: ", "tls: "])
+        && !line.contains("client endpoint")
+}
+
+fn find_cause(line: &str) -> Option<(&str, &'static str)> {
+    if let Some(quote) = find_between(line, "tocommit(", ")]") {
+        // The leader asks the member to commit entries that it confirmed earlier, and its log lacks them now.
+        let emptied = quote.contains("lastIndex(0)");
+        let meaning = if emptied {
+            "the data directory was lost after the member joined"
+        } else {
+            "the data directory is an outdated copy"
+        };
+        return Some((quote, meaning));
+    }
+    let lost_snapshot = "failed to find database snapshot file";
+    if line.contains(lost_snapshot) {
+        return Some((
+            lost_snapshot,
+            "the database is older than the Raft snapshot, which can happen after a power failure",
+        ));
+    }
+    let bootstrapped = "has already been bootstrapped";
+    let quote = line.find(bootstrapped).and_then(|at| line.get(..at + bootstrapped.len()))?;
+    let quote = quote.rfind("member ").and_then(|at| quote.get(at..)).unwrap_or(bootstrapped);
+    Some((quote, "the data directory was lost, and the member was started with --initial-cluster-state=new"))
+}
+
+/// Returns the part of a line from the start of one mark to the end of the next.
+fn find_between<'l>(line: &'l str, from: &str, to: &str) -> Option<&'l str> {
+    let rest = line.find(from).and_then(|at| line.get(at..))?;
+    rest.find(to).and_then(|at| rest.get(..at + to.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disks_and_memory_are_parsed() {
+        let disks = "Filesystem 1024-blocks Used Available Capacity Mounted on\n\
+                     /dev/sda1 1000 600 400 60% /var/lib/my data\n/dev/sda1 1000 600 400 60% /var/lib/my data\n";
+        let disk = DiskFacts { mount: "/var/lib/my data".to_owned(), size: 1_024_000, available: 409_600 };
+        assert_eq!(parse_disks(disks), [disk]);
+        assert_eq!(find_kilobytes("MemTotal:       16 kB\nMemFree: 1 kB\n", "MemTotal:"), Some(16_384));
+    }
+
+    #[test]
+    fn rejected_peer_certificate_is_reported() {
+        let reason = |line: &str| find_exit_reason(&[line.to_owned(), "after".to_owned()]);
+        for line in [
+            "rejected connection on peer endpoint: remote error: tls: bad certificate",
+            "rejected connection: remote error: tls: bad certificate",
+            "failed to get cluster response: remote error: tls: expired certificate",
+            "prober detected unhealthy status: tls: failed to verify certificate: x509: certificate is valid for 10.0.0.1, not 10.0.0.2",
+        ] {
+            assert!(reason(line).unwrap().contains(line), "{line}");
+        }
+        assert_eq!(reason("rejected connection on client endpoint: remote error: tls: bad certificate"), None);
+    }
+
+    #[test]
+    fn lost_and_old_data_are_recognized() {
+        let logs = [
+            "tocommit(155) is out of range [lastIndex(31)]. Was the raft log corrupted, truncated, or lost?",
+            "panic: tocommit(74) is out of range [lastIndex(0)]. Was the raft log corrupted, truncated, or lost?",
+            "discovery failed: member 8e9e05c52164694d has already been bootstrapped",
+            "serving client traffic insecurely",
+        ];
+        let reasons: Vec<_> =
+            logs.iter().map(|line| find_exit_reason(&["before".to_owned(), (*line).to_owned()])).collect();
+        insta::assert_debug_snapshot!(reasons, @r#"
+        [
+            Some(
+                "the data directory is an outdated copy (tocommit(155) is out of range [lastIndex(31)])",
+            ),
+            Some(
+                "the data directory was lost after the member joined (tocommit(74) is out of range [lastIndex(0)])",
+            ),
+            Some(
+                "the data directory was lost, and the member was started with --initial-cluster-state=new (member 8e9e05c52164694d has already been bootstrapped)",
+            ),
+            None,
+        ]
+        "#);
+    }
+}

@@ -1,0 +1,573 @@
+//! Host drivers: they stop and start a member's process, and archive its data directory. etcd has no API for that, so
+//! the profile configures a driver for each member under `hosts`.
+//!
+//! A driver is one file with an `impl` of [`HostDriver`]. [`MemberDriver`] adds what is the same for all of them. A driver does not
+//! decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver ever deletes data.
+//!
+//! This crate is internal to etcdsh: its Rust API may change in any version.
+
+#![warn(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "stdout carries the plugin protocol; only front ends print"
+)]
+
+mod data_dirs;
+pub mod discovery;
+mod disk_copy;
+mod drivers;
+mod error;
+mod inspect;
+mod machine;
+mod process;
+pub mod process_tree;
+pub mod releases;
+pub mod sandbox;
+mod settings;
+mod stored_state;
+mod wal_tail;
+
+use std::fmt::Debug;
+use std::ops::Deref;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+pub use data_dirs::ArchivedData;
+pub use data_dirs::StagedData;
+pub use data_dirs::read_wal_owner;
+pub use disk_copy::{CopiedPart, DiskCopy};
+pub use error::HostError;
+pub use inspect::{DiskFacts, MachineFacts};
+pub use process::ExitCause;
+pub use settings::{StartSetting, defragment_flag, parse_command_line};
+pub use stored_state::StoredState;
+pub use wal_tail::EtcdProgram;
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::StartConfiguration;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
+
+use crate::sandbox::{Sandbox, end_of_log};
+use data_dirs::MemberDirs;
+use machine::{EtcdProcess, HostMachine};
+use settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
+
+/// The number of log lines that an error shows.
+const SHOWN_LOG_LINES: usize = 20;
+/// The time for which a started process must keep running.
+const STABLE_TIME: Duration = Duration::from_secs(1);
+
+/// The way in which one member's process is run. A driver needs the first five methods. The others have defaults that
+/// work on any Linux host: they find the process by its data directory.
+#[async_trait(?Send)]
+pub trait HostDriver: Debug + Send + Sync {
+    fn site(&self) -> &MemberSite;
+
+    async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState>;
+
+    /// Stops the process and waits until it has ended. Does nothing if it does not run.
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()>;
+
+    /// Starts the process, and returns when it runs; it may not be ready yet. A process that is already running is an
+    /// error only with a start configuration, which it would ignore.
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
+
+    /// Restarts the process with this flag of `defragment_flag`.
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()>;
+
+    /// Restarts the process with the same settings, or starts it if it does not run.
+    async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        self.start(ctx, None, timeout).await
+    }
+
+    /// Archives the data directory and WAL directory under new names, and returns these, or none if there was no data.
+    /// New data gets the old names in the same command, so that the member is never left without data.
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        self.check_stopped(ctx).await?;
+        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
+    }
+
+    /// Copies a data directory from this host next to the member's own, which may be in use meanwhile. No partial copy
+    /// is left.
+    async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
+        let dirs = self.resolve_dirs(ctx).await?;
+        if let Some(owner) = find_owner_of_missing_dir(self, ctx).await? {
+            dirs.create_data_dir(&owner).await?;
+        }
+        dirs.stage_data(ctx, source).await
+    }
+
+    // Queries.
+
+    /// Returns whether the host has this member. Only a sandbox can get a new one.
+    fn is_known(&self) -> bool {
+        true
+    }
+
+    /// Returns whether etcdsh has set up the files of the member itself, so that nothing has to be checked or tried
+    /// there.
+    fn is_sandbox(&self) -> bool {
+        false
+    }
+
+    /// Returns the member's peer URLs, if they are configured. They are needed once it is no longer in the member list.
+    fn peer_urls(&self) -> Option<Vec<String>> {
+        self.site().peer_urls.clone()
+    }
+
+    /// Returns the member's directories as far as they are known without asking the host.
+    fn known_dirs(&self) -> &MemberDirs {
+        &self.site().dirs
+    }
+
+    /// Returns the member's directories as paths on its host.
+    async fn resolve_dirs(&self, _: &CallerContext<'_>) -> Result<&MemberDirs> {
+        Ok(self.known_dirs())
+    }
+
+    async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
+        self.resolve_dirs(ctx).await?.find_process(ctx).await
+    }
+
+    /// Returns the process ID of the member, or none if it does not run.
+    async fn process_id(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(self.find_process(ctx).await?.map(|process| process.pid))
+    }
+
+    /// Returns whether the process runs or may start. A process that the driver cannot stop is an error.
+    async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
+        Ok(self.process_state(ctx).await? != HostProcessState::Stopped)
+    }
+
+    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
+        self.resolve_dirs(ctx).await?.read_owner(ctx).await
+    }
+
+    /// Returns the settings that etcd would start with, as far as they are known. Directories are paths on the host.
+    async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
+    }
+
+    /// Returns the user that etcd runs as, in the syntax of `chown`, if that is certain.
+    async fn find_process_owner(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the member's etcd version, if the host can tell without starting the member.
+    async fn etcd_version(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Lists the paths on the host that may be the member's etcd binary.
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let Some(pid) = self.process_id(ctx).await? else { return Ok(Vec::new()) };
+        let done = self.site().machine.run_query(ctx, &["readlink", "-e", "--", &format!("/proc/{pid}/exe")]).await?;
+        Ok(done.stdout_text().lines().map(str::to_owned).collect())
+    }
+
+    /// Returns the end of the member's log.
+    async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let Some(file) = &self.site().log else { return Ok(Vec::new()) };
+        self.site().machine.read_last_lines(ctx, file).await
+    }
+
+    /// Describes how the process exited if the log has no error: a process that was killed, or could not be started,
+    /// logs none.
+    async fn explain_exit(&self, _: &CallerContext<'_>, _last_line: Option<String>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the path of the member's manifest if it is parked. A kubelet without an API server keeps the pod running
+    /// for now.
+    async fn find_parked_manifest(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    // Checks before anything is stopped.
+
+    /// Checks that the process manager has loaded the member's files as they are now.
+    async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that the profile has the same data directory and WAL directory as the process. The process and its data
+    /// are found by them.
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.site().check_settings(self.resolve_dirs(ctx).await?, &self.read_settings(ctx).await?)
+    }
+
+    /// Checks that etcd would use a start configuration, which need not be known yet.
+    async fn check_start_config(&self, _: &CallerContext<'_>, _with: Option<&StartConfiguration>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that nothing would start the process again after a stop.
+    async fn check_stays_stopped(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that the process is stopped, before its data is touched.
+    async fn check_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        if self.is_running(ctx).await? { Err(self.site().running_error(DATA_KEPT)) } else { Ok(()) }
+    }
+
+    /// Returns why one more flag would not reach etcd; none if it does, or if etcd has it already.
+    async fn find_setting_problem(&self, _: &CallerContext<'_>, _flag: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Tries the commands that the driver needs for some work, with the same user, prefix and options. Commands on
+    /// files run in a scratch directory.
+    async fn precheck_commands(&self, _: &CallerContext<'_>, _work: HostWork) -> Result<()> {
+        Ok(())
+    }
+
+    // An etcd without data bootstraps a new cluster. These guards are for a process that a reboot would start.
+
+    /// Makes sure that a start without data can only join a cluster.
+    async fn set_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Removes that guard, once the member has joined.
+    async fn remove_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Makes sure that the member does not start between its old data and the restored data.
+    async fn set_restore_guard(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Removes that guard, once the restored data is in place.
+    async fn remove_restore_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// The state of a member's process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HostProcessState {
+    /// It runs, or may start by itself at any time. It need not respond.
+    Running,
+    Stopped,
+    /// The host could not tell.
+    Unknown,
+}
+
+/// The owner of the data in a member's data directory.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DataOwner {
+    /// The data directory is empty: the member would start as a new one.
+    None,
+    /// A member. Its ID may already be removed from the cluster.
+    Member { member: MemberId, cluster: ClusterId },
+    /// The owner could not be read, for this reason.
+    Unknown(String),
+}
+
+/// A member's process and data, as its host reports them.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct HostView {
+    /// The member's name in the profile.
+    pub name: String,
+    pub process: HostProcessState,
+    pub data: DataOwner,
+    /// The name that etcd is configured with, if the data has no known owner.
+    pub configured_name: Option<String>,
+}
+
+/// The work of a change on one host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostWork {
+    Stop,
+    Restart,
+    /// A restart with one more setting.
+    RestartWithSetting,
+    /// The data is archived, and a new member starts.
+    Replace,
+    /// The data is replaced.
+    Restore,
+}
+
+/// The host driver of one member, whichever the profile names.
+#[derive(Debug, Clone)]
+pub struct MemberDriver(Arc<dyn HostDriver>);
+
+impl Deref for MemberDriver {
+    type Target = dyn HostDriver;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl MemberDriver {
+    /// Finds the driver of a member by name. Returns none if the profile does not configure this member.
+    ///
+    /// # Errors
+    /// The profile names a sandbox that does not exist.
+    pub fn find_in_profile(profile: &Profile, dirs: &CallerDirs, member: &str) -> Result<Option<MemberDriver>> {
+        let (host, member_names) = match &profile.hosts {
+            None => return Ok(None),
+            Some(HostsConfig::Sandbox { name }) => {
+                return Ok(Some(MemberDriver(Arc::new(drivers::sandbox::SandboxDriver::new(dirs, name, member)?))));
+            }
+            Some(HostsConfig::Members(members)) => (members.get(member), members.keys().cloned().collect()),
+        };
+        let Some(host) = host.cloned() else { return Ok(None) };
+        let mut machine = HostMachine::new(dirs, host.host.as_deref());
+        machine.sudo = host.sudo;
+        let site = |runner: String| MemberSite {
+            member: member.to_owned(),
+            about: format!("{runner} on {}", machine.machine_name()),
+            dirs: MemberDirs { machine: machine.clone(), data: host.data_dir, wal: host.wal_dir, inside: None },
+            machine,
+            log: host.log,
+            peer_urls: host.peer_urls,
+        };
+        Ok(Some(MemberDriver(match host.runs {
+            ProcessManager::Unit { unit, env_file, drop_ins } => {
+                let site = site(format!("the systemd unit {unit}"));
+                Arc::new(drivers::systemd::SystemdDriver { site, unit, env_file, drop_ins })
+            }
+            ProcessManager::Manifest { path: manifest, file_check } => {
+                let site = site(format!("the static pod {manifest}"));
+                Arc::new(drivers::static_pod::StaticPodDriver { site, manifest, file_check, dirs: Default::default() })
+            }
+            ProcessManager::Commands(commands) => {
+                let site = site(format!("the command {}", commands.start.program()));
+                let client_ports = profile.endpoints.iter().map(|endpoint| endpoint.port()).collect();
+                Arc::new(drivers::command::CommandDriver { site, commands, client_ports, member_names })
+            }
+        })))
+    }
+
+    /// Returns the drivers of all members in the profile, or in its sandbox.
+    pub fn list_in_profile(profile: &Profile, dirs: &CallerDirs) -> Result<Vec<MemberDriver>> {
+        let names: Vec<String> = match &profile.hosts {
+            None => Vec::new(),
+            Some(HostsConfig::Sandbox { name }) => {
+                Sandbox::open(dirs, name)?.members()?.iter().map(|member| member.name().to_owned()).collect()
+            }
+            Some(HostsConfig::Members(members)) => members.keys().cloned().collect(),
+        };
+        names.iter().filter_map(|name| MemberDriver::find_in_profile(profile, dirs, name).transpose()).collect()
+    }
+
+    pub fn member_name(&self) -> &str {
+        &self.site().member
+    }
+
+    /// Describes the driver in words, such as `the systemd unit etcd.service on 10.0.0.1`.
+    pub fn describe_driver(&self) -> String {
+        self.site().about.clone()
+    }
+
+    pub fn machine_name(&self) -> String {
+        self.site().machine.machine_name()
+    }
+
+    /// Returns the member's data directory on its host.
+    pub fn data_dir(&self) -> String {
+        self.known_dirs().data.clone()
+    }
+
+    /// Returns the member's WAL directory on its host, if it is outside the data directory.
+    pub fn wal_dir(&self) -> Option<String> {
+        self.known_dirs().wal.clone()
+    }
+
+    /// Reads the state of the member's process and the owner of its data.
+    pub async fn inspect_member(&self, ctx: &CallerContext<'_>) -> Result<HostView> {
+        let (process, data) = (self.process_state(ctx).await?, self.read_owner(ctx).await?);
+        let has_owner = matches!(data, DataOwner::Member { .. });
+        let configured_name = if has_owner { None } else { self.configured_name(ctx).await? };
+        Ok(HostView { name: self.member_name().to_owned(), process, data, configured_name })
+    }
+
+    /// Returns the `--name` that the member's process has, or will start with, if it is known.
+    pub async fn configured_name(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(self.read_settings(ctx).await?.literal_value("name").map(str::to_owned))
+    }
+
+    /// Returns the peer URLs that the member's process has, or will start with, if they are known.
+    pub async fn read_peer_urls(&self, ctx: &CallerContext<'_>) -> Option<Vec<String>> {
+        self.read_urls(ctx, "initial-advertise-peer-urls").await
+    }
+
+    pub async fn read_urls(&self, ctx: &CallerContext<'_>, flag: &str) -> Option<Vec<String>> {
+        Some(self.read_settings(ctx).await.ok()?.literal_value(flag)?.split(',').map(str::to_owned).collect())
+    }
+
+    /// Returns the last lines of the member's log, up to the one that names why it exited.
+    pub async fn last_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        Ok(end_of_log(&self.read_log(ctx).await?, SHOWN_LOG_LINES))
+    }
+
+    /// Checks that the member can be replaced on its host: etcd would use a new start configuration, and the old data can be renamed.
+    pub async fn check_preflight(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {
+        self.check_start_config(ctx, with).await?;
+        self.check_can_archive(ctx).await
+    }
+
+    /// Checks that the member's data can be replaced by a database of this size.
+    pub async fn check_can_receive_data(&self, ctx: &CallerContext<'_>, size: u64) -> Result<()> {
+        if self.is_sandbox() {
+            return Ok(());
+        }
+        self.is_running(ctx).await?;
+        self.check_can_archive(ctx).await?;
+        let is_created = find_owner_of_missing_dir(&**self, ctx).await?.is_some();
+        self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size, is_created).await
+    }
+
+    async fn check_can_archive(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.check_stays_stopped(ctx).await?;
+        if self.is_sandbox() { Ok(()) } else { self.resolve_dirs(ctx).await?.check_movable(ctx).await }
+    }
+
+    /// Checks that the member's disks have space for this many more bytes of a database and of a WAL.
+    pub async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
+        match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
+            // A sandbox also runs where `stat` has other options, as on macOS.
+            Err(error) if error.code() != codes::DISK_FULL && self.is_sandbox() => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Checks that the member can be started with this flag of [`defragment_flag`].
+    pub async fn check_defragmenting_start(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<()> {
+        self.find_setting_problem(ctx, flag).await?.map_or(Ok(()), |why| Err(self.site().setting_error(why, flag)))
+    }
+
+    /// Tries the commands for some work, before anything is stopped.
+    pub async fn precheck_work(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        self.precheck_commands(ctx, work).await?;
+        if matches!(work, HostWork::Replace | HostWork::Restore) && !self.is_sandbox() {
+            self.resolve_dirs(ctx).await?.precheck_archive(ctx, work).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The facts that every driver has of its member.
+#[derive(Debug)]
+pub struct MemberSite {
+    member: String,
+    /// The driver in words.
+    about: String,
+    machine: HostMachine,
+    /// The directories as the profile has them.
+    dirs: MemberDirs,
+    /// The log file, if it is not where the driver expects it.
+    log: Option<String>,
+    peer_urls: Option<Vec<String>>,
+}
+
+/// The consequence of a process that runs when it should not.
+const DATA_KEPT: &str = "so its data directory was not changed";
+const START_IGNORED: &str = "so it would ignore its start settings";
+
+impl MemberSite {
+    /// Checks that etcd uses these directories, and that it has no `--force-new-cluster`.
+    fn check_settings(&self, dirs: &MemberDirs, settings: &EtcdSettings) -> Result<()> {
+        let (member, by) = (self.member.clone(), self.about.clone());
+        if settings.forces_new_cluster() {
+            return Err(HostError::ForceNewCluster { member, by }.into());
+        }
+        for (setting, flag, profile) in
+            [("data_dir", "data-dir", dirs.data.clone()), ("wal_dir", "wal-dir", dirs.wal_dir())]
+        {
+            if let Some(dir) = settings.find_dir(flag).filter(|dir| *dir != profile) {
+                return Err(HostError::DirMismatch { member, by, setting, dir: dir.to_owned(), profile }.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn running_error(&self, consequence: &'static str) -> Error {
+        HostError::ProcessRunning { member: self.member.clone(), by: self.about.clone(), consequence }.into()
+    }
+
+    /// Returns the error for an etcd that runs although its process manager says that it is stopped.
+    fn stray_process_error(&self, pid: &str, manager: &str) -> Error {
+        let by = format!("process {pid} on {}, not started by {manager}", self.machine.machine_name());
+        HostError::ProcessRunning { member: self.member.clone(), by, consequence: DATA_KEPT }.into()
+    }
+
+    fn ignored_error(&self, why: String, help: &str) -> Error {
+        let (member, by) = (self.member.clone(), self.about.clone());
+        HostError::StartConfigIgnored { member, by, why, help: help.to_owned() }.into()
+    }
+
+    fn setting_error(&self, why: String, flag: &str) -> Error {
+        let help = format!(
+            "set --{flag}={DEFRAGMENT_THRESHOLD} in the member's configuration manually, then run `rolling-restart`; or run `defrag` without `--restart`"
+        );
+        self.ignored_error(why, &help)
+    }
+}
+
+/// Returns the owner for a data directory that was deleted as a whole, if etcd's own settings name that directory. A
+/// missing parent may be a disk that is not mounted.
+async fn find_owner_of_missing_dir(
+    driver: &(impl HostDriver + ?Sized),
+    ctx: &CallerContext<'_>,
+) -> Result<Option<String>> {
+    let MemberDirs { machine, data, .. } = driver.resolve_dirs(ctx).await?;
+    if machine.find_existing(ctx, data).await? != machine::split_path(data).0
+        || driver.read_settings(ctx).await?.find_dir("data-dir") != Some(data)
+    {
+        return Ok(None);
+    }
+    driver.find_process_owner(ctx).await
+}
+
+/// The progress of a start.
+enum StartProgress {
+    /// There is no process yet, for this reason.
+    Waiting(String),
+    /// The process with this ID runs.
+    Running(String),
+    Exited,
+}
+
+/// Waits until the same process has kept running for a second. If it exits, the error has the end of its log.
+async fn wait_until_stable(
+    driver: &dyn HostDriver,
+    ctx: &CallerContext<'_>,
+    timeout: Duration,
+    mut read_progress: impl AsyncFnMut() -> Result<StartProgress>,
+) -> Result<()> {
+    let MemberSite { member, about, .. } = driver.site();
+    let mut first: Option<(String, Instant)> = None;
+    let check = async || {
+        Ok(match read_progress().await? {
+            StartProgress::Running(pid) => match first.get_or_insert_with(|| (pid.clone(), Instant::now())) {
+                (known, _) if *known != pid => WaitStatus::Ready(false),
+                (_, since) if since.elapsed() >= STABLE_TIME => WaitStatus::Ready(true),
+                _ => WaitStatus::NotYet("the process is running".to_owned()),
+            },
+            StartProgress::Waiting(status) if first.is_none() => WaitStatus::NotYet(status),
+            _ => WaitStatus::Ready(false),
+        })
+    };
+    if poll_until(ctx, &format!("{about} has started and keeps running"), timeout.max(STABLE_TIME), check).await? {
+        return Ok(());
+    }
+    let lines = end_of_log(&driver.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
+    let reason = inspect::find_exit_reason(&lines);
+    let error = HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into();
+    Err(reason.as_deref().into_iter().fold(error, etcdsh_base::Error::with_help))
+}

@@ -1,0 +1,727 @@
+//! Programs, files and processes on a member's host, locally or over the system's ssh. Commands are lists of words,
+//! never shell lines. sshd passes every command to a shell, so each word is quoted for it.
+//!
+//! Login scripts and sudo may print anything. So a command runs between two marks of our own, and only its exit code
+//! and the standard output between the marks count. Its error output is for messages.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::Result;
+use etcdsh_base::file::{FileWriteError, SparseFile};
+use etcdsh_base::wait::sleep;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::process::{Child, Command};
+use tokio::sync::Notify;
+use tokio::time;
+
+use crate::HostError;
+use crate::settings::{CONFIG_FILE, EtcdSettings};
+
+/// The time limit of a command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The exit codes of `timeout` after it has sent SIGTERM, and after it had to send SIGKILL.
+const TIMEOUT_EXIT_CODES: [i32; 2] = [124, 137];
+/// The connect timeout of ssh in seconds.
+const CONNECT: u32 = 10;
+/// The time in seconds that ssh keeps a connection for the next command.
+const PERSIST: u32 = 60;
+/// The most bytes that a command may print: a MiB, plus some space for login messages.
+const MAX_OUTPUT_BYTES: usize = (1024 + 256) * 1024;
+/// The most bytes that a login may print before and after a command whose output is a file.
+const MAX_LOGIN_BYTES: usize = 256 * 1024;
+const HELD_BYTES: usize = 16 * 1024;
+/// The time to wait for more output after a program has ended. A background process of it may keep the pipe open.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest path for a control socket: the system's limit, less the suffix that ssh adds while it creates one.
+const MAX_SOCKET_PATH: usize = 100 - 17;
+/// The exit code of ssh if it could not connect.
+const UNREACHABLE: i32 = 255;
+/// The exit code of sudo if it refuses a command.
+const SUDO_REFUSED: i32 = 1;
+/// sudo must fail instead of waiting for a password.
+const SUDO: [&str; 3] = ["sudo", "-n", "--"];
+/// The factor for the time limit of a program that has received all its input: it may have to sync it to disk.
+const FINISH_FACTOR: u32 = 10;
+/// The number of log lines that are read: a long stack trace may follow the line that names the cause.
+pub(crate) const READ_LOG_LINES: &str = "400";
+/// The number of bytes that are read of a script, and of the command line or environment of a process.
+const HEAD_BYTES: &str = "65536";
+/// The script that runs a command between two marks. `$0` is the mark, and `exec` keeps the shell from using a builtin.
+const MARKING_SCRIPT: &str = r#"echo "$0<"; echo "$0<" >&2; (exec "$@"); echo "$0>$?""#;
+
+/// The host that a member runs on.
+#[derive(Debug, Clone)]
+pub(crate) struct HostMachine {
+    /// The ssh destination, or none for this host.
+    host: Option<String>,
+    /// True if commands need sudo.
+    pub(crate) sudo: bool,
+    programs: Vec<PathBuf>,
+    /// The directory for ssh's control sockets.
+    sockets: PathBuf,
+    timeout: Duration,
+    /// True if this host's ssh is older than 7.6 and lacks the option `RemoteCommand`.
+    is_old_ssh: Arc<AtomicBool>,
+    /// True once sudo has refused a shell: its rules name single programs.
+    has_narrow_sudo: Arc<AtomicBool>,
+    /// The mark around the output of commands. It is random, so that no file has it.
+    mark: String,
+}
+
+/// The exit code and output of a command.
+#[derive(Debug)]
+pub(crate) struct CommandOutput {
+    pub(crate) code: i32,
+    pub(crate) stdout: Vec<u8>,
+    pub(crate) stderr: String,
+}
+
+impl CommandOutput {
+    /// Returns the standard output as text.
+    pub(crate) fn stdout_text(&self) -> String {
+        String::from_utf8_lossy(&self.stdout).into_owned()
+    }
+
+    fn from_process((status, stdout, stderr): (ExitStatus, Vec<u8>, Vec<u8>)) -> Self {
+        CommandOutput { code: exit_code(status), stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
+    }
+
+    /// Returns the part that belongs to the command between the marks, if it ran to its end.
+    fn find_marked(&self, mark: &str) -> Option<CommandOutput> {
+        let (begin, end) = (format!("{mark}<\n"), format!("{mark}>"));
+        let first = self.stdout.windows(begin.len()).position(|part| part == begin.as_bytes())? + begin.len();
+        let last = self.stdout.windows(end.len()).rposition(|part| part == end.as_bytes())?;
+        let code = String::from_utf8_lossy(self.stdout.get(last + end.len()..)?).split_once('\n')?.0.parse().ok()?;
+        let stderr = self.stderr.rsplit(&begin).next()?.to_owned();
+        Some(CommandOutput { code, stdout: self.stdout.get(first..last)?.to_vec(), stderr })
+    }
+}
+
+impl HostMachine {
+    pub(crate) fn new(dirs: &CallerDirs, host: Option<&str>) -> Self {
+        HostMachine {
+            host: host.map(str::to_owned),
+            sudo: false,
+            programs: dirs.programs.clone(),
+            sockets: dirs.state.join("ssh"),
+            timeout: COMMAND_TIMEOUT,
+            is_old_ssh: Arc::default(),
+            has_narrow_sudo: Arc::default(),
+            mark: format!("etcdsh-{:016x}", etcdsh_base::random::random_number()),
+        }
+    }
+
+    /// Returns the host with a time limit that is long enough for a command of this duration.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        HostMachine { timeout: self.timeout.max(timeout.saturating_add(timeout / 2)), ..self.clone() }
+    }
+
+    /// Returns the host's name for messages.
+    pub(crate) fn machine_name(&self) -> String {
+        self.host.clone().unwrap_or_else(|| "this host".to_owned())
+    }
+
+    /// Runs a command that only reads. Ctrl-C cancels it. Any exit code is accepted.
+    pub(crate) async fn run_query(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<CommandOutput> {
+        ctx.run_cancellable(async { Ok(self.run(words, &[]).await?) }).await
+    }
+
+    /// Runs a command that changes something. Ctrl-C does not cancel it. An exit code other than 0 is an error.
+    pub(crate) async fn run_action(&self, words: &[&str]) -> Result<CommandOutput, HostError> {
+        self.run_action_with_input(words, &[]).await
+    }
+
+    /// Runs a command that changes something, with this standard input.
+    async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
+        // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
+        let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.timeout / 6).as_secs().to_string());
+        let is_limited = self.host.is_some() && words.first() != Some(&"systemctl");
+        let limit: &[&str] = if is_limited { &["timeout", "-k", &kill, &act] } else { &[] };
+        let limited = [limit, words].concat();
+        let done = self.run(&limited, input).await?;
+        if is_limited && TIMEOUT_EXIT_CODES.contains(&done.code) {
+            return Err(self.timeout_error(words, self.remote_timeout()));
+        }
+        self.require_success(&limited, done)
+    }
+
+    /// Runs a command that only reads and has to succeed, and returns its output.
+    pub(crate) async fn read_output(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<String> {
+        Ok(String::from_utf8_lossy(&self.read_bytes(ctx, words).await?).into_owned())
+    }
+
+    pub(crate) async fn read_bytes(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<Vec<u8>> {
+        Ok(self.require_success(words, self.run_query(ctx, words).await?)?.stdout)
+    }
+
+    /// Runs a command that only reads, and tells whether it has succeeded.
+    pub(crate) async fn is_true(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<bool> {
+        Ok(self.run_query(ctx, words).await?.code == 0)
+    }
+
+    /// Pipes the output of a local program into one on the member's host, and reports the number of bytes. There is no
+    /// time limit while data moves.
+    pub(crate) async fn pipe(&self, from: &[&str], words: &[&str], moved: &dyn Fn(u64)) -> Result<(), HostError> {
+        let here = HostMachine { host: None, sudo: false, ..self.clone() };
+        let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
+        let mut sink = self.build_command(words)?.spawn().map_err(io_error(words))?;
+        drop(source.stdin.take());
+        let (out, into) = (source.stdout.take(), sink.stdin.take());
+        let (time_limit, moving_ended) = (Cell::new(self.timeout * FINISH_FACTOR), Notify::new());
+        let give = async {
+            if copy_stream(out, into, self.timeout, moved).await.is_none() {
+                time_limit.set(self.timeout);
+            }
+            moving_ended.notify_one();
+        };
+        let too_long = async {
+            moving_ended.notified().await;
+            sleep(time_limit.get()).await;
+        };
+        let both = async { tokio::join!(exchange_io(&mut sink, give), exchange_io(&mut source, async {})) };
+        let (there, here_done) = tokio::select! {
+            ended = both => ended,
+            () = too_long => return Err(self.timeout_error(words, time_limit.get())),
+        };
+        for (machine, words, done) in [(self, words, there), (&here, from, here_done)] {
+            let done = CommandOutput::from_process(done.map_err(io_error(words))?);
+            machine.require_success(words, machine.extract_output(words, done)?)?;
+        }
+        Ok(())
+    }
+
+    /// Copies a file to this host, and reports the number of bytes. Runs of zeros take no space. There is no time limit while data moves.
+    pub(crate) async fn download(&self, path: &str, to: &Path, moved: &dyn Fn(u64)) -> Result<()> {
+        let local_error = |source| FileWriteError::from_io("write to", to, source);
+        let words = ["cat", "--", path];
+        let mut child = self.build_command(&words)?.spawn().map_err(io_error(&words))?;
+        drop(child.stdin.take());
+        let (begin, end) = (format!("{}<\n", self.mark), format!("{}>", self.mark));
+        let find = |bytes: &[u8], mark: &str| bytes.windows(mark.len()).position(|part| part == mark.as_bytes());
+        let mut file = SparseFile::create(to).map_err(local_error)?;
+        // `head` ends with the first mark, and `held` may have the second one.
+        let (mut head, mut held, mut part) = (Vec::new(), Vec::new(), vec![0; 256 * 1024]);
+        let mut stdout = child.stdout.take();
+        while let Some(stdout) = &mut stdout {
+            let read = time::timeout(self.timeout, stdout.read(&mut part)).await;
+            let length = read.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
+            held.extend_from_slice(part.get(..length).unwrap_or_default());
+            if !self.is_direct()
+                && head.is_empty()
+                && let Some(at) = find(held.get(..MAX_LOGIN_BYTES).unwrap_or(&held), &begin)
+            {
+                head = held.drain(..at + begin.len()).collect();
+            }
+            if self.is_direct() || !head.is_empty() {
+                let ready = held.len().saturating_sub(HELD_BYTES);
+                file.append(held.get(..ready).unwrap_or_default()).map_err(local_error)?;
+                held.drain(..ready);
+                moved(file.length());
+            }
+            let last = held.get(held.len().saturating_sub(end.len() + 4)..).unwrap_or_default();
+            if length == 0 || held.len() > MAX_OUTPUT_BYTES || last.ends_with(b"\n") && find(last, &end).is_some() {
+                break;
+            }
+        }
+        let ended = time::timeout(self.timeout, exchange_io(&mut child, async {})).await;
+        let done = ended.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
+        let done = CommandOutput { stdout: [head, held].concat(), ..CommandOutput::from_process(done) };
+        let rest = self.require_success(&words, self.extract_output(&words, done)?)?.stdout;
+        file.append(&rest).and_then(|()| file.finish()).map_err(|source| local_error(source).into())
+    }
+
+    /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they allow everything.
+    pub(crate) async fn check_sudo_rule(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<()> {
+        if !self.has_narrow_sudo.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let user = HostMachine { sudo: false, ..self.clone() };
+        let done = user.run_query(ctx, &[&["sudo", "-n", "-l", "--"], words].concat()).await?;
+        let stderr = crate::error::SUDO_RULE_MISSING.to_owned();
+        Ok(self.require_success(words, CommandOutput { stderr, ..done }).map(drop)?)
+    }
+
+    /// Returns the output of a command, or an error if it failed.
+    pub(crate) fn require_success(&self, words: &[&str], done: CommandOutput) -> Result<CommandOutput, HostError> {
+        if done.code == 0 { Ok(done) } else { Err(self.command_error(words, &done)) }
+    }
+
+    /// Returns the error for a failed command.
+    pub(crate) fn command_error(&self, words: &[&str], done: &CommandOutput) -> HostError {
+        let output =
+            if done.stderr.trim().is_empty() { "no error output".to_owned() } else { done.stderr.trim().to_owned() };
+        let command = [self.sudo_prefix(), words].concat().join(" ");
+        HostError::CommandFailed { place: self.machine_name(), command, code: done.code, output }
+    }
+
+    fn timeout_error(&self, words: &[&str], timeout: Duration) -> HostError {
+        HostError::CommandTimedOut { place: self.machine_name(), command: words.join(" "), timeout: timeout.into() }
+    }
+
+    fn sudo_prefix(&self) -> &'static [&'static str] {
+        if self.sudo { &SUDO } else { &[] }
+    }
+
+    /// Returns whether programs are started by this process itself, with nothing in between that could print.
+    fn is_direct(&self) -> bool {
+        self.host.is_none() && !self.sudo
+    }
+
+    async fn run(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
+        let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
+        let mut command = self.build_command(words)?;
+        let mut child = command.spawn().map_err(io_error(words))?;
+        let stdin = child.stdin.take();
+        let give = async {
+            if let Some(mut stdin) = stdin {
+                // If the program ends without reading its input, its exit code and error output tell why.
+                let _ = stdin.write_all(input).await;
+            }
+        };
+        let done = time::timeout(self.timeout, exchange_io(&mut child, give)).await;
+        let Ok(done) = done else {
+            let _ = child.start_kill();
+            return Err(self.timeout_error(words, self.timeout));
+        };
+        let done = CommandOutput::from_process(done.map_err(io_error(words))?);
+        if done.stdout.len() > MAX_OUTPUT_BYTES {
+            return Err(HostError::OutputTooLarge {
+                place: self.machine_name(),
+                command: words.join(" "),
+                limit: MAX_OUTPUT_BYTES,
+            });
+        }
+        // In both cases nothing was run: sudo has refused the shell, or ssh has exited before it connected.
+        if asks_for_shell && done.code == SUDO_REFUSED && !done.stdout_text().contains(&format!("{}<", self.mark)) {
+            self.has_narrow_sudo.store(true, Ordering::Relaxed);
+            return Box::pin(self.run(words, input)).await;
+        }
+        if self.host.is_some() && is_old_ssh(&done) && !self.is_old_ssh.swap(true, Ordering::Relaxed) {
+            return Box::pin(self.run(words, input)).await;
+        }
+        self.extract_output(words, done)
+    }
+
+    /// Returns the command's own exit code and output. Without the marks it has none, whatever the exit code says.
+    fn extract_output(&self, words: &[&str], done: CommandOutput) -> Result<CommandOutput, HostError> {
+        if self.is_direct() {
+            return Ok(done);
+        }
+        done.find_marked(&self.mark).ok_or_else(|| {
+            let hide_mark = |text: &str| text.replace(&format!("{}<\n", self.mark), "");
+            let stderr = hide_mark(&done.stderr);
+            match &self.host {
+                Some(host) if done.code == UNREACHABLE => {
+                    HostError::Unreachable { host: host.clone(), output: last_line(&stderr) }
+                }
+                // The login was accepted, but a forced command or an expired account has responded instead.
+                Some(host) if !done.stdout_text().contains(&self.mark) => {
+                    HostError::Unreachable { host: host.clone(), output: last_line(&(done.stdout_text() + &stderr)) }
+                }
+                _ => self.command_error(words, &CommandOutput { stderr, ..done }),
+            }
+        })
+    }
+
+    /// Returns the time limit on the remote host for a command that changes something. It is shorter than the local
+    /// one: the command must have ended there before it counts as failed here, or it could still take effect after
+    /// later steps.
+    fn remote_timeout(&self) -> Duration {
+        self.timeout / 3 * 2
+    }
+
+    fn build_command(&self, words: &[&str]) -> Result<Command, HostError> {
+        let marks: &[&str] = if self.is_direct() { &[] } else { &["sh", "-c", MARKING_SCRIPT, &self.mark] };
+        let words = if self.has_narrow_sudo.load(Ordering::Relaxed) {
+            [marks, self.sudo_prefix(), words].concat()
+        } else {
+            [self.sudo_prefix(), marks, words].concat()
+        };
+        let mut command = match &self.host {
+            None => {
+                let name = words.first().copied().unwrap_or_default();
+                let mut command = Command::new(self.find_program(name)?);
+                command.arg0(name).args(words.iter().skip(1));
+                command
+            }
+            Some(host) => {
+                let mut command = Command::new(self.find_program("ssh")?);
+                command.args(self.ssh_options(host)).arg("--").arg(host).arg(shell_line(&words));
+                command
+            }
+        };
+        // Output is parsed here, so it must be in English. With its own process group, the command does not get Ctrl-C.
+        command.env("LC_ALL", "C").process_group(0).kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        Ok(command)
+    }
+
+    fn find_program(&self, name: &str) -> Result<PathBuf, HostError> {
+        let found = self.programs.iter().map(|directory| directory.join(name)).find(|path| path.is_file());
+        found.ok_or_else(|| HostError::ProgramNotFound { program: name.to_owned() })
+    }
+
+    fn ssh_options(&self, host: &str) -> Vec<String> {
+        let mut options = vec![
+            "BatchMode=yes".to_owned(),
+            format!("ConnectTimeout={CONNECT}"),
+            "ConnectionAttempts=1".to_owned(),
+            "ServerAliveInterval=5".to_owned(),
+            "ServerAliveCountMax=3".to_owned(),
+        ];
+        if !self.is_old_ssh.load(Ordering::Relaxed) {
+            options.push("RemoteCommand=none".to_owned());
+        }
+        if let Some(socket) = self.control_socket(host) {
+            options.push("ControlMaster=auto".to_owned());
+            options.push(format!("ControlPath=\"{socket}\""));
+            options.push(format!("ControlPersist={PERSIST}"));
+        }
+        let pairs = options.into_iter().flat_map(|option| ["-o".to_owned(), option]);
+        ["-T".to_owned()].into_iter().chain(pairs).collect()
+    }
+
+    /// Returns the path of the control socket for a host. Returns none if the path is too long or its directory cannot
+    /// be created; then each command opens a new connection.
+    fn control_socket(&self, host: &str) -> Option<String> {
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, host.as_bytes());
+        let name = etcdsh_base::file::to_hex(digest.as_ref().get(..6)?);
+        let path = self.sockets.join(name);
+        let text = path.to_str().filter(|text| text.len() <= MAX_SOCKET_PATH && !text.contains(['"', '\\', '\n']))?;
+        make_dir(&self.sockets).ok()?;
+        // ssh expands tokens that begin with a percent sign.
+        Some(text.replace('%', "%%"))
+    }
+}
+
+// Files. Only standard programs are used, so that the same commands work on this host and over ssh.
+impl HostMachine {
+    /// Lists the names in a directory, or returns none if it does not exist. The inner error is a directory that cannot
+    /// be read.
+    pub(crate) async fn list_dir(
+        &self,
+        ctx: &CallerContext<'_>,
+        directory: &str,
+    ) -> Result<Result<Option<Vec<String>>, HostError>> {
+        // With -H, a link to a volume that is not mounted is an error, and no missing directory.
+        let words = ["ls", "-A1H", "--", directory];
+        let mut done = self.run_query(ctx, &words).await?;
+        if done.code != 0 {
+            // A failure does not say why. The name is missing if its parent is, or lacks it.
+            let (parent, name) = split_path(directory.trim_end_matches('/'));
+            if ["", "."].contains(&name) {
+                return Ok(Err(self.command_error(&words, &done)));
+            }
+            match Box::pin(self.list_dir(ctx, parent)).await? {
+                Ok(names) if !names.iter().flatten().any(|known| known == name) => return Ok(Ok(None)),
+                // It may have been created meanwhile.
+                Ok(_) => done = self.run_query(ctx, &words).await?,
+                Err(_) => {}
+            }
+        }
+        Ok(self.require_success(&words, done).map(|done| Some(done.stdout_text().lines().map(str::to_owned).collect())))
+    }
+
+    /// Reads a text file.
+    pub(crate) async fn read_text(&self, ctx: &CallerContext<'_>, path: &str) -> Result<String> {
+        self.read_output(ctx, &["cat", "--", path]).await
+    }
+
+    /// Returns a directory if it exists, or else the nearest one above it.
+    pub(crate) async fn find_existing<'p>(&self, ctx: &CallerContext<'_>, mut directory: &'p str) -> Result<&'p str> {
+        while self.list_dir(ctx, directory).await??.is_none() {
+            directory = split_path(directory).0;
+        }
+        Ok(directory)
+    }
+
+    /// Writes a file atomically: a reader sees the old content or the new content, never a part. The file survives a
+    /// power failure.
+    pub(crate) async fn write_text(&self, path: &str, content: &str) -> Result<(), HostError> {
+        let part = format!("{path}.part");
+        let (directory, _) = split_path(path);
+        self.run_action(&["mkdir", "-p", "--", directory]).await?;
+        self.run_action_with_input(&["tee", "--", &part], content.as_bytes()).await?;
+        self.sync_paths(&[&part]).await?;
+        self.run_action(&["mv", "-f", "-T", "--", &part, path]).await?;
+        self.sync_paths(&[directory]).await
+    }
+
+    /// Replaces the content of a file, keeps its owner and mode, and keeps a backup next to it.
+    pub(crate) async fn replace_file(&self, path: &str, old: Option<&str>, new: &str) -> Result<(), HostError> {
+        if old == Some(new) {
+            return Ok(());
+        }
+        let real;
+        let mut path = path;
+        if old.is_some() {
+            // A symbolic link stays, and its target is written.
+            real = self.run_action(&["readlink", "-f", "--", path]).await?.stdout_text();
+            path = real.trim_end_matches('\n');
+            self.run_action(&["cp", "-p", "--", path, &format!("{path}.before-{}", current_timestamp())]).await?;
+            self.run_action(&["cp", "-p", "--", path, &format!("{path}.part")]).await?;
+        }
+        self.write_text(path, new).await
+    }
+
+    /// Writes files, or the names in directories, to the disk.
+    pub(crate) async fn sync_paths(&self, paths: &[&str]) -> Result<(), HostError> {
+        self.run_action(&[&["sync", "--"], paths].concat()).await.map(drop)
+    }
+
+    /// Tries to replace a file in the directory of this one, or of its target if it is a link.
+    pub(crate) async fn precheck_edit(&self, ctx: &CallerContext<'_>, file: &str) -> Result<()> {
+        let real = self.run_query(ctx, &["readlink", "-m", "--", file]).await?.stdout_text();
+        let edit = async |scratch: &str| {
+            let path = format!("{scratch}/a");
+            self.run_action_with_input(&["tee", "--", &path], b"a").await?;
+            Ok(self.replace_file(&path, Some(&self.read_text(ctx, &path).await?), "b").await?)
+        };
+        self.run_in_scratch(ctx, split_path(real.lines().next().unwrap_or(file)).0, edit).await
+    }
+
+    /// Runs commands in a new directory, which is removed afterwards. It is inside `directory`, or where that would be
+    /// created.
+    pub(crate) async fn run_in_scratch(
+        &self,
+        ctx: &CallerContext<'_>,
+        directory: &str,
+        commands: impl AsyncFnOnce(&str) -> Result<()>,
+    ) -> Result<()> {
+        let directory = self.find_existing(ctx, directory).await?;
+        let scratch = format!("{directory}/.etcdsh-try-{:016x}", etcdsh_base::random::random_number());
+        self.run_action(&["mkdir", "-p", "--", &scratch]).await?;
+        let tried = commands(&scratch).await;
+        let removed = self.run_action(&["rm", "-rf", "--", &scratch]).await;
+        tried?;
+        removed?;
+        Ok(self.sync_paths(&[directory]).await?)
+    }
+
+    /// Replaces a text file by an edited one, and returns the old text.
+    pub(crate) async fn edit_file(
+        &self,
+        ctx: &CallerContext<'_>,
+        path: &str,
+        edit: impl FnOnce(&str) -> String,
+    ) -> Result<String> {
+        let old = self.read_text(ctx, path).await?;
+        self.replace_file(path, Some(&old), &edit(&old)).await?;
+        Ok(old)
+    }
+
+    /// Does the same for a file that need not exist yet.
+    pub(crate) async fn edit_or_create_file(
+        &self,
+        ctx: &CallerContext<'_>,
+        path: &str,
+        edit: impl FnOnce(&str) -> String,
+    ) -> Result<()> {
+        match self.list_dir(ctx, path).await?? {
+            Some(_) => self.edit_file(ctx, path, edit).await.map(drop),
+            None => Ok(self.write_text(path, &edit("")).await?),
+        }
+    }
+
+    pub(crate) async fn read_last_lines(&self, ctx: &CallerContext<'_>, file: &str) -> Result<Vec<String>> {
+        let text = self.read_output(ctx, &["tail", "-n", READ_LOG_LINES, "--", file]).await?;
+        Ok(text.lines().map(str::to_owned).collect())
+    }
+
+    /// Returns the beginning of a file, or an empty string if it cannot be read.
+    pub(crate) async fn read_head(&self, ctx: &CallerContext<'_>, file: &str) -> Result<String> {
+        Ok(self.run_query(ctx, &["head", "-c", HEAD_BYTES, "--", file]).await?.stdout_text())
+    }
+}
+
+/// A running etcd process.
+#[derive(Debug, Clone)]
+pub struct EtcdProcess {
+    pub(crate) pid: String,
+    /// The time since its start.
+    pub(crate) age: Duration,
+    /// Directories are paths as the process sees them.
+    pub(crate) settings: EtcdSettings,
+}
+
+impl EtcdProcess {
+    /// Returns the path that leads to a file of the process, also into a container.
+    pub(crate) fn locate_file(&self, path: &str) -> String {
+        format!("/proc/{}/{}/{path}", self.pid, if path.starts_with('/') { "root" } else { "cwd" })
+    }
+}
+
+// Processes. The host's process table includes those of containers.
+impl HostMachine {
+    /// Returns the ID and age of the processes with one of these names, which commas separate.
+    pub(crate) async fn list_processes(&self, ctx: &CallerContext<'_>, names: &str) -> Result<Vec<(String, Duration)>> {
+        let words = ["ps", "-C", names, "-o", "pid,etimes"];
+        let done = self.run_query(ctx, &words).await?;
+        let text = done.stdout_text();
+        // ps exits with 1 if there is no such process, and so does a sudo that refuses it. Only ps prints the heading.
+        if done.code > 1 || !text.contains("PID") {
+            return Err(self.command_error(&words, &done).into());
+        }
+        let parse = |line: &str| {
+            let mut words = line.split_whitespace();
+            Some((words.next()?.to_owned(), Duration::from_secs(words.next()?.parse().unwrap_or_default())))
+        };
+        Ok(text.lines().skip(1).filter_map(parse).collect())
+    }
+
+    /// Reads the settings of etcd processes. One command reads all of them: there may be many. Those that have ended
+    /// are omitted.
+    pub(crate) async fn read_processes(
+        &self,
+        ctx: &CallerContext<'_>,
+        listed: Vec<(String, Duration)>,
+    ) -> Result<Vec<EtcdProcess>> {
+        if listed.is_empty() {
+            return Ok(Vec::new());
+        }
+        let paths = listed.iter().flat_map(|(pid, _)| ["cmdline", "environ"].map(|file| format!("/proc/{pid}/{file}")));
+        let paths: Vec<String> = paths.collect();
+        // head always reads the first file. Without it, a sudo that refuses head would look like processes that have ended.
+        let mut words = vec!["head", "-v", "-c", HEAD_BYTES, "--", "/dev/null"];
+        words.extend(paths.iter().map(String::as_str));
+        let done = self.run_query(ctx, &words).await?;
+        let text = done.stdout_text();
+        if text.is_empty() {
+            return Err(self.command_error(&words, &done).into());
+        }
+        let mut processes = Vec::new();
+        for (pid, age) in listed {
+            let find_file = |file: &str| {
+                let (_, rest) = text.split_once(&format!("\n==> /proc/{pid}/{file} <==\n"))?;
+                rest.split("\n==> /proc/").next().filter(|content| !content.is_empty())
+            };
+            let Some(line) = find_file("cmdline") else { continue };
+            let settings = EtcdSettings::from_process(line, find_file("environ"));
+            let mut process = EtcdProcess { pid, age, settings };
+            if let Some(file) = process.settings.get(CONFIG_FILE).map(str::to_owned) {
+                let text = match self.read_text(ctx, &process.locate_file(&file)).await {
+                    Err(_) if file.starts_with('/') => self.read_text(ctx, &file).await,
+                    text => text,
+                };
+                process.settings.add_config_file(&file, &text.unwrap_or_default());
+            }
+            processes.push(process);
+        }
+        Ok(processes)
+    }
+}
+
+/// Splits a path into its parent directory and its name.
+pub(crate) fn split_path(path: &str) -> (&str, &str) {
+    match path.rsplit_once('/') {
+        Some(("", name)) => ("/", name),
+        Some(split) => split,
+        None => (".", path),
+    }
+}
+
+/// Returns the time for the names of archives and backups.
+pub(crate) fn current_timestamp() -> String {
+    chrono::Utc::now().format("%Y%m%dT%H%M%S%.6f").to_string()
+}
+
+/// Returns the conversion into the error of a command that could not be run.
+pub(crate) fn io_error(words: &[&str]) -> impl FnOnce(std::io::Error) -> HostError {
+    let program = words.first().copied().unwrap_or_default().to_owned();
+    move |source| HostError::Io { program, source }
+}
+
+/// Returns whether ssh failed because it lacks the option `RemoteCommand`, which is new in OpenSSH 7.6.
+fn is_old_ssh(done: &CommandOutput) -> bool {
+    done.code == UNREACHABLE && done.stderr.to_lowercase().contains("bad configuration option: remotecommand")
+}
+
+fn make_dir(path: &Path) -> std::io::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Writes a program's input and reads its output until it ends.
+async fn exchange_io(
+    child: &mut Child,
+    give: impl Future<Output = ()>,
+) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let (mut out, mut output) = (Vec::new(), Vec::new());
+    let status = {
+        let mut take = std::pin::pin!(async {
+            tokio::join!(give, read_limited(stdout, &mut out), read_limited(stderr, &mut output))
+        });
+        tokio::select! {
+            biased;
+            _ = &mut take => child.wait().await?,
+            status = child.wait() => {
+                // The process that keeps ssh's connection open may also keep the pipe open.
+                let _ = time::timeout(DRAIN_TIMEOUT, take).await;
+                status?
+            }
+        }
+    };
+    Ok((status, out, output))
+}
+
+/// Copies one stream to another. Returns none if no data moved within the timeout. If the reader has ended, its exit code tells why.
+async fn copy_stream(
+    from: Option<impl AsyncRead + Unpin>,
+    into: Option<impl AsyncWrite + Unpin>,
+    timeout: Duration,
+    moved: &dyn Fn(u64),
+) -> Option<()> {
+    let (Some(mut from), Some(mut into)) = (from, into) else { return Some(()) };
+    let (mut part, mut total) = (vec![0; 256 * 1024], 0);
+    loop {
+        let Ok(length) = time::timeout(timeout, from.read(&mut part)).await.ok()? else { return Some(()) };
+        let Some(read) = part.get(..length).filter(|read| !read.is_empty()) else { return Some(()) };
+        if time::timeout(timeout, into.write_all(read)).await.ok()?.is_err() {
+            return Some(());
+        }
+        total += read.len() as u64;
+        moved(total);
+    }
+}
+
+/// Reads a pipe to its end. Keeps slightly more than the limit, so that the caller can detect too much output.
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) {
+    let Some(mut pipe) = pipe else { return };
+    let mut part = vec![0; 16 * 1024];
+    while let Ok(length) = pipe.read(&mut part).await {
+        if length == 0 {
+            break;
+        }
+        if into.len() <= MAX_OUTPUT_BYTES {
+            into.extend(part.iter().take(length));
+        }
+    }
+}
+
+/// Returns the exit code as a shell does: 128 plus the signal's number after a signal.
+fn exit_code(status: ExitStatus) -> i32 {
+    use std::os::unix::process::ExitStatusExt;
+    status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(-1)
+}
+
+fn last_line(output: &str) -> String {
+    let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
+    last.unwrap_or("ssh printed no error message").to_owned()
+}
+
+/// Quotes the words of a command for a remote shell.
+fn shell_line(words: &[&str]) -> String {
+    let quoted = words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")));
+    ["env".to_owned(), "LC_ALL=C".to_owned()].into_iter().chain(quoted).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests;

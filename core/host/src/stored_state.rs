@@ -1,0 +1,257 @@
+//! Reads the state of a stopped member from its disk: the newest revision, the member list, and the writes that only its WAL has.
+//!
+//! The database may be large and on another host, so only the pages that are needed are copied.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::file::{FileWriteError, StagingDir};
+use etcdsh_base::id::{MemberId, Revision};
+use etcdsh_base::member::Member;
+use etcdsh_storage::format::bolt::{BoltFile, PageSet, RightmostPath, TreeWalk};
+use etcdsh_storage::format::mvcc::{self, RowKey, StoreRevisionRange};
+use etcdsh_storage::format::schema::ClusterRecords;
+use etcdsh_storage::format::storage_error::{self, StorageError};
+use etcdsh_storage::format::wal;
+
+use crate::data_dirs::MemberDirs;
+use crate::inspect::list_segments_after;
+use crate::machine::HostMachine;
+use crate::{HostError, MemberDriver};
+
+/// The size of the blocks in which a file is copied. The first block has both meta pages of a database.
+const BLOCK_SIZE: u64 = 128 << 10;
+/// The most blocks that one command copies: a command may print at most 1 MiB.
+const MAX_BLOCKS: usize = 7;
+/// The most bytes that one command copies.
+const MAX_BYTES: u64 = 7 * BLOCK_SIZE;
+/// The longest page with its overflow pages that is copied.
+const LONGEST_PAGE: u64 = 64 << 20;
+/// The offset of the number of overflow pages in a page.
+const OVERFLOW_AT: u64 = 12;
+
+/// The state of a member on its disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredState {
+    /// The newest revision in the database.
+    pub revision: Revision,
+    /// The Raft index of the last entry that was applied to the database.
+    pub applied_index: u64,
+    pub auth_revision: Option<u64>,
+    /// The members as of that entry. Names may be missing: older versions do not store them.
+    pub members: Vec<Member>,
+    pub removed: Vec<MemberId>,
+}
+
+impl MemberDirs {
+    pub(crate) async fn read_stored_state(&self, ctx: &CallerContext<'_>) -> Result<StoredState> {
+        let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+        let from = format!("{}/member/snap/db", self.data);
+        let mut copy = PartialCopy::new(ctx, &self.machine, from, staged.path().join("db")).await?;
+        copy.read_database(ctx, read_state).await
+    }
+}
+
+impl MemberDriver {
+    /// Reads the state of the member from its disk. The member should be stopped.
+    ///
+    /// # Errors
+    /// The host cannot be queried, or the database is missing or corrupt.
+    pub async fn read_stored_state(&self, ctx: &CallerContext<'_>) -> Result<StoredState> {
+        self.resolve_dirs(ctx).await?.read_stored_state(ctx).await
+    }
+
+    /// Lists the writes in the member's WAL that its database lacks, as [`wal::list_unapplied_writes`] does. After a kill, the last writes
+    /// are only in the WAL.
+    ///
+    /// # Errors
+    /// The host cannot be queried, or the WAL is missing.
+    pub async fn list_pending_writes(
+        &self,
+        ctx: &CallerContext<'_>,
+        applied_index: u64,
+        keys: &[&str],
+    ) -> Result<Vec<bool>> {
+        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let directory = dirs.wal_dir();
+        let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+        for name in list_segments_after(ctx, machine, &directory, applied_index).await? {
+            let from = format!("{directory}/{name}");
+            PartialCopy::new(ctx, machine, from, staged.path().join(name)).await?.load_until_zeros(ctx).await?;
+        }
+        Ok(wal::list_unapplied_writes(staged.path(), applied_index, keys)?)
+    }
+}
+
+/// Reads the state from a database.
+fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
+    let (mut records, mut last) = (ClusterRecords::default(), None);
+    let mut visited_pages = PageSet::new(image.active_meta().pages);
+    for bucket in image.read_buckets()? {
+        match &*bucket.name {
+            mvcc::KEY_BUCKET => {
+                let edge = RightmostPath::read_path(image, &bucket)?;
+                let wrong = |flaw| StorageError::new(image.file_location().in_bucket(mvcc::KEY_BUCKET), flaw);
+                last = edge.last_key(image)?.map(RowKey::parse).transpose().map_err(wrong)?.map(|change| change.rev);
+            }
+            b"members" | b"members_removed" | b"meta" | b"auth" => {
+                let mut walk = TreeWalk::new(image, &bucket, &mut visited_pages, None);
+                while let Some(row) = walk.next_row()? {
+                    records.add_bucket_row(image, &bucket.name, &row)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    let span = StoreRevisionRange { last, ..records.applied.compacted_range() };
+    Ok(StoredState {
+        revision: Revision(span.newest_revision()),
+        applied_index: records.applied.consistent_index.unwrap_or(0),
+        auth_revision: records.auth_revision,
+        members: records.members,
+        removed: records.removed,
+    })
+}
+
+/// A partial local copy of a file on a member's host. It has the blocks that were needed so far.
+struct PartialCopy<'m> {
+    machine: &'m HostMachine,
+    from: String,
+    path: PathBuf,
+    file: File,
+    length: u64,
+    copied: BTreeSet<u64>,
+}
+
+impl<'m> PartialCopy<'m> {
+    async fn new(ctx: &CallerContext<'_>, machine: &'m HostMachine, from: String, path: PathBuf) -> Result<Self> {
+        let size = machine.read_output(ctx, &["stat", "-L", "-c", "%s", "--", &from]).await?;
+        let length = size.trim().parse().unwrap_or(0);
+        let create = || {
+            let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+            file.set_len(length)?;
+            Ok(file)
+        };
+        let file = create().map_err(|source| FileWriteError::from_io("create", &path, source))?;
+        Ok(PartialCopy { machine, from, path, file, length, copied: BTreeSet::new() })
+    }
+
+    /// Reads the copy as a database. A missing page reads as zeros and causes an error; it is copied then, and the read is repeated.
+    async fn read_database<T>(
+        &mut self,
+        ctx: &CallerContext<'_>,
+        read: impl Fn(&BoltFile) -> storage_error::Result<T>,
+    ) -> Result<T> {
+        self.load_blocks(ctx, 0..BLOCK_SIZE).await?;
+        loop {
+            let image = BoltFile::open(&self.path).map_err(|problem| self.corruption_error(&problem))?;
+            let problem = match read(&image) {
+                Ok(found) => return Ok(found),
+                Err(problem) => problem,
+            };
+            let size = u64::from(image.active_meta().page_size);
+            let Some(start) = problem.file_location().page.and_then(|page| page.checked_mul(size)) else {
+                return Err(self.corruption_error(&problem).into());
+            };
+            let is_new = self.load_blocks(ctx, start..start.saturating_add(size)).await?;
+            let mut overflow = [0; 4];
+            self.file.read_exact_at(&mut overflow, start + OVERFLOW_AT).map_err(|source| self.io_error(source))?;
+            let more = u64::from(u32::from_le_bytes(overflow)).saturating_mul(size).min(LONGEST_PAGE);
+            if !self.load_blocks(ctx, start..start.saturating_add(size + more)).await? && !is_new {
+                return Err(self.corruption_error(&problem).into());
+            }
+        }
+    }
+
+    /// Copies a WAL file up to the zeros after its last record.
+    async fn load_until_zeros(&mut self, ctx: &CallerContext<'_>) -> Result<()> {
+        let (mut at, mut bytes) = (0, Vec::new());
+        while at < self.length {
+            let end = self.length.min(at + MAX_BYTES);
+            self.load_blocks(ctx, at..end).await?;
+            bytes.resize(usize::try_from(end - at).unwrap_or(0), 0);
+            self.file.read_exact_at(&mut bytes, at).map_err(|source| self.io_error(source))?;
+            if bytes.iter().all(|byte| *byte == 0) {
+                break;
+            }
+            at = end;
+        }
+        Ok(())
+    }
+
+    /// Copies the missing blocks in a range. Returns whether there were any.
+    async fn load_blocks(&mut self, ctx: &CallerContext<'_>, range: Range<u64>) -> Result<bool> {
+        let blocks = range.start / BLOCK_SIZE..range.end.min(self.length).div_ceil(BLOCK_SIZE);
+        let missing: Vec<u64> = blocks.filter(|block| !self.copied.contains(block)).collect();
+        let (from, size) = (format!("if={}", self.from), format!("bs={BLOCK_SIZE}"));
+        for run in missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(MAX_BLOCKS)) {
+            let Some(first) = run.first() else { continue };
+            let (skip, count) = (format!("skip={first}"), format!("count={}", run.len()));
+            let part = self.machine.read_bytes(ctx, &["dd", &from, &size, &skip, &count]).await?;
+            self.file.write_all_at(&part, first * BLOCK_SIZE).map_err(|source| self.io_error(source))?;
+            self.copied.extend(run);
+        }
+        Ok(!missing.is_empty())
+    }
+
+    fn io_error(&self, source: std::io::Error) -> FileWriteError {
+        FileWriteError::from_io("write to", &self.path, source)
+    }
+
+    /// Returns the error for a corrupt database, with its path on the member's host.
+    fn corruption_error(&self, problem: &StorageError) -> HostError {
+        let within = problem.file_location().describe_position();
+        let why = if within.is_empty() {
+            problem.error_kind().to_string()
+        } else {
+            format!("{within}: {}", problem.error_kind())
+        };
+        HostError::DatabaseCorrupt { path: self.from.clone(), place: self.machine.machine_name(), why }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+mod tests {
+    use etcdsh_base::caller_dirs::CallerDirs;
+    use etcdsh_storage::fixtures::small_snapshot;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    /// Reads the newest revision, and returns it with the number of copied blocks.
+    async fn read(path: &std::path::Path) -> Result<(i64, usize)> {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let cancel = CancellationToken::new();
+        let (ctx, machine) = (CallerContext::new(&dirs, &|_| {}, &cancel), HostMachine::new(&dirs, None));
+        let from = path.to_str().unwrap().to_owned();
+        let mut copy = PartialCopy::new(&ctx, &machine, from, home.path().join("db")).await?;
+        let state = copy.read_database(&ctx, read_state).await?;
+        Ok((state.revision.0, copy.copied.len()))
+    }
+
+    #[tokio::test]
+    async fn newest_revision_is_read_from_few_blocks() {
+        let made = small_snapshot(50_000);
+        let image = BoltFile::open(&made.path).unwrap();
+        let (stats, records) = etcdsh_storage::format::snapshot_stats::read_snapshot_stats(&image).unwrap();
+        let blocks = image.file_length().div_ceil(BLOCK_SIZE);
+        let (revision, copied) = read(&made.path).await.unwrap();
+        assert_eq!(revision, stats.revision_range(&records).newest_revision());
+        assert!(copied <= 6 && blocks > 12, "{copied} of {blocks}");
+    }
+
+    #[tokio::test]
+    async fn corrupt_database_is_an_error() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("db");
+        std::fs::write(&path, vec![7; 300_000]).unwrap();
+        assert_eq!(read(&path).await.unwrap_err().code(), "host_data_dir");
+    }
+}

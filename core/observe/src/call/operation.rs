@@ -1,0 +1,218 @@
+//! Operations, and their entries in the catalogue.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use etcdsh_base::args::{Args, BadArgument, DRY_RUN, Kind, Param, ParamList, complete_args};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::Result;
+use etcdsh_base::report::{OperationOutput, OperationReport, ReportShape};
+use etcdsh_base::value::{Record, Value};
+
+use crate::call::context::CallContext;
+use crate::call::spec::{Capability, OperationEffect, OperationSpec, OperationTarget, PipedInput};
+use crate::file_source;
+
+/// An operation of etcdsh.
+pub trait Operation: 'static {
+    /// Description of the operation.
+    const SPEC: OperationSpec;
+    /// Shortens the result for the human-readable table.
+    const CONDENSE: fn(Value) -> Value = std::convert::identity;
+    /// Arguments.
+    type Args: Args;
+    type Report: OperationReport;
+
+    /// Returns the capability of a call, if it differs from the one in the spec.
+    fn find_capability(_dirs: &CallerDirs, _args: &Record) -> Option<Capability> {
+        None
+    }
+
+    fn run(ctx: &CallContext<'_>, args: Self::Args) -> impl Future<Output = Result<Self::Report>>;
+}
+
+etcdsh_base::args! {
+    /// Arguments of every operation that can read a backup. `BackupParams` depends on their order.
+    pub struct BackupOptions() {
+        /// Read a continuous backup as of this point in time: a date and time, a time of day in UTC such as 14:05, or a
+        /// duration before now.
+        at: Option<etcdsh_base::units::UtcTimestamp>,
+        /// File with the private keys for an encrypted backup; defaults to ETCDSH_IDENTITY, then to `identity` in config.toml.
+        identity: Option<std::path::PathBuf>,
+        /// Read a continuous backup as of this revision.
+        revision: Option<i64>,
+    }
+}
+
+/// The same without `at` or `revision`, for an operation that has its own or does not support point-in-time reads.
+struct BackupParams<const HAS_AT: bool, const HAS_REVISION: bool>;
+
+impl<const HAS_AT: bool, const HAS_REVISION: bool> Args for BackupParams<HAS_AT, HAS_REVISION> {
+    const PARAMS: &'static [Param] =
+        BackupOptions::PARAMS.split_at(if HAS_REVISION { 3 } else { 2 }).0.split_at(if HAS_AT { 0 } else { 1 }).1;
+
+    fn read(record: Record) -> Result<Self, BadArgument> {
+        BackupOptions::read(record).map(|_| BackupParams)
+    }
+
+    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
+        if has_param(Self::PARAMS, name) { BackupOptions::fits(name, value) } else { Ok(()) }
+    }
+}
+
+const fn has_param(params: &[Param], name: &str) -> bool {
+    match params {
+        [] => false,
+        [first, rest @ ..] => first.name.as_bytes().eq_ignore_ascii_case(name.as_bytes()) || has_param(rest, name),
+    }
+}
+
+const fn build_param_list<O: Operation>() -> ParamList {
+    let reads_past = !O::SPEC.read_at.is_empty();
+    match (reads_past && !has_param(O::Args::PARAMS, "at"), reads_past && !has_param(O::Args::PARAMS, "revision")) {
+        _ if !O::SPEC.reads_backup && !matches!(O::SPEC.target, OperationTarget::ClusterOrFile) => {
+            ParamList::for_args::<O::Args>()
+        }
+        (false, false) => ParamList::for_both::<O::Args, BackupParams<false, false>>(),
+        (false, true) => ParamList::for_both::<O::Args, BackupParams<false, true>>(),
+        (true, false) => ParamList::for_both::<O::Args, BackupParams<true, false>>(),
+        (true, true) => ParamList::for_both::<O::Args, BackupParams<true, true>>(),
+    }
+}
+
+type RunFn = for<'c> fn(&'c CallContext<'_>, Record) -> Pin<Box<dyn Future<Output = Result<OperationOutput>> + 'c>>;
+
+/// An operation without its Rust types, as the catalogue holds it.
+pub struct CatalogueEntry {
+    /// Description of the operation.
+    pub spec: OperationSpec,
+    /// Parameters, including those that it shares with other operations.
+    pub param_list: ParamList,
+    /// Columns of its result.
+    pub shape: ReportShape,
+    /// Shortens its result for the human-readable table.
+    pub condense: fn(Value) -> Value,
+    find_capability: fn(&CallerDirs, &Record) -> Option<Capability>,
+    run: RunFn,
+}
+
+/// Creates the catalogue entry of an operation. A catalogue with a spec that is incomplete or unsafe does not compile.
+pub const fn make_entry<O: Operation>() -> CatalogueEntry {
+    assert!(!O::SPEC.name.is_empty() && !O::SPEC.summary.is_empty(), "a spec needs a name and a summary");
+    assert!(
+        matches!(O::SPEC.effect, OperationEffect::Reads) || !matches!(O::SPEC.capability, Capability::Read),
+        "every script has the capability `read`, so a change needs another one"
+    );
+    CatalogueEntry {
+        spec: O::SPEC,
+        param_list: build_param_list::<O>(),
+        shape: O::Report::SHAPE,
+        condense: O::CONDENSE,
+        find_capability: O::find_capability,
+        run: |ctx, record| {
+            Box::pin(async move {
+                let args = O::Args::read(record)?;
+                O::run(ctx, args).await?.into_output()
+            })
+        },
+    }
+}
+
+/// The list of all operations, for the one that runs others.
+pub trait OperationList: 'static {
+    /// Finds an operation by its name.
+    fn find_entry(name: &str) -> Option<&'static CatalogueEntry>;
+}
+
+impl CatalogueEntry {
+    /// Returns all parameters: first positional, then named, then shared ones.
+    pub fn all_params(&self) -> impl Iterator<Item = &'static Param> {
+        self.param_list.all_params()
+    }
+
+    /// Returns true if the operation is a planned change, which has a dry run and can be resumed.
+    pub fn is_change(&self) -> bool {
+        self.param_list.params.last().is_some_and(|shared| shared.iter().any(|param| param.name == DRY_RUN))
+    }
+
+    /// Returns true if `at` or `revision` has a meaning of its own for the operation, besides a state of a backup.
+    pub fn has_own_param(&self, name: &str) -> bool {
+        let [own, ..] = self.param_list.params;
+        has_param(own, name)
+    }
+
+    /// Returns true if the operation may ask the user for a secret.
+    pub fn asks_for_secret(&self) -> bool {
+        self.all_params().any(|param| param.kind == Kind::SecretFile)
+    }
+
+    /// Returns true if the operation has a dry run.
+    pub fn has_dry_run(&self) -> bool {
+        self.all_params().any(|param| param.name == DRY_RUN)
+    }
+
+    /// Returns the capability that a script needs for a call with these arguments. A dry run changes nothing and runs no closure, so
+    /// it only needs `read`.
+    pub fn required_capability(&self, dirs: &CallerDirs, args: &Record) -> Capability {
+        let is_dry = self.has_dry_run() && args.get(DRY_RUN) == Some(&Value::Bool(true));
+        if is_dry { Capability::Read } else { (self.find_capability)(dirs, args).unwrap_or(self.spec.capability) }
+    }
+
+    /// Returns whether the input of a pipeline can stand for this parameter.
+    pub fn accepts_piped(&self, param: &Param) -> bool {
+        self.spec.input.is_some_and(|input| input.list_targets(self).iter().any(|target| target.name == param.name))
+    }
+
+    /// Returns whether the operation runs once for each piped backup, and returns a table of the results.
+    pub fn runs_for_each_backup(&self) -> bool {
+        self.spec.input == Some(PipedInput::Backup) && self.spec.capability != Capability::Restore
+    }
+
+    /// Returns the positional parameters in order.
+    pub fn positional_params(&self) -> impl Iterator<Item = &'static Param> {
+        self.param_list.positional_params()
+    }
+
+    /// Merges positional and named arguments into one record.
+    ///
+    /// # Errors
+    /// There are more values than positional parameters, or a parameter is given twice.
+    pub fn merge_args(&self, positional: Vec<Value>, named: Record) -> Result<Record> {
+        Ok(self.param_list.merge_args(self.spec.name, positional, named)?)
+    }
+
+    /// Completes the arguments and runs the operation.
+    pub async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
+        // A key that was not found has no revision, and an omitted one would make the write unconditional.
+        if ctx.resume_state().is_none() && given.get("mod_revision") == Some(&Value::Null) {
+            let help = "pass 0 if the key must not exist, or omit the option to write without a condition";
+            return Err(etcdsh_base::args::BadArgument::invalid("mod_revision", "is null", help).into());
+        }
+        let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
+        ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());
+        let mut record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
+        let [_, backup_params, _] = self.param_list.params;
+        let options = backup_params.iter().filter_map(|param| Some((param.name, record.remove(param.name)?)));
+        if let Some(path) = BackupOptions::read(options.collect())?.identity {
+            ctx.identity.get_or_init(|| path);
+        }
+        if let Some(file) = &ctx.file {
+            file_source::warn_of_unapplied(ctx, &file.path).await;
+        }
+        (self.run)(ctx, record).await
+    }
+}
+
+impl PipedInput {
+    /// Returns the parameters that the input stands for. It fills the first one.
+    pub fn list_targets(self, entry: &CatalogueEntry) -> Vec<&'static Param> {
+        let is_target = |param: &&Param| match self {
+            PipedInput::Keys => ["key", "prefix", "keys", "file", "rows", "rows_file"].contains(&param.name),
+            PipedInput::Rows => ["file", "rows"].contains(&param.name),
+            PipedInput::Value => ["value", "file"].contains(&param.name),
+            PipedInput::Members => matches!(param.kind, Kind::Member | Kind::List(Kind::Member)),
+            PipedInput::Backup => param.positional,
+        };
+        entry.all_params().filter(is_target).collect()
+    }
+}

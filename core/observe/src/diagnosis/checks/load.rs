@@ -1,0 +1,218 @@
+//! Load: late heartbeats, waiting entries, failing requests, and the limits of a member's process.
+
+use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
+
+use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
+use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
+use crate::diagnosis::metrics::{MemberMetrics, MetricSample};
+use crate::view::MemberView;
+
+finding_codes! {
+    330 HEARTBEATS_LATE = "heartbeats_late",
+    340 PROPOSALS_FAILING = "proposals_failing",
+    350 REQUESTS_FAILING = "requests_failing",
+    360 APPLIES_SLOW = "applies_slow",
+    370 CLIENTS_NEAR_LIMIT = "clients_near_limit",
+    380 CPU_FULL = "cpu_full",
+    620 VALUES_LARGE = "values_large",
+    630 MANY_WATCHERS_OR_LEASES = "many_watchers_or_leases",
+}
+
+pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    for (member, known) in facts.each_member() {
+        let checks = [
+            check_heartbeats(facts, known),
+            check_applies(facts, member, known),
+            check_proposals(facts, member, known),
+            check_requests(facts, known),
+            check_open_files(known),
+            check_cpu_usage(facts, known),
+            check_values(known),
+            check_watchers(known),
+        ];
+        found.extend(checks.into_iter().flatten().map(|finding| finding.for_member(member)));
+    }
+}
+
+/// Returns how much a counter grew between the two samples, if it did.
+fn count_new(known: &MemberFacts, name: &str) -> Option<i64> {
+    known.growth(name).map(to_integer).filter(|count| *count > 0)
+}
+
+/// Number of late heartbeats between the two samples that is a warning. A brief load spike delays one heartbeat to each
+/// follower.
+const LATE_HEARTBEATS_WARNING: i64 = 5;
+
+fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+    let late = count_new(known, "etcd_server_heartbeat_send_failures_total")?;
+    let severity = if late >= LATE_HEARTBEATS_WARNING { Warning } else { Info };
+    let message = format!(
+        "number of late heartbeats in a sample of {:.1} s: {late}; frequent delays can trigger a leader election",
+        facts.window.as_secs_f64()
+    );
+    let remedy =
+        "check the other findings for a slow disk or high CPU usage, and give the member a faster disk or more CPUs";
+    Some(ClusterFinding::new(severity, FindingCode::HEARTBEATS_LATE, message, remedy).with_evidence("late", late))
+}
+
+/// Number of entries that may wait to be applied, and the number from which etcd refuses requests.
+const MAX_WAITING_ENTRIES: [i64; 2] = [1_000, 5_000];
+
+fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let count_waiting = |view: Option<&MemberView>| {
+        view.and_then(MemberView::known_status).map(|status| status.raft_index - status.raft_applied_index)
+    };
+    let least =
+        count_waiting(Some(member)).zip(count_waiting(facts.find_later(member.member.id))).map(|(a, b)| a.min(b));
+    let [warning, error] = MAX_WAITING_ENTRIES;
+    let remedy = "find the clients that read large ranges, and check the disk of this member";
+    if let Some(least) = least.filter(|least| *least >= warning) {
+        let severity = if least >= error { Error } else { Warning };
+        let message =
+            format!("{least} Raft entries are waiting to be applied; at {error}, the member starts rejecting requests");
+        return Some(
+            ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("waiting", least),
+        );
+    }
+    let slow = count_new(known, "etcd_server_slow_apply_total")?;
+    let message =
+        format!("number of requests slower than 100 ms in a sample of {:.1} s: {slow}", facts.window.as_secs_f64());
+    Some(ClusterFinding::new(Info, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("slow", slow))
+}
+
+fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let failed = count_new(known, "etcd_server_proposals_failed_total");
+    let pending = known.both_metrics().and_then(|(first, later)| {
+        let count_pending = |metrics: &MemberMetrics| metrics.value("etcd_server_proposals_pending");
+        Some(count_pending(first)?.min(count_pending(later)?))
+    });
+    let find_index =
+        |view: Option<&MemberView>| view.and_then(MemberView::known_status).map(|status| status.raft_applied_index);
+    let is_stalled = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
+    let message = match (failed, pending.map(to_integer)) {
+        (Some(failed), _) => {
+            format!("writes are failing: {failed} failed within {:.1} s", facts.window.as_secs_f64())
+        }
+        (None, Some(pending @ 1..)) if is_stalled => {
+            format!("the member is not applying any writes, with {pending} pending")
+        }
+        _ => return None,
+    };
+    let remedy = "`quorum` shows whether enough voters are healthy";
+    Some(ClusterFinding::new(Warning, FindingCode::PROPOSALS_FAILING, message, remedy))
+}
+
+/// Codes of failures that the server causes, as in etcd's own alerts.
+const FAILURE_CODES: [&str; 7] =
+    ["Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable", "DataLoss", "DeadlineExceeded"];
+/// Number of requests that is needed for a meaningful ratio.
+const MIN_REQUESTS: f64 = 100.0;
+
+fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+    const HANDLED: &str = "grpc_server_handled_total";
+    let (first, later) = known.both_metrics()?;
+    let count_growth = |sample: &MetricSample| {
+        let before = first.samples(HANDLED).iter().find(|other| other.labels == sample.labels);
+        sample.value - before.map_or(0.0, |before| before.value)
+    };
+    let unary: Vec<_> = later.samples(HANDLED).iter().filter(|s| s.label("grpc_type") == "unary").collect();
+    let count_requests =
+        |method: &str| unary.iter().filter(|s| s.label("grpc_method") == method).map(|s| count_growth(s)).sum::<f64>();
+    let failing = unary.iter().filter(|sample| FAILURE_CODES.contains(&sample.label("grpc_code")));
+    let shares = failing.filter_map(|sample| {
+        let all = count_requests(sample.label("grpc_method"));
+        (all >= MIN_REQUESTS).then(|| (count_growth(sample) / all, count_growth(sample), all, *sample))
+    });
+    let (share, failed, all, sample) = shares.max_by(|(a, ..), (b, ..)| a.total_cmp(b))?;
+    let severity = match share {
+        0.05.. => Error,
+        0.01.. => Warning,
+        _ => return None,
+    };
+    let (method, status) = (sample.label("grpc_method"), sample.label("grpc_code"));
+    let message = format!(
+        "{} of {} {method} requests failed with {status} in a sample of {:.1} s",
+        to_integer(failed),
+        to_integer(all),
+        facts.window.as_secs_f64()
+    );
+    let remedy = match status {
+        "ResourceExhausted" => "free space with `space recover`, or slow down the clients",
+        "Unavailable" => "`quorum` shows whether enough voters are healthy",
+        _ => "check the member's log for the cause",
+    };
+    let finding = ClusterFinding::new(severity, FindingCode::REQUESTS_FAILING, message, remedy);
+    Some(finding.with_evidence("method", method).with_evidence("grpc_code", status).with_evidence("share", share))
+}
+
+/// File descriptors that etcd reserves for internal use.
+const RESERVED_FILES: f64 = 150.0;
+
+fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
+    let metrics = known.newest_metrics()?;
+    let (open, limit) = (metrics.value("process_open_fds")?, metrics.value("process_max_fds")?);
+    let usable = (limit - RESERVED_FILES).max(1.0);
+    let severity = match open / usable {
+        0.97.. => Error,
+        0.8.. => Warning,
+        _ => return None,
+    };
+    let (open, limit, usable) = (to_integer(open), to_integer(limit), to_integer(usable));
+    let message =
+        format!("the member uses {open} of {limit} file descriptors; at about {usable}, new client connections hang");
+    let remedy = "raise the open file limit (LimitNOFILE in a systemd unit), then run `rolling-restart`";
+    let finding = ClusterFinding::new(severity, FindingCode::CLIENTS_NEAR_LIMIT, message, remedy);
+    Some(finding.with_evidence("open_files", open).with_evidence("limit", limit))
+}
+
+fn check_cpu_usage(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+    let (_, later) = known.both_metrics()?;
+    // Servers before 3.6 do not report their number of CPUs.
+    let cpus = later.value("go_sched_gomaxprocs_threads")?;
+    let used = known.growth("process_cpu_seconds_total")? / facts.window.as_secs_f64().max(0.1);
+    (used >= cpus * 0.8).then(|| {
+        let message = format!("the member uses {used:.1} of its {cpus} CPUs");
+        let remedy = "find the clients that read large ranges, or give the member more CPUs";
+        ClusterFinding::new(Warning, FindingCode::CPU_FULL, message, remedy).with_evidence("used", used)
+    })
+}
+
+fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
+    let metrics = known.newest_metrics()?;
+    let refused = metrics
+        .samples("grpc_server_handled_total")
+        .iter()
+        .filter(|sample| sample.label("grpc_method") == "Put" && sample.label("grpc_code") == "InvalidArgument");
+    let refused = to_integer(refused.map(|sample| sample.value).sum());
+    let puts = metrics.value("etcd_mvcc_put_total").filter(|puts| *puts >= MIN_REQUESTS);
+    let mean = metrics.value("etcd_debugging_mvcc_total_put_size_in_bytes").zip(puts).map(|(size, puts)| size / puts);
+    let message = match mean {
+        Some(mean) if mean > 102_400.0 => format!("the average write size is {} kB", to_integer(mean / 1000.0)),
+        _ if refused > 0 => {
+            format!(
+                "the member has rejected writes as invalid, usually because a value was too large; number since its start: {refused}"
+            )
+        }
+        _ => return None,
+    };
+    let remedy = "`usage` shows the largest keys; store large data outside etcd";
+    Some(ClusterFinding::new(Info, FindingCode::VALUES_LARGE, message, remedy))
+}
+
+fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
+    let watchers = to_integer(known.newest_metrics()?.value("etcd_debugging_mvcc_watcher_total")?);
+    let slow = known.both_metrics().and_then(|(first, later)| {
+        let name = "etcd_debugging_mvcc_slow_watcher_total";
+        Some(to_integer(first.value(name)?.min(later.value(name)?)))
+    });
+    let message = match slow {
+        Some(slow @ 1..) => format!("{slow} of {watchers} watchers are lagging behind"),
+        _ if watchers >= 10_000 => format!("the member has {watchers} watchers, which use a lot of memory"),
+        _ => return None,
+    };
+    let remedy = "find the clients that open the watches, and check that they read and close them";
+    Some(
+        ClusterFinding::new(Info, FindingCode::MANY_WATCHERS_OR_LEASES, message, remedy)
+            .with_evidence("watchers", watchers),
+    )
+}

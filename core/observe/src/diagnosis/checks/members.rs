@@ -1,0 +1,320 @@
+//! Member checks: quorum, health, progress and topology. A state that may be transient is reported only if both samples
+//! show it.
+
+use std::collections::BTreeMap;
+
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::units::{escape_text, escape_word, quote_argument};
+use etcdsh_host::HostError;
+use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
+
+use crate::diagnosis::describe_wrong_cluster;
+use crate::diagnosis::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
+use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
+use crate::refusal::MAX_LAG;
+use crate::state::{MemberState, RECOVER_ADVICE};
+use crate::unreachable_cluster::has_running_quorum;
+use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+
+finding_codes! {
+    10 NO_QUORUM = "no_quorum",
+    70 MEMBER_UNHEALTHY = "member_unhealthy",
+    110 MEMBER_WAITING = "member_waiting",
+    135 DATABASE_DELETED = "database_deleted",
+    140 MANIFEST_PARKED = "manifest_parked",
+    280 MEMBER_UNSTARTED = "member_unstarted",
+    290 NO_TOLERANCE = "no_tolerance",
+    300 MEMBER_LAGGING = "member_lagging",
+    310 LEARNER_PENDING = "learner_pending",
+    540 UNIT_CHANGED = "unit_changed",
+    590 VOTERS_ON_ONE_HOST = "voters_on_one_host",
+    600 URL_ONLY_LOCAL = "url_only_local",
+    610 EVEN_VOTERS = "even_voters",
+}
+
+pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    check_topology(facts, found);
+    check_members(facts, found);
+}
+
+fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    check_quorum(facts, found);
+    for (member, known) in facts.each_member() {
+        // A refused certificate has its own finding, if the port was read.
+        if !has_refused_certificate(member) || known.client_port.is_none() {
+            let health = check_health(facts, member, known, found);
+            found.extend(health.map(|finding| finding.for_member(member)));
+        }
+        found.extend(
+            check_progress(facts, member)
+                .into_iter()
+                .chain(check_host(member, known))
+                .map(|finding| finding.for_member(member)),
+        );
+    }
+}
+
+fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let view = facts.newest_view();
+    let (voters, quorum) = (view.voters().count(), view.quorum_size());
+    if let Some(rejection) = view.find_rejection() {
+        let message = format!("the quorum cannot be checked, because the user is rejected: {}", rejection.message);
+        let remedy = rejection.help.as_deref().unwrap_or("log in as root with `--user`");
+        found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
+        return;
+    }
+    if may_serve_others(facts) {
+        let message = "no member is reachable from this host, although enough etcd processes are running for a quorum";
+        let remedy = "check the network connection to the endpoints that `profile show` lists; restart members only if other clients cannot reach them either";
+        found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
+        return;
+    }
+    // A member with a refused certificate still votes.
+    let count_voting = |view: &ClusterView| {
+        view.working_voters().max(view.healthy_voters() + view.voters().filter(|m| has_refused_certificate(m)).count())
+    };
+    // A busy member may miss the short time limit of the second sample.
+    let healthy = count_voting(view).max(count_voting(&facts.view));
+    let has_quorum = |view: &ClusterView| view.confirmed && count_voting(view) >= quorum;
+    let add_numbers = |finding: ClusterFinding| {
+        let count = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
+        finding.with_evidence("voters", count(voters)).with_evidence("healthy", count(healthy))
+    };
+    if !has_quorum(view) && !has_quorum(&facts.view) {
+        let message = format!(
+            "{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes"
+        );
+        let remedy = facts.view.suggest_recovery(None);
+        found.push(add_numbers(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy)));
+    } else if voters > 1 && healthy == quorum && facts.view.voters().all(|m| m.evidence != PeerEvidence::Possible) {
+        let message = format!(
+            "{healthy} of {voters} voters are healthy, and a quorum needs {quorum}; one more failure would stop all writes"
+        );
+        let remedy = if healthy < voters {
+            "repair the unhealthy voters; `cluster recover --dry-run` shows how"
+        } else {
+            "add a voter with `member add`; three voters tolerate one failure"
+        };
+        found.push(add_numbers(ClusterFinding::new(Warning, FindingCode::NO_TOLERANCE, message, remedy)));
+    }
+}
+
+/// Returns whether no member responds to this host, although enough processes run for a quorum.
+fn may_serve_others(facts: &ClusterFacts) -> bool {
+    let view = &facts.view;
+    // Members that are frozen, have lost their data or cannot reach each other serve no client.
+    let is_explained = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
+    view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(view) && !is_explained
+}
+
+fn check_health(
+    facts: &ClusterFacts,
+    member: &MemberView,
+    known: &MemberFacts,
+    causes: &[ClusterFinding],
+) -> Option<ClusterFinding> {
+    let (id, name) = (member.member.id, member.member.command_name());
+    let later = facts.find_later(id).unwrap_or(member);
+    let (first, verdict) = (facts.view.assess_member(member), facts.newest_view().assess_member(later));
+    let severity = if member.member.is_learner { Warning } else { Error };
+    let diagnosed = facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown);
+    if let Some(found) = diagnosed.filter(|found| found.state.needs_new_data() && !later.is_serving()) {
+        let quote = known.outage.as_ref().map(|outage| format!("; {outage}")).unwrap_or_default();
+        let message = format!("the member is {first}: {}{quote}", found.reason);
+        let severity = if found.state == MemberState::OtherCluster { Error } else { severity };
+        let finding = ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, message, &found.remedy);
+        return Some(finding.with_evidence("state", found.state.word()));
+    }
+    if let Some(reason) = describe_wrong_cluster(&facts.view, member) {
+        let message = format!("the member responds, but {reason}");
+        return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, message, RECOVER_ADVICE));
+    }
+    if let Some(failure) = member.first_failure().filter(|failure| failure.code == codes::CLUSTER_MISMATCH) {
+        let remedy = failure.help.clone().unwrap_or_default();
+        return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, &failure.message, remedy));
+    }
+    if verdict == MemberVerdict::Unstarted {
+        let vote = if member.member.is_learner { "" } else { ", and still counts toward the quorum size" };
+        let message = format!("the member was added but has never started{vote}");
+        let remedy = if facts.view.accepts_writes() {
+            format!(
+                "if `change list` shows an unfinished replacement, resume that; otherwise start the member, or remove it with `member remove {name}`"
+            )
+        } else {
+            format!(
+                "start the member; `member add NAME --peer-urls {}` returns its start settings",
+                quote_argument(&member.member.peer_urls.join(","))
+            )
+        };
+        return Some(ClusterFinding::new(severity, FindingCode::MEMBER_UNSTARTED, message, remedy));
+    }
+    // A restart that was in progress has finished by the second sample, and alarms have their own finding.
+    if first == MemberVerdict::NotReached || member.is_serving() || later.is_serving() || may_serve_others(facts) {
+        return None;
+    }
+    if facts.view.is_waiting_for_quorum(member) {
+        let message = "the member has its data and is waiting for the other members to form a quorum";
+        let remedy = match member.known_status() {
+            Some(_) => format!("leave the member running, and save its data with `snapshot save FILE --member {name}`"),
+            None => facts.view.suggest_recovery(Some(id)),
+        };
+        return Some(ClusterFinding::new(Warning, FindingCode::MEMBER_WAITING, message, remedy));
+    }
+    // The first sample has the longer time limit, so its failure says more.
+    let failure = member.first_failure().or_else(|| later.first_failure());
+    let why = failure.map_or("no leader is known", |failure| failure.message.as_str());
+    let details = diagnosed.map(|found| &found.reason).into_iter().chain(&known.outage).filter(|it| !it.is_empty());
+    let why = details.fold(why.to_owned(), |why, detail| format!("{why}; {detail}"));
+    let remedy = suggest_repair(facts, member, causes);
+    let finding =
+        ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, format!("the member is {first}: {why}"), remedy);
+    Some(diagnosed.into_iter().fold(finding, |finding, found| finding.with_evidence("state", found.state.word())))
+}
+
+fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    if let Some(path) = &known.parked_manifest {
+        let message = format!(
+            "the static pod manifest was moved out of the manifest directory to {}, so the kubelet does not run the member",
+            escape_text(path)
+        );
+        let remedy = format!(
+            "unless an interrupted change or restore still has to be resumed, move the manifest back with `rolling-restart --members {}`",
+            member.member.command_name()
+        );
+        return Some(ClusterFinding::new(Error, FindingCode::MANIFEST_PARKED, message, remedy));
+    }
+    let machine = known.machine.as_ref()?.as_ref().ok()?;
+    if machine.is_database_deleted {
+        let error =
+            etcdsh_base::error::Error::from(HostError::DatabaseDeleted { member: member.member.command_name() });
+        let (message, remedy) = (error.to_single_line(), error.help().unwrap_or_default());
+        return Some(ClusterFinding::new(Error, FindingCode::DATABASE_DELETED, message, remedy));
+    }
+    machine.is_unit_changed.then(|| {
+        let message = "the systemd unit was edited but not reloaded, so a restart would use the old settings";
+        ClusterFinding::new(
+            Warning,
+            FindingCode::UNIT_CHANGED,
+            message,
+            "run `systemctl daemon-reload` on the member's host",
+        )
+    })
+}
+
+fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> String {
+    if let Some(cause) = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks)))) {
+        let (code, name) = (cause.code, cause.member.as_deref().unwrap_or_default());
+        return format!(
+            "resolve the finding {code} on {name} first; until then, neither a restart nor a replacement will help"
+        );
+    }
+    match (facts.view.assess_member(member), &member.status) {
+        // The member responds, and this host cannot use the response.
+        (MemberVerdict::Degraded, Some(Err(failure))) => {
+            failure.help.clone().unwrap_or_else(|| "check the member's log and its --advertise-client-urls".to_owned())
+        }
+        _ => facts.view.suggest_recovery(Some(member.member.id)),
+    }
+}
+
+fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
+    let later = facts.later.as_ref().or(facts.window.is_zero().then_some(&facts.view))?;
+    let now = later.get(member.member.id).filter(|now| now.is_serving())?;
+    let (before, lag) = (facts.view.member_lag(member)?, later.member_lag(now)?);
+    if member.member.is_learner {
+        let name = member.member.command_name();
+        let (severity, message) = if before.max(lag) <= MAX_LAG {
+            (Warning, "the member is a learner that has caught up, but has not been promoted".to_owned())
+        } else {
+            (Info, format!("the member is a learner and is {lag} Raft entries behind"))
+        };
+        let remedy = format!("promote the member with `member promote {name}`, unless it is meant to remain a learner");
+        return Some(
+            ClusterFinding::new(severity, FindingCode::LEARNER_PENDING, message, remedy).with_evidence("lag", lag),
+        );
+    }
+    let is_behind = before > MAX_LAG && lag > MAX_LAG && lag >= before;
+    is_behind.then(|| {
+        let message = format!("the member is {lag} Raft entries behind and is not catching up");
+        let remedy = "check the member's disk, network and CPU usage; `status` shows the lag";
+        let finding = ClusterFinding::new(Warning, FindingCode::MEMBER_LAGGING, message, remedy);
+        finding.with_evidence("lag", lag).with_evidence("lag_before", before)
+    })
+}
+
+fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    found.extend(check_number_of_voters(facts));
+    found.extend(check_shared_hosts(facts));
+    for (member, _) in facts.each_member() {
+        found.extend(check_urls(facts, member).map(|finding| finding.for_member(member)));
+    }
+}
+
+fn check_number_of_voters(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let voters = facts.view.voters().count();
+    let message = match voters {
+        0..=2 => return None,
+        8.. => format!("{voters} voters slow down every write; 5 voters tolerate two failures, and 7 tolerate three"),
+        _ if voters.is_multiple_of(2) => {
+            format!("{voters} voters tolerate no more failures than {} voters", voters - 1)
+        }
+        _ => return None,
+    };
+    let remedy = "add a voter with `member add`, or remove one with `member remove MEMBER`";
+    Some(ClusterFinding::new(Info, FindingCode::EVEN_VOTERS, message, remedy))
+}
+
+fn parse_url(url: impl AsRef<str>) -> Option<Endpoint> {
+    Endpoint::parse(url.as_ref(), false).ok()
+}
+
+/// Checks that no host has a quorum of the voters. Test clusters on one host use loopback addresses, and are not
+/// reported.
+fn check_shared_hosts(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for voter in facts.view.voters() {
+        let endpoint = voter.member.peer_urls.iter().find_map(parse_url).filter(|endpoint| !endpoint.is_loopback());
+        if let Some(endpoint) = endpoint {
+            hosts.entry(endpoint.host().to_owned()).or_default().push(voter.member.display_name());
+        }
+    }
+    let is_critical = |voters: &Vec<String>| voters.len() > 1 && voters.len() >= facts.view.quorum_size();
+    let (host, voters) = hosts.into_iter().find(|(_, voters)| is_critical(voters))?;
+    let host = escape_word(&host);
+    let message =
+        format!("{} share the host {host}; if that host fails, the cluster loses its quorum", voters.join(", "));
+    let remedy = "move voters to other hosts with `member replace MEMBER --name NEW_NAME --peer-urls URL`";
+    Some(ClusterFinding::new(Warning, FindingCode::VOTERS_ON_ONE_HOST, message, remedy).with_evidence("host", host))
+}
+
+/// Returns whether a URL only works on its own host.
+fn is_only_local(endpoint: &Endpoint) -> bool {
+    endpoint.is_loopback() || is_unspecified(endpoint)
+}
+
+/// Returns whether a URL has a wildcard address, which is valid only for listening.
+fn is_unspecified(endpoint: &Endpoint) -> bool {
+    matches!(endpoint.host(), "0.0.0.0" | "::" | "[::]")
+}
+
+fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
+    let name = member.member.command_name();
+    let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
+    let mut other_urls = others.flat_map(|other| &other.member.peer_urls).filter_map(parse_url);
+    let has_remote_peer = other_urls.any(|endpoint| !is_only_local(&endpoint));
+    let find_local = |urls: &[String], has_remote: bool| {
+        urls.iter().filter_map(parse_url).find(|url| is_unspecified(url) || (has_remote && url.is_loopback()))
+    };
+    if let Some(url) = find_local(&member.member.peer_urls, has_remote_peer) {
+        let message = format!("the member advertises the peer URL {url}, which other members cannot reach");
+        let remedy = format!("correct the URL with `member update {name} --peer-urls URL`");
+        return Some(ClusterFinding::new(Warning, FindingCode::URL_ONLY_LOCAL, message, remedy));
+    }
+    // The member was reached at a non-local address, so it has clients on other hosts.
+    let is_reached_remotely = member.endpoint.as_ref().is_some_and(|endpoint| !is_only_local(endpoint));
+    let url = find_local(&member.member.client_urls, is_reached_remotely || has_remote_peer)?;
+    let message = format!("the member advertises the client URL {url}, which clients on other hosts cannot reach");
+    let remedy = "correct --advertise-client-urls, and restart the member";
+    Some(ClusterFinding::new(Warning, FindingCode::URL_ONLY_LOCAL, message, remedy))
+}

@@ -1,0 +1,142 @@
+//! The checks: pure functions from the facts to findings. A subject is one file, with its codes, texts and remedies. This file runs them
+//! all, and reports what could not be checked.
+
+mod backups;
+mod load;
+mod lost_data;
+mod members;
+mod network;
+mod settings;
+mod storage;
+pub mod upgrade;
+
+pub use network::{REACH_ALL, check_endpoints, diagnose_no_response, list_used_cas};
+
+use etcdsh_host::releases::ReleaseSeverity::{Info, Warning};
+
+use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
+use super::finding::{ClusterFinding, FindingCode, add_conditions, finding_codes};
+use crate::view::MemberView;
+
+finding_codes! {
+    440 METRICS_UNREADABLE = "metrics_unreadable",
+    450 HOST_UNREADABLE = "host_unreadable",
+    650 NOT_CHECKED = "not_checked",
+}
+
+/// The codes of all subjects.
+pub(super) const SUBJECTS: &[&[FindingCode]] = &[
+    members::CODES,
+    network::CODES,
+    storage::CODES,
+    backups::CODES,
+    lost_data::CODES,
+    load::CODES,
+    settings::CODES,
+    CODES,
+];
+
+/// Runs all checks.
+pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
+    let mut found = Vec::new();
+    network::check_subject(facts, &mut found);
+    storage::check_subject(facts, &mut found);
+    found.extend(lost_data::check_lost_revisions(facts));
+    backups::check_subject(facts, &mut found);
+    load::check_subject(facts, &mut found);
+    settings::check_subject(facts, &mut found);
+    check_configured(facts, &mut found);
+    list_unchecked(facts, &mut found);
+    // The advice for a member depends on the causes that were found.
+    members::check_subject(facts, &mut found);
+    found.iter_mut().for_each(|finding| finding.remedy = add_conditions(&facts.view, &finding.remedy));
+    found
+}
+
+fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let mut add = |message: String, remedy: &str| {
+        found.push(ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy));
+    };
+    let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
+    if facts.later.is_none() || facts.members.iter().any(is_incomplete) {
+        add(
+            "transient problems could not be ruled out: the second sample timed out".to_owned(),
+            "run the command again",
+        );
+    }
+    // A member that does not respond has a finding of its own.
+    let responding: Vec<_> = facts.each_member().filter(|(member, _)| member.known_status().is_some()).collect();
+    if let Some(missing) =
+        describe_problems(&responding, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
+    {
+        let remedy = "set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
+        add(format!("disk, peer connections and load were not checked for {missing}"), remedy);
+    }
+    let lacks_settings = |known: &'_ MemberFacts| known.settings.is_err();
+    if !facts.has_hosts {
+        let and_settings = if responding.iter().any(|(_, known)| lacks_settings(known)) { ", settings" } else { "" };
+        let message =
+            format!("free disk space{and_settings} and memory were not checked: the profile configures no hosts");
+        add(message, "write `hosts` with `profile init`");
+    }
+    let remedy = "run the command on a host that can reach these ports, such as the host of a member";
+    if let Some(missing) = describe_problems(&responding, |known| known.client_port.as_ref()?.as_ref().err()) {
+        add(format!("server certificates were not checked for {missing}"), remedy);
+    }
+    let closed = describe_problems(&responding, |known| match &known.peer_port {
+        Some(PeerPort::Failed(failure)) => Some(&failure.message),
+        _ => None,
+    });
+    if let Some(missing) = closed {
+        add(format!("peer ports were not checked for {missing}"), remedy);
+    }
+    let quiet: Vec<_> = responding.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
+    if !quiet.is_empty() {
+        let names = quiet.iter().map(|(member, _)| member.member.display_name()).collect::<Vec<_>>().join(", ");
+        let message =
+            format!("disk latency was not checked for {names}: there were too few writes between the two samples");
+        add(message, "run the command while clients are writing, or with a longer `--sample`, such as 1min");
+    }
+    if matches!(facts.backups, BackupFacts::NoLocation) {
+        add(
+            "the age of the backups was not checked: no backup location is known".to_owned(),
+            "set `backups` in the profile, or pass `--backups`",
+        );
+    }
+}
+
+/// Reports metrics URLs and hosts in the profile that cannot be read. The operator relies on them, so this is a
+/// warning.
+fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    for (member, known) in facts.each_member() {
+        let runs = member.known_status().is_some() || facts.view.is_not_reached(member);
+        if let Err(why) = &known.metrics[0]
+            && known.has_metrics_address
+            && runs
+        {
+            let message = format!("cannot read the member's metrics: {why}");
+            let remedy = "compare `metrics` in the profile with the member's --listen-metrics-urls";
+            found.push(
+                ClusterFinding::new(Warning, FindingCode::METRICS_UNREADABLE, message, remedy).for_member(member),
+            );
+        }
+        if let Some(Err(why)) = &known.machine {
+            let message = format!("cannot inspect the member's host: {why}");
+            let remedy =
+                "check that you can log in to the host, and that its entry under `hosts` in the profile is correct";
+            found.push(ClusterFinding::new(Warning, FindingCode::HOST_UNREADABLE, message, remedy).for_member(member));
+        }
+    }
+}
+
+/// Describes the members for which a fact is unknown, with the first reason.
+fn describe_problems<'f>(
+    members: &[(&'f MemberView, &'f MemberFacts)],
+    find: impl Fn(&'f MemberFacts) -> Option<&'f String>,
+) -> Option<String> {
+    let failed: Vec<_> =
+        members.iter().filter_map(|(member, known)| Some((member.member.display_name(), find(known)?))).collect();
+    let (_, why) = failed.first()?;
+    let names = failed.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+    Some(format!("{names}: {why}"))
+}

@@ -1,0 +1,496 @@
+//! Network checks: endpoints, peer URLs, certificates, peer connections, elections and clocks.
+
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::{ElapsedTime, UtcTimestamp, escape_word, format_minutes};
+use etcdsh_client::rpc::{CertificateFacts, PresentedCertificates};
+use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
+
+use crate::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
+use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
+use crate::diagnosis::metrics::ROUND_TRIP;
+use crate::refusal::RefusalCode;
+use crate::unreachable_cluster::NO_RESPONSE_CODES;
+use crate::view::MemberView;
+
+finding_codes! {
+    30 FOREIGN_CLUSTER = "foreign_cluster",
+    80 ENDPOINT_UNREACHABLE = "endpoint_unreachable",
+    90 PEER_SCHEME_DIFFERS = "peer_scheme_differs",
+    100 PEER_URL_UNREACHABLE = "peer_url_unreachable",
+    120 MEMBER_NOT_REACHED = "member_not_reached",
+    170 PEER_LINK_DOWN = "peer_link_down",
+    180 SERVER_CERT_EXPIRING = "server_cert_expiring",
+    190 PEER_CERT_EXPIRING = "peer_cert_expiring",
+    200 CLIENT_CERT_EXPIRING = "client_cert_expiring",
+    210 CERT_NAME_MISMATCH = "cert_name_mismatch",
+    220 AUTHORITY_EXPIRING = "authority_expiring",
+    320 LEADER_UNSTABLE = "leader_unstable",
+    400 PEER_SLOW = "peer_slow",
+    410 CLOCK_OFF = "clock_off",
+}
+
+pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    check_addresses(facts, found);
+    check_certificates(facts, found);
+    check_network(facts, found);
+}
+
+/// The peer URL that etcd uses by default.
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+
+fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    check_own_endpoints(facts, found);
+    found.extend(check_reach(facts));
+    for (member, known) in facts.each_member() {
+        found.extend(check_peer_port(facts, member, known).map(|finding| finding.for_member(member)));
+    }
+}
+
+/// Diagnoses a cluster in which no endpoint responds. That implies a lost quorum only if all members were queried.
+pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, has_hosts: bool) -> ClusterFinding {
+    let why = error.to_single_line();
+    if has_queried_all {
+        let remedy = match error.code() {
+            _ if has_hosts => {
+                "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
+            }
+            codes::TIMEOUT => {
+                "the members may be running: etcd accepts connections and stays silent until it has a quorum. Read their logs, and check \
+                 that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
+            }
+            _ => {
+                "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
+                 check the disks with `snapshot verify`, and which members to start"
+            }
+        };
+        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
+    }
+    let message =
+        format!("no configured endpoint responds; other members were not queried, so their state is unknown: {why}");
+    let remedy =
+        "check that etcd is running at the endpoint, and pass the client URLs of all members with `--endpoints`";
+    ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)
+}
+
+fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let has_good_one = facts.endpoints.iter().any(|(_, failure)| failure.is_none());
+    let has_response = facts.view.members.iter().any(|member| member.known_status().is_some());
+    for (endpoint, failure) in &facts.endpoints {
+        let Some(failure) = failure else { continue };
+        // A member that fails has a finding of its own.
+        let owner = facts.view.members.iter().find(|member| member.endpoint.as_ref() == Some(endpoint));
+        let is_reported =
+            owner.is_some_and(|m| m.known_status().is_some() || (has_good_one && !facts.view.is_not_reached(m)));
+        if failure.code == codes::CLUSTER_MISMATCH && owner.is_none() {
+            let message = format!("writes to {endpoint} do not reach this cluster: {}", failure.message);
+            let remedy = "stop etcd at that endpoint, or remove the endpoint from all clients; `change list` shows whether a replacement was interrupted";
+            found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
+        } else if NO_RESPONSE_CODES.contains(&failure.code) && has_response && !is_reported {
+            let message = format!("a configured endpoint does not respond: {}", failure.message);
+            let remedy = "if that host should be a member, run `cluster recover --dry-run`: the member that responds may have started a cluster of its own. Otherwise use the client URLs that `member list` shows as endpoints";
+            let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
+            found.push(finding.with_evidence("endpoint", endpoint.to_string()));
+        }
+    }
+}
+
+/// The remedy for members that are unreachable from this host.
+pub const REACH_ALL: &str = "to check or change members, pass a URL for each member with `--endpoints`, or run the command on a host that can reach their client URLs";
+
+fn check_reach(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let names = facts.view.list_not_reached().join(", ");
+    // If most members respond at their advertised URLs, clients expect all of them to.
+    let direct = facts.view.voters().filter(|member| member.is_reached_directly()).count();
+    let severity = if direct >= facts.view.quorum_size() { Warning } else { Info };
+    let message = format!("the cluster has a quorum, but this host cannot reach {names}");
+    (!names.is_empty()).then(|| ClusterFinding::new(severity, FindingCode::MEMBER_NOT_REACHED, message, REACH_ALL))
+}
+
+fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let (name, listed) = (member.member.command_name(), escape_word(&member.member.peer_urls.join(",")));
+    let (severity, url) = match known.peer_port.as_ref()? {
+        PeerPort::OtherScheme(url) => {
+            let scheme = if url.uses_tls() { "https" } else { "http" };
+            let message = format!(
+                "the member advertises {listed}, but its peer port uses {scheme}; after a restart, other members cannot connect to it"
+            );
+            let remedy = if facts.view.accepts_writes() {
+                format!(
+                    "advertise the scheme that the port uses with `member update {name} --peer-urls {url}{}`",
+                    allow_scheme(facts, member, url)
+                )
+            } else {
+                format!("start the member with --listen-peer-urls that match {listed}")
+            };
+            let finding = ClusterFinding::new(Error, FindingCode::PEER_SCHEME_DIFFERS, message, remedy);
+            return Some(finding.refuse_plans(RefusalCode::PeerSchemeDiffers, RefusedPlans::NewLinks));
+        }
+        PeerPort::Moved(url) => (Error, format!("{url}{}", allow_scheme(facts, member, url))),
+        PeerPort::Failed(failure)
+            if failure.code == codes::UNREACHABLE && should_be_reachable(facts, member, known) =>
+        {
+            (Warning, "URL".to_owned())
+        }
+        _ => return None,
+    };
+    let message = format!(
+        "the member is running, but nothing is listening at its advertised peer URL {listed}, which new members would connect to"
+    );
+    let remedy = format!("advertise the URL that the member listens on with `member update {name} --peer-urls {url}`");
+    let finding = ClusterFinding::new(severity, FindingCode::PEER_URL_UNREACHABLE, message, remedy);
+    Some(finding.refuse_plans(RefusalCode::PeerUrlUnreachable, RefusedPlans::Joins))
+}
+
+/// Returns whether a peer port should be open to this host. Often only members may connect to it.
+fn should_be_reachable(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> bool {
+    let listed = member.member.peer_urls.join(",");
+    let is_meant = listed == DEFAULT_PEER_URL || known.setting(&["initial-advertise-peer-urls"]) == Some(&listed);
+    let is_open = |other: &MemberFacts| matches!(other.peer_port, Some(PeerPort::Tls(_) | PeerPort::Plain));
+    member.is_reached_directly() && (facts.members.iter().any(is_open) || (facts.members.len() == 1 && !is_meant))
+}
+
+/// Returns the option that `member update` needs for the first peer URL with a scheme.
+fn allow_scheme(facts: &ClusterFacts, member: &MemberView, url: &Endpoint) -> &'static str {
+    let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
+    let is_used =
+        others.flat_map(|other| &other.member.peer_urls).any(|other| other.starts_with("https") == url.uses_tls());
+    if is_used || facts.members.len() == 1 { "" } else { " --allow peer_scheme_differs" }
+}
+
+const DAY: i64 = 86_400_000_000_000;
+
+fn check_certificates(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    for (member, known) in facts.each_member() {
+        if let Some(Ok(presented)) = &known.client_port {
+            found.extend(check_client_dates(facts, presented).map(|f| f.for_member(member)));
+            found.extend(check_client_name(facts, member, presented).map(|f| f.for_member(member)));
+        }
+        if let Some(presented) = known.peer_certificates() {
+            found.extend(check_peer_dates(facts, presented).map(|f| f.for_member(member)));
+            found.extend(check_peer_name(member, presented).map(|f| f.for_member(member)));
+        }
+    }
+    found.extend(check_own_certificate(facts));
+    check_cas(facts, found);
+}
+
+/// Checks the certificates of endpoints that this host rejects, which prevents all other checks.
+pub fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<ClusterFinding> {
+    let assess = |(endpoint, presented): &(Endpoint, PresentedCertificates)| {
+        let leaf = presented.chain.first()?;
+        let (severity, end) = assess_validity(leaf, UtcTimestamp::now())?;
+        let message = format!("the certificate of {endpoint} {end}");
+        let finding = ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER);
+        Some(add_expiry(finding, leaf))
+    };
+    presented.iter().filter_map(assess).collect()
+}
+
+const RENEW_SERVER: &str = "replace the certificate file with a renewed one; etcd reloads it for the next connection";
+
+/// Returns the severity of a certificate's expiry, and a description. Short-lived certificates are renewed shortly
+/// before they expire.
+fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(ReleaseSeverity, String)> {
+    let (from, until) = (certificate.not_before.0, certificate.not_after.0);
+    let (lifetime, left) = (until.saturating_sub(from), until.saturating_sub(now.0));
+    let (error, warning) = if lifetime < 90 * DAY { (lifetime / 20, lifetime * 3 / 20) } else { (7 * DAY, 30 * DAY) };
+    if now.0 < from {
+        return Some((Error, format!("is not valid before {}", format_minutes(from))));
+    }
+    if left <= 0 {
+        return Some((Error, format!("expired on {}", format_minutes(until))));
+    }
+    let severity = if left <= error {
+        Error
+    } else if left <= warning {
+        Warning
+    } else {
+        return None;
+    };
+    Some((severity, format!("expires in {}, on {}", ElapsedTime(left).to_words(), format_minutes(until))))
+}
+
+fn add_expiry(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFinding {
+    let subject = escape_word(&certificate.subject);
+    finding
+        .with_evidence("not_after", etcdsh_base::value::Value::Time(certificate.not_after.0))
+        .with_evidence("subject", subject)
+}
+
+fn check_client_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
+    let leaf = presented.chain.first()?;
+    let (severity, end) = assess_validity(leaf, facts.now)?;
+    let message = format!("the server certificate {end}");
+    Some(add_expiry(ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER), leaf))
+}
+
+fn check_peer_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
+    let leaf = presented.chain.first()?;
+    let (severity, end) = assess_validity(leaf, facts.now)?;
+    let message = format!("the peer certificate {end}");
+    let remedy = "renew the certificate in --peer-cert-file before restarting any member: with an invalid certificate, open peer connections keep working, but new ones are rejected";
+    let finding = add_expiry(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
+    let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
+    Some(if is_valid { finding } else { finding.refuse_plans(RefusalCode::PeerCertExpired, RefusedPlans::NewLinks) })
+}
+
+/// Returns the first host in these URLs that a certificate is not valid for.
+fn find_other_name(urls: &[String], certificate: &CertificateFacts) -> Option<String> {
+    let hosts = urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()).filter(Endpoint::uses_tls);
+    hosts.map(|endpoint| endpoint.host().to_owned()).find(|host| !certificate.is_valid_for(host))
+}
+
+fn describe_names(certificate: &CertificateFacts) -> String {
+    let names: Vec<String> = certificate.names.iter().map(|name| escape_word(name)).collect();
+    if names.is_empty() { "no name".to_owned() } else { names.join(", ") }
+}
+
+fn check_client_name(
+    facts: &ClusterFacts,
+    member: &MemberView,
+    presented: &PresentedCertificates,
+) -> Option<ClusterFinding> {
+    // Behind a load balancer, the certificate may be that of another member.
+    let is_own = member.is_reached_directly() || facts.view.list_not_reached().is_empty();
+    let leaf = presented.chain.first().filter(|_| is_own && !facts.has_server_name)?;
+    let host = find_other_name(&member.member.client_urls, leaf)?;
+    let message = format!(
+        "clients expect the name {}, but the server certificate is valid for {}",
+        escape_word(&host),
+        describe_names(leaf)
+    );
+    let remedy = "issue a certificate for the expected name, or correct --advertise-client-urls";
+    Some(ClusterFinding::new(Warning, FindingCode::CERT_NAME_MISMATCH, message, remedy).with_evidence("expected", host))
+}
+
+fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Option<ClusterFinding> {
+    let leaf = presented.chain.first()?;
+    let host = find_other_name(&member.member.peer_urls, leaf)?;
+    let message = format!(
+        "other members expect the name {}, but the peer certificate is valid for {}; peer connections will fail after the next restart",
+        escape_word(&host),
+        describe_names(leaf)
+    );
+    let remedy = format!(
+        "issue a certificate for the expected name, or correct the URL with `member update {} --peer-urls URL`",
+        member.member.command_name()
+    );
+    let finding = ClusterFinding::new(Error, FindingCode::CERT_NAME_MISMATCH, message, remedy);
+    Some(finding.with_evidence("expected", host).refuse_plans(RefusalCode::CertNameMismatch, RefusedPlans::NewLinks))
+}
+
+fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let own = facts.own_certificates.first()?;
+    let (severity, end) = assess_validity(own, facts.now)?;
+    let message = format!("the configured client certificate {end}");
+    let remedy = "renew the client certificate; if it is configured, `profile show` lists its file as cert";
+    Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
+}
+
+/// Lists the CAs that signed a certificate that was seen. A bundle may also contain old CAs that are no longer used.
+pub fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
+    let ports = facts
+        .members
+        .iter()
+        .flat_map(|member| [member.client_port.iter().flatten().next(), member.peer_certificates()]);
+    let chains: Vec<&[CertificateFacts]> = ports.flatten().map(|presented| presented.chain.as_slice()).collect();
+    let issuers: Vec<&str> = chains.iter().flat_map(|chain| chain.iter()).map(|c| c.issuer.as_str()).collect();
+    let sent = chains.iter().flat_map(|chain| chain.iter().skip(1));
+    sent.chain(&facts.authorities).filter(|authority| issuers.contains(&authority.subject.as_str())).collect()
+}
+
+fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let mut seen: Vec<&str> = Vec::new();
+    for authority in list_used_cas(facts) {
+        let left = authority.not_after.0.saturating_sub(facts.now.0);
+        // The CA may have been renewed under the same name.
+        let is_renewed = facts.authorities.iter().any(|other| {
+            other.subject == authority.subject && other.not_after.0.saturating_sub(facts.now.0) > 365 * DAY
+        });
+        if left > 365 * DAY || is_renewed || seen.contains(&authority.subject.as_str()) {
+            continue;
+        }
+        seen.push(&authority.subject);
+        let severity = if left <= 30 * DAY { Error } else { Warning };
+        let (subject, end) = (escape_word(&authority.subject), format_minutes(authority.not_after.0));
+        let message = format!("the CA {subject}, which signed certificates that are in use, expires on {end}");
+        let remedy = "add the new CA to the trusted CA file of every member, then run `rolling-restart`; etcd reads this file only at startup";
+        found.push(add_expiry(
+            ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy),
+            authority,
+        ));
+    }
+}
+
+fn check_network(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    check_links(facts, found);
+    for (member, known) in facts.each_member() {
+        found.extend(check_round_trips(facts, known).map(|finding| finding.for_member(member)));
+    }
+    found.extend(check_elections(facts));
+    check_clocks(facts, found);
+}
+
+/// Time after its start in which a member may still be connecting, in seconds.
+const CONNECTING_TIME: f64 = 10.0;
+
+/// Returns the members to which a member has no link. After a restart etcd does not list a lost link at all.
+fn find_missing_links<'f>(facts: &'f ClusterFacts, member: &MemberView, known: &MemberFacts) -> Vec<&'f MemberView> {
+    let Some((first, later)) = known.both_metrics() else { return Vec::new() };
+    if first.uptime(facts.now_seconds() - facts.window.as_secs_f64()).is_none_or(|uptime| uptime < CONNECTING_TIME) {
+        return Vec::new();
+    }
+    let has_link = |id: MemberId| first.has_link(id) || later.has_link(id);
+    let has_just_started = |other: &MemberView| {
+        let other =
+            facts.members.iter().find(|facts| facts.id == other.member.id).and_then(MemberFacts::newest_metrics);
+        other.and_then(|metrics| metrics.uptime(facts.now_seconds())).is_some_and(|uptime| uptime < CONNECTING_TIME)
+    };
+    let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
+    others.filter(|other| facts.is_running(other) && !has_just_started(other) && !has_link(other.member.id)).collect()
+}
+
+fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let mut reported: Vec<(MemberId, MemberId)> = Vec::new();
+    for (member, known) in facts.each_member().filter(|(member, _)| facts.is_serving(member)) {
+        let missing = find_missing_links(facts, member, known);
+        let id = member.member.id;
+        let new: Vec<_> = missing.iter().filter(|other| !reported.contains(&(other.member.id, id))).collect();
+        if new.is_empty() {
+            continue;
+        }
+        reported.extend(new.iter().map(|other| (id, other.member.id)));
+        let has_quorum = facts.view.voters().count().saturating_sub(missing.len()) >= facts.view.quorum_size();
+        let severity = if has_quorum { Warning } else { Error };
+        let names = new.iter().map(|other| other.member.display_name()).collect::<Vec<_>>().join(", ");
+        let cause = [member].into_iter().chain(new.iter().map(|other| **other)).find_map(|m| expired_peer(facts, m));
+        let (cause, remedy) = match cause {
+            Some(name) => (
+                format!("; the peer certificate of {name} is not valid"),
+                "renew the peer certificate; see the finding about that certificate",
+            ),
+            None => (
+                String::new(),
+                "make sure that the members can reach each other's peer ports; their logs show the cause",
+            ),
+        };
+        let message = format!("the member has no peer connection to {names}{cause}");
+        found.push(ClusterFinding::new(severity, FindingCode::PEER_LINK_DOWN, message, remedy).for_member(member));
+    }
+}
+
+/// Returns the name of a member whose peer certificate is not valid now.
+fn expired_peer(facts: &ClusterFacts, member: &MemberView) -> Option<String> {
+    let known = facts.members.iter().find(|facts| facts.id == member.member.id)?;
+    let leaf = known.peer_certificates()?.chain.first()?;
+    let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
+    (!is_valid).then(|| member.member.display_name())
+}
+
+/// Time after its start in which the smoothed round trip time of a member is too low, in seconds.
+const SMOOTHING_TIME: f64 = 120.0;
+
+fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+    let (mean, other) = slowest_peer(facts, known)?;
+    let timeout = known.setting(&["election-timeout"]).and_then(|text| text.parse::<f64>().ok());
+    let limit = timeout.map_or(150.0, |timeout| (timeout / 10.0).min(150.0));
+    (mean > limit).then(|| {
+        let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
+        let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
+        let remedy = "measure the latency between the two members with ping; if it is this high, set --election-timeout on all members to 10 times the round-trip time";
+        ClusterFinding::new(Warning, FindingCode::PEER_SLOW, message, remedy).with_evidence("milliseconds", mean)
+    })
+}
+
+/// Number of probes that a mean needs. Members send four a minute, and more while a link is down.
+const MIN_PROBES: f64 = 60.0;
+
+/// Returns the longest mean round trip time in milliseconds, and the name of the other member. A single outage causes a
+/// few very long round trips, which raise the mean for hours. So the result is capped at the median, and at the mean
+/// since the last run.
+pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
+    let metrics = known.newest_metrics()?;
+    metrics.uptime(facts.now_seconds()).filter(|uptime| *uptime > SMOOTHING_TIME)?;
+    let previous = facts.earlier_runs.last().and_then(|run| run.members.get(&known.id.to_string()));
+    let previous = previous.filter(|previous| previous.started == metrics.value("process_start_time_seconds"));
+    let measure_mean = |(to, (sum, count)): (String, (f64, f64))| {
+        let other = facts.view.get(to.parse().ok()?).filter(|other| count >= MIN_PROBES && facts.is_running(other))?;
+        let before = previous.and_then(|previous| previous.round_trips.get(&to)).filter(|before| before.1 < count);
+        let recent = before.map_or(f64::INFINITY, |before| (sum - before.0) / (count - before.1));
+        let to_other = metrics.histogram_where(ROUND_TRIP, |sample| sample.label("To") == to);
+        let median = to_other.and_then(|durations| durations.median_bound()).unwrap_or(f64::INFINITY);
+        Some((median.min(recent).min(sum / count) * 1000.0, other.member.display_name()))
+    };
+    metrics.list_round_trips().into_iter().filter_map(measure_mean).max_by(|(a, _), (b, _)| a.total_cmp(b))
+}
+
+/// Number of elections in a quarter of an hour that is too high.
+const MAX_ELECTIONS: i64 = 4;
+const QUARTER: i64 = 900_000_000_000;
+/// The counter of the leaders that a member has seen since its start.
+const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+
+/// Counts elections by the Raft term. Those that this host caused, by a restart or a transfer of the leadership, do not
+/// count.
+fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let now = facts.newest_view().members.iter().filter_map(MemberView::known_status).map(|s| s.raft_term).max()?;
+    // In etcd 3.4, members without a quorum raise the term about once per election timeout, without any leader.
+    let changes = facts.members.iter().filter_map(|known| known.newest_metrics()?.value(LEADER_CHANGES));
+    let most = changes.map(to_integer).max().unwrap_or(i64::MAX);
+    let count = |(time, term): &(i64, i64)| {
+        let own = facts.own_elections.iter().filter(|at| *at >= time).count();
+        let elections = most.min(now - term) - i64::try_from(own).unwrap_or(i64::MAX);
+        let quarters = i64::max(1, (facts.now.0 - time) / QUARTER);
+        (elections >= MAX_ELECTIONS * quarters).then_some((elections, facts.now.0 - time))
+    };
+    let from_terms = facts.terms.iter().find_map(count);
+    let (elections, span) = from_terms.or_else(|| count_from_start(facts))?;
+    let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
+    let remedy = "check the other findings for slow disks, slow networks and high CPU usage; `change list` shows planned restarts";
+    Some(
+        ClusterFinding::new(Warning, FindingCode::LEADER_UNSTABLE, message, remedy)
+            .with_evidence("elections", elections),
+    )
+}
+
+/// Counts elections since the start of a member that has run for a short time, if no earlier term is known.
+fn count_from_start(facts: &ClusterFacts) -> Option<(i64, i64)> {
+    let counts = facts.members.iter().filter_map(MemberFacts::newest_metrics).filter_map(|metrics| {
+        let uptime = to_integer(metrics.uptime(facts.now_seconds())? * 1e9);
+        // Every member counts one leader change at startup.
+        let seen = to_integer(metrics.value(LEADER_CHANGES)?) - 1;
+        let own = facts.own_elections.iter().filter(|at| **at >= facts.now.0 - uptime).count();
+        Some((seen - i64::try_from(own).unwrap_or(i64::MAX), uptime))
+    });
+    let count_quarters = |uptime: i64| i64::max(1, uptime / QUARTER);
+    counts.filter(|(seen, uptime)| *seen >= MAX_ELECTIONS * count_quarters(*uptime)).max()
+}
+
+fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let known: Vec<_> = facts.each_member().filter_map(|(m, known)| Some((m, known.clock_offset?))).collect();
+    // The offset is known only as a range, so its smallest possible magnitude is used.
+    let measure_distance = |(from, to): (f64, f64)| if from > 0.0 { from } else { to.min(0.0) };
+    let off: Vec<_> =
+        known.iter().map(|(m, range)| (*m, measure_distance(*range))).filter(|(_, by)| by.abs() > 1.0).collect();
+    let describe = |by: f64| {
+        let direction = if by > 0.0 { "ahead of" } else { "behind" };
+        (if by.abs() > 60.0 { Warning } else { Info }, ElapsedTime(to_integer(by.abs() * 1e9)).to_words(), direction)
+    };
+    let remedy =
+        "synchronize the clock with chrony or another NTP client; certificate validation depends on the correct time";
+    if !off.is_empty() && off.len() == known.len() && known.len() > 1 {
+        let Some((_, by)) = off.first() else { return };
+        let (severity, span, direction) = describe(-by);
+        let message = format!("the local clock is {span} {direction} the clocks of all members");
+        found.push(ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy));
+        return;
+    }
+    for (member, by) in off {
+        let (severity, span, direction) = describe(by);
+        let message = format!("the member's clock is {span} {direction} the local clock");
+        let finding = ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy);
+        found.push(finding.for_member(member).with_evidence("seconds", by));
+    }
+}

@@ -1,0 +1,514 @@
+//! Storage checks: data differences between members, alarms, the quota, the history and the disks.
+
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, quote_argument};
+use etcdsh_base::value::Value;
+use etcdsh_client::rpc::{Alarm, AlarmKind};
+use etcdsh_host::DiskFacts;
+use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
+
+use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
+use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes, is_nearly_full};
+use crate::diagnosis::metrics::LatencyHistogram;
+use crate::diagnosis::samples::{COMMIT, DoctorSample, FSYNC};
+use crate::members::{find_different_data, find_lasting_difference};
+use crate::refusal::CORRUPT_ADVICE;
+use crate::state::MemberState;
+use crate::view::{ClusterView, MemberView};
+
+finding_codes! {
+    40 DATA_DIFFERS = "data_differs",
+    50 ALARM_RAISED = "alarm_raised",
+    60 ORPHAN_ALARM = "orphan_alarm",
+    160 MEMBER_LISTS_DIFFER = "member_lists_differ",
+    230 DB_NEAR_QUOTA = "db_near_quota",
+    240 DB_FULL_SOON = "db_full_soon",
+    250 DISK_ALMOST_FULL = "disk_almost_full",
+    260 OLD_DATA = "old_data",
+    270 DISK_SLOW = "disk_slow",
+    390 MEMORY_SHORT = "memory_short",
+    520 HISTORY_NOT_COMPACTED = "history_not_compacted",
+    530 DB_FRAGMENTED = "db_fragmented",
+    640 CORRUPTION_CHECKS_OFF = "corruption_checks_off",
+}
+
+pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    check_data(facts, found);
+    check_space(facts, found);
+    check_disks(facts, found);
+}
+
+fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    found.extend(check_revisions(facts));
+    let is_diverged = |member: &MemberView| {
+        facts.view.has_different_data(member.member.id)
+            || member.is_serving() && facts.view.member_state(member) == MemberState::Diverged
+    };
+    for member in facts.view.members.iter().filter(|member| is_diverged(member)) {
+        let message = "the member's data differs from that of the other members";
+        found.push(ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY).for_member(member));
+    }
+    found.extend(check_lists(facts));
+    found.extend(check_corruption_checks(facts));
+}
+
+const REPLACE_MINORITY: &str =
+    "run `cluster recover`, which compares the members, and replaces the one that differs or asks whose data to keep";
+
+fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let later = facts.later.as_ref()?;
+    let second = find_different_data(later)?;
+    // A difference that was caused by a write between two reads disappears in the second sample.
+    let is_lasting = !find_lasting_difference(&facts.view, later).is_empty();
+    let name_member = |id: &MemberId| later.get(*id).map_or_else(|| id.to_string(), |m| m.member.display_name());
+    is_lasting.then(|| {
+        let each = second.iter().map(|(id, revision)| format!("{} is at revision {revision}", name_member(id)));
+        let message = format!(
+            "members have different data: {}, although all have applied the same Raft entry",
+            each.collect::<Vec<_>>().join(", ")
+        );
+        let finding = ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY);
+        second.iter().fold(finding, |mut finding, (id, revision)| {
+            finding.evidence.insert(name_member(id), revision.0);
+            finding
+        })
+    })
+}
+
+fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let list = |view: &ClusterView, sample: usize| -> Vec<(String, Vec<MemberId>)> {
+        let each = view.members.iter().zip(&facts.members);
+        each.filter_map(|(member, facts)| Some((member.member.display_name(), facts.lists.get(sample)?.clone()?)))
+            .collect()
+    };
+    let find_difference = |lists: &[(String, Vec<MemberId>)]| {
+        let (_, expected) = lists.first()?.clone();
+        lists.iter().find(|(_, list)| *list != expected).map(|(name, list)| (name.clone(), list.len(), expected.len()))
+    };
+    find_difference(&list(&facts.view, 0))?;
+    let lists = list(&facts.view, 1);
+    let (name, own, others) = find_difference(&lists)?;
+    let (first, _) = lists.first()?;
+    let message = format!("the member lists differ: {name} lists {own} members, and {first} lists {others}");
+    let remedy = "compare the output of `member list` on each endpoint, and remove members that no longer exist with `member remove MEMBER`";
+    Some(ClusterFinding::new(Error, FindingCode::MEMBER_LISTS_DIFFER, message, remedy))
+}
+
+/// Reports which of etcd's own corruption checks are disabled. etcd exposes this since 3.6.
+fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let is_off = |gate: &str| {
+        facts.members.iter().filter_map(MemberFacts::newest_metrics).any(|metrics| {
+            let gates = metrics.samples("etcd_server_feature_enabled");
+            gates.iter().any(|sample| sample.label("name") == gate && sample.value == 0.0)
+        })
+    };
+    let off: Vec<&str> = ["CompactHashCheck", "InitialCorruptCheck"].into_iter().filter(|gate| is_off(gate)).collect();
+    (!off.is_empty()).then(|| {
+        let message =
+            format!("etcd does not check its members for data corruption; disabled feature gates: {}", off.join(", "));
+        let gates = off.iter().map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
+        let remedy = format!("start all members with --feature-gates={gates}, or run `hash` regularly");
+        ClusterFinding::new(Info, FindingCode::CORRUPTION_CHECKS_OFF, message, remedy)
+    })
+}
+
+const HOUR: i64 = 3_600_000_000_000;
+
+fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    found.extend(facts.newest_view().alarms.iter().map(|alarm| describe_alarm(facts, *alarm)));
+    for (member, known) in facts.each_member() {
+        let checks = [
+            check_quota(facts, member, known),
+            check_growth(facts, member, known),
+            check_free_pages(facts, member, known),
+        ];
+        found.extend(checks.into_iter().flatten().map(|finding| finding.for_member(member)));
+    }
+    found.extend(check_history(facts));
+}
+
+/// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their quota.
+fn quota_option(facts: &ClusterFacts) -> String {
+    let is_unresponsive = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
+    let without_quota = facts.each_member().filter(|(member, _)| is_unresponsive(member));
+    match without_quota
+        .map(|(member, known)| Some(facts.size_and_quota(member, known)?.1))
+        .min_by_key(|quota| quota.unwrap_or(i64::MAX))
+    {
+        Some(Some(quota)) => format!(" --quota {quota}B"),
+        Some(None) => " --quota SIZE".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// Suggests how to free space. Compaction does not help if the current values fill the database.
+fn suggest_space(facts: &ClusterFacts, quota: i64) -> String {
+    if facts.view.inputs.live.is_some_and(|live| live >= quota / 10 * 7) {
+        return "delete keys (`usage` shows the largest), or raise --quota-backend-bytes on all members".to_owned();
+    }
+    format!(
+        "free space with `space recover --keep 0{}`, which saves a snapshot and removes the old revisions",
+        quota_option(facts)
+    )
+}
+
+fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
+    let kind = alarm.kind.word();
+    let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
+        let (id, word) = (alarm.member_id, kind.to_uppercase());
+        if id == MemberId(0) && alarm.kind == AlarmKind::Corrupt {
+            let message = "a CORRUPT alarm blocks all writes: members have different data, and etcd has not named one";
+            return ClusterFinding {
+                member_id: Some(id),
+                ..ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, CORRUPT_ADVICE)
+            };
+        }
+        let message = format!("a {word} alarm blocks all writes; it was raised by {id}, which is no longer a member");
+        let mut sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
+        let remedy = match sizes.find(|(size, quota)| alarm.kind == AlarmKind::NoSpace && is_nearly_full(*size, *quota))
+        {
+            Some((_, quota)) => suggest_space(facts, quota),
+            None => format!("disarm the alarm with `alarm disarm {id} --kind {kind}{}`", quota_option(facts)),
+        };
+        let finding = ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, remedy);
+        return ClusterFinding { member_id: Some(id), ..finding };
+    };
+    let name = member.member.command_name();
+    let (message, remedy) = match (alarm.kind, facts.size_and_quota(member, known)) {
+        // Freed space does not disarm the alarm.
+        (AlarmKind::NoSpace, Some((size, quota))) if size < quota / 10 * 9 => (
+            format!(
+                "a NOSPACE alarm blocks all writes, although the database uses only {} of {}",
+                ByteSize(size),
+                ByteSize(quota)
+            ),
+            format!("disarm the alarm with `alarm disarm {name}{}`", quota_option(facts)),
+        ),
+        (AlarmKind::NoSpace, Some((size, quota))) => (
+            format!("a NOSPACE alarm blocks all writes: the database uses {} of {}", ByteSize(size), ByteSize(quota)),
+            suggest_space(facts, quota),
+        ),
+        (AlarmKind::NoSpace, None) => {
+            ("a NOSPACE alarm blocks all writes".to_owned(), "free space with `space recover`".to_owned())
+        }
+        _ => (
+            format!("a {} alarm blocks all writes: members have different data", kind.to_uppercase()),
+            CORRUPT_ADVICE.to_owned(),
+        ),
+    };
+    ClusterFinding::new(Error, FindingCode::ALARM_RAISED, message, remedy)
+        .for_member(member)
+        .with_evidence("kind", kind)
+}
+
+fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let (size, quota) = facts.size_and_quota(member, known)?;
+    let usage = ShareOfWhole::of(size, quota)?;
+    let severity = match usage.0 {
+        0.85.. => Error,
+        0.75.. => Warning,
+        _ => return None,
+    };
+    let free = member.known_status().map_or(0, |status| (status.db_size - status.db_in_use).max(0));
+    let remedy = if ShareOfWhole::of(free, size)?.0 >= 0.3 {
+        "reclaim the free space with `defrag`".to_owned()
+    } else {
+        suggest_space(facts, quota)
+    };
+    let old = facts
+        .view
+        .inputs
+        .live
+        .map(|live| format!(", up to {} in old revisions", ByteSize((size - free - live).max(0))))
+        .unwrap_or_default();
+    let message = format!(
+        "the database uses {} of its {} quota ({} in free pages{old}); all writes stop when the quota is reached",
+        ByteSize(size),
+        ByteSize(quota),
+        ByteSize(free)
+    );
+    let finding = ClusterFinding::new(severity, FindingCode::DB_NEAR_QUOTA, message, remedy);
+    Some(finding.with_evidence("db_size", Value::Size(size)).with_evidence("quota", Value::Size(quota)))
+}
+
+/// Estimates when the database reaches its quota. Compactions free space, so the parts in use are compared, over at least an hour.
+fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let (_, quota) = facts.size_and_quota(member, known)?;
+    let in_use = member.known_status()?.db_in_use;
+    let id = member.member.id.to_string();
+    let has_member = |run: &&DoctorSample| run.members.contains_key(&id);
+    let is_older = |run: &DoctorSample, hours: i64| facts.now.0 - run.time >= hours * HOUR;
+    // Over a day, compactions and busy hours even out. Over weeks, recent growth would be averaged away too.
+    let mut earlier_runs = facts.earlier_runs.iter().filter(has_member);
+    let of_yesterday = earlier_runs.clone().rfind(|run| is_older(run, 23));
+    let earlier = of_yesterday.or_else(|| earlier_runs.find(|run| is_older(run, 1)))?;
+    let (time, before) = (earlier.time, earlier.members.get(&id)?);
+    let (grown, took) = (in_use - before.db_in_use, facts.now.0 - time);
+    // A hundredth of the quota is within the variation that compactions cause.
+    if grown < quota / 100 {
+        return None;
+    }
+    let left = i128::from((quota - in_use).max(0)) * i128::from(took) / i128::from(grown);
+    let left = i64::try_from(left).ok()?;
+    let severity = if left <= 4 * HOUR {
+        Error
+    } else if left <= 7 * 24 * HOUR {
+        Warning
+    } else {
+        return None;
+    };
+    let (grown_size, took) = (ByteSize(grown), ElapsedTime(took).to_words());
+    let message = format!(
+        "the database grew by {grown_size} in {took}; at this rate, it will reach its quota in {}",
+        ElapsedTime(left).to_words()
+    );
+    let remedy =
+        format!("`usage` shows which keys take up the space; free space with `space recover{}`", quota_option(facts));
+    let finding = ClusterFinding::new(severity, FindingCode::DB_FULL_SOON, message, remedy);
+    Some(finding.with_evidence("grown", Value::Size(grown)).with_evidence("time_left", Value::Elapsed(left)))
+}
+
+/// Reports a file that is mostly free. That alone is harmless, because etcd reuses free pages.
+fn check_free_pages(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let status = member.known_status()?;
+    let free = (status.db_size - status.db_in_use).max(0);
+    let is_fragmented = status.db_size >= 100 << 20 && ShareOfWhole::of(free, status.db_size)?.0 >= 0.45;
+    // Close to the quota, the other finding says the same.
+    if !is_fragmented || check_quota(facts, member, known).is_some() {
+        return None;
+    }
+    let message =
+        format!("the database is fragmented: {} of {} is free space", ByteSize(free), ByteSize(status.db_size));
+    let remedy = "reclaim the free space with `defrag`";
+    Some(
+        ClusterFinding::new(Info, FindingCode::DB_FRAGMENTED, message, remedy)
+            .with_evidence("db_free", Value::Size(free)),
+    )
+}
+
+/// Number of revisions from which a history that was never compacted is a finding.
+const MAX_UNCOMPACTED: i64 = 100_000;
+/// Number of kept revisions that is always a finding.
+const MAX_HISTORY: i64 = 1_000_000;
+
+fn check_history(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let metrics = facts.members.iter().find_map(MemberFacts::newest_metrics)?;
+    let read_value = |name: &str| metrics.value(name).map(to_integer);
+    let compacted = read_value("etcd_debugging_mvcc_compact_revision")?;
+    let current = read_value("etcd_debugging_mvcc_current_revision")?;
+    let kept = current - compacted.max(0);
+    let is_never = compacted <= 0;
+    if kept <= MAX_HISTORY && !(is_never && kept > MAX_UNCOMPACTED) {
+        return None;
+    }
+    let keys = read_value("etcd_debugging_mvcc_keys_total").map(|keys| format!(" for {keys} keys")).unwrap_or_default();
+    let never = if is_never { "; the history was never compacted" } else { "" };
+    let message = format!("etcd keeps {kept} revisions{keys}{never}");
+    let remedy = "run `compact --keep 10000`, and start all members with --auto-compaction-retention";
+    Some(
+        ClusterFinding::new(Warning, FindingCode::HISTORY_NOT_COMPACTED, message, remedy)
+            .with_evidence("revisions", kept),
+    )
+}
+
+fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    for (member, known) in facts.each_member() {
+        let speed = check_speed(facts, member, known);
+        let space = check_free_space(member, known);
+        let old_data = space.as_ref().and_then(|_| check_old_data(known));
+        let checks = speed.into_iter().chain(space).chain(old_data).chain(check_memory(known));
+        found.extend(checks.map(|finding| finding.for_member(member)));
+    }
+}
+
+/// Thresholds in seconds for the severities error, warning and info. They are bucket bounds, because the histogram has
+/// no finer resolution.
+const FSYNC_LIMITS: [(ReleaseSeverity, f64); 3] = [(Error, 0.512), (Warning, 0.128), (Info, 0.016)];
+const COMMIT_LIMITS: [(ReleaseSeverity, f64); 3] = [(Error, 1.024), (Warning, 0.256), (Info, 0.032)];
+
+/// Number of writes between the two samples that is enough to detect a disk on which 1 in 7 writes is slow.
+const MIN_WRITES_IN_WINDOW: f64 = 20.0;
+/// Number of writes that is needed over a longer time.
+const MIN_WRITES_IN_TOTAL: f64 = 200.0;
+
+/// Durations of writes, and the time that they cover.
+struct ObservedWrites {
+    durations: LatencyHistogram,
+    period: String,
+    /// True if a single incident may dominate them: they are totals since startup, or very few.
+    is_weak: bool,
+}
+
+/// Number of slow writes that is not a coincidence.
+const MIN_SLOW_WRITES: f64 = 3.0;
+
+/// Returns the writes between the two samples. Only they show how fast the disk is now.
+fn observe_window(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
+    let (name, (first, later)) = (if is_fsync { FSYNC } else { COMMIT }, known.both_metrics()?);
+    let durations = later.histogram(name)?.since(&first.histogram(name)?);
+    let (period, is_weak) =
+        (format!("within {:.0} s", facts.window.as_secs_f64()), durations.count() < MIN_SLOW_WRITES);
+    Some(ObservedWrites { durations, period, is_weak })
+}
+
+/// Returns the writes since the last earlier run that has enough of them, or else since startup. They can show that a disk was slow,
+/// but not that it is fast.
+fn observe_past(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
+    let name = if is_fsync { FSYNC } else { COMMIT };
+    let metrics = known.newest_metrics()?;
+    let total = metrics.histogram(name)?;
+    let id = known.id.to_string();
+    for run in facts.earlier_runs.iter().rev() {
+        let before = run.members.get(&id).and_then(|member| member.histogram_of(metrics, is_fsync));
+        let Some(durations) = before.map(|before| total.since(&before)) else { continue };
+        if durations.count() >= MIN_WRITES_IN_TOTAL {
+            let period = format!("in the last {}", ElapsedTime(facts.now.0 - run.time).to_words());
+            return Some(ObservedWrites { durations, period, is_weak: false });
+        }
+    }
+    let uptime = metrics.uptime(facts.now_seconds())?;
+    let period = format!(
+        "since the member started {} ago",
+        ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words()
+    );
+    (total.count() >= MIN_WRITES_IN_TOTAL).then_some(ObservedWrites { durations: total, period, is_weak: true })
+}
+
+/// Returns whether too few writes were seen to assess the disk of a member.
+pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> bool {
+    known.newest_metrics().is_some()
+        && !observe_window(facts, known, true).is_some_and(|writes| writes.are_enough())
+        && find_slow_writes(facts, known).is_none_or(|(severity, ..)| severity == Info)
+}
+
+impl ObservedWrites {
+    fn are_enough(&self) -> bool {
+        self.durations.count() >= MIN_WRITES_IN_WINDOW
+    }
+}
+
+/// Writes of which too many were slow: the severity, the threshold in seconds, and whether they went to the WAL.
+type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
+
+fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
+    let assess = |writes: ObservedWrites, is_fsync| {
+        let (all, limits) = (writes.durations.count(), if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS });
+        let (severity, threshold) = limits.into_iter().find(|(severity, threshold)| {
+            let slow = writes.durations.count_above(*threshold);
+            // The slower a disk is, the fewer writes it manages.
+            let is_stalling = *severity == Error && slow > 0.0 && slow >= all;
+            is_stalling || (slow >= MIN_SLOW_WRITES && slow >= all * 0.05)
+        })?;
+        Some((if writes.is_weak { severity.max(Warning) } else { severity }, threshold, writes, is_fsync))
+    };
+    let found = [true, false].into_iter().flat_map(|is_fsync| {
+        let window = observe_window(facts, known, is_fsync);
+        let is_enough = window.as_ref().is_some_and(ObservedWrites::are_enough);
+        let past = if is_enough { None } else { observe_past(facts, known, is_fsync) };
+        window.into_iter().chain(past).filter_map(move |writes| assess(writes, is_fsync))
+    });
+    found.min_by_key(|(severity, ..)| *severity)
+}
+
+fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let (severity, threshold, writes, is_fsync) = find_slow_writes(facts, known)?;
+    let (slow, all) = (to_integer(writes.durations.count_above(threshold)), to_integer(writes.durations.count()));
+    let target = if is_fsync { "WAL" } else { "database" };
+    let range = describe_range(writes.durations.range_above(threshold)?);
+    let leads = facts.newest_view().find_leader().is_some_and(|leader| leader.member.id == member.member.id);
+    // Another member with a slow disk is no better leader.
+    let is_fast = |other: &&MemberView| {
+        let other = facts.members.iter().find(|known| known.id == other.member.id);
+        other.and_then(|known| find_slow_writes(facts, known)).is_none_or(|(severity, ..)| severity == Info)
+    };
+    let remedy = match facts.newest_view().choose_transferee().filter(|_| leads).filter(is_fast) {
+        Some(next) => format!(
+            "transfer leadership with `leader move {}`; then move etcd to a faster, dedicated disk",
+            next.member.command_name()
+        ),
+        None => "move etcd to a faster, dedicated disk, such as an SSD".to_owned(),
+    };
+    let effect = if leads { "; the member is the leader, so this delays every write in the cluster" } else { "" };
+    let message = format!("{slow} of {all} writes to the {target} took {range} {}{effect}", writes.period);
+    let finding = ClusterFinding::new(severity, FindingCode::DISK_SLOW, message, remedy);
+    Some(finding.with_evidence("slow_writes", slow).with_evidence("writes", all))
+}
+
+/// Describes a range of buckets in milliseconds, or as a minimum if it is open.
+fn describe_range((from, to): (f64, f64)) -> String {
+    let to_milliseconds = |seconds: f64| to_integer(seconds * 1000.0);
+    if to.is_finite() {
+        format!("{} to {} ms", to_milliseconds(from), to_milliseconds(to))
+    } else {
+        format!("over {} ms", to_milliseconds(from))
+    }
+}
+
+/// Space that the largest recommended database takes together with a copy of it.
+const MAX_NEEDED: i64 = 16 << 30;
+
+/// Checks that there is space for a copy of the database, which a defragmentation writes.
+fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let machine = known.machine.as_ref()?.as_ref().ok()?;
+    let db_size = member.known_status().map_or(0, |status| status.db_size);
+    // The copy is written into the data directory, whose disk comes first. The WAL may have a small one of its own.
+    let without_space = machine.disks.first().filter(|disk| disk.available < db_size);
+    // On a large disk, a small share is still enough for any etcd.
+    let is_low = |disk: &&DiskFacts| {
+        disk.available < MAX_NEEDED && ShareOfWhole::of(disk.available, disk.size).is_some_and(|share| share.0 < 0.15)
+    };
+    let (disk, severity, effect) = match without_space {
+        Some(disk) => (disk, Error, ", less than a defragmentation needs"),
+        None => (machine.disks.iter().filter(is_low).min_by_key(|disk| disk.available)?, Warning, ""),
+    };
+    let message = format!(
+        "only {} of {} is free on the disk mounted at {}{effect}",
+        ByteSize(disk.available),
+        ByteSize(disk.size),
+        etcdsh_base::units::escape_word(&disk.mount)
+    );
+    let remedy = "delete other files from the disk, or enlarge it; do not run `defrag` until then";
+    let finding = ClusterFinding::new(severity, FindingCode::DISK_ALMOST_FULL, message, remedy);
+    Some(finding.with_evidence("available", Value::Size(disk.available)).with_evidence("size", Value::Size(disk.size)))
+}
+
+fn check_old_data(known: &MemberFacts) -> Option<ClusterFinding> {
+    let directories =
+        Some(&known.machine.as_ref()?.as_ref().ok()?.old_data).filter(|directories| !directories.is_empty())?;
+    let size = directories.iter().fold(0_i64, |sum, (_, size)| sum.saturating_add(*size));
+    let paths: Vec<_> = directories.iter().map(|(path, _)| quote_argument(path)).collect();
+    let message =
+        format!("data archived by earlier replacements and restores takes up {} on the member's host", ByteSize(size));
+    let remedy =
+        format!("if the archived data is no longer needed, run `rm -r -- {}` as root on that host", paths.join(" "));
+    Some(ClusterFinding::new(Warning, FindingCode::OLD_DATA, message, remedy).with_evidence("size", Value::Size(size)))
+}
+
+/// Amount of swapped etcd memory that is tolerated, because the kernel also swaps out unused pages.
+const MAX_SWAPPED: i64 = 16 << 20;
+
+fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
+    let machine = known.machine.as_ref()?.as_ref().ok()?;
+    let message = match (machine.in_swap, machine.available_memory.zip(machine.memory)) {
+        (Some(swapped), _) if swapped > MAX_SWAPPED => {
+            format!("{} of etcd's memory is swapped out, which slows down responses", ByteSize(swapped))
+        }
+        (_, Some((available, all))) if available < all / 10 => {
+            format!("only {} of {} of memory is available on the member's host", ByteSize(available), ByteSize(all))
+        }
+        _ => return None,
+    };
+    let remedy = "add memory to the host or move other workloads elsewhere, and disable swap for etcd";
+    Some(ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_of_buckets_is_described() {
+        assert_eq!(describe_range((0.256, 0.512)), "256 to 512 ms");
+        assert_eq!(describe_range((8.192, f64::INFINITY)), "over 8192 ms");
+    }
+}

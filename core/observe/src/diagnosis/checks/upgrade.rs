@@ -1,0 +1,527 @@
+//! The checks of a change of the version: its distance, known bugs, health, settings and leftovers of the v2 API.
+
+#[cfg(test)]
+mod tests;
+
+use etcdsh_base::version::{Version, VersionSpec};
+use etcdsh_base::{codes, record};
+use etcdsh_host::StartSetting;
+use etcdsh_host::releases::ReleaseSeverity::{self, Error, Warning};
+use etcdsh_host::releases::{
+    self, FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES, NEWEST_KNOWN_VERSION, RELEASE_BUGS, SettingEffect,
+    SettingOrigin, UnsupportedSetting, find_unsupported, removed_settings,
+};
+
+use super::run_checks;
+use crate::diagnosis::FindingCode as Code;
+use crate::diagnosis::facts::ClusterFacts;
+use crate::diagnosis::facts::inspection::{ClusterInspection, V2Leftovers};
+use crate::diagnosis::finding::ClusterFinding;
+use crate::refusal::{RefusalCode, StepRefusal, refusal};
+use crate::view::{ClusterView, MemberView};
+
+record! {
+    /// Result of checking an upgrade.
+    pub struct UpgradeReport {
+        /// True if there are no errors. There may still be findings of severity warning or info.
+        #[role(Verdict)]
+        ok: bool,
+        /// Oldest version of the members; null if no member reports one.
+        from: Option<String>,
+        /// Target version.
+        to: String,
+        /// Findings, the most severe first.
+        #[role(Verdict)]
+        findings: Vec<VersionFinding>,
+        /// Member and message of the first error; null if there is none.
+        #[role(Detail)]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        reason: Option<String>,
+    }
+}
+
+/// Checks an upgrade against the facts about the cluster, without side effects.
+pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> UpgradeReport {
+    let (view, from) = (&facts.view, facts.view.oldest_version());
+    let mut findings = check_members(facts);
+    check_cluster(facts, &mut findings);
+    if let Some(from) = from {
+        if check_distance(view, from, to, &mut findings) {
+            check_minor_upgrade(view, to.cluster_version(), inspection, &mut findings);
+        }
+        check_known_bugs(facts, to, &mut findings);
+    }
+    findings.sort_by_key(|finding| finding.severity);
+    let first_error = findings.first().filter(|finding| finding.severity == ReleaseSeverity::Error);
+    UpgradeReport {
+        reason: first_error.map(VersionFinding::describe),
+        ok: from.is_some() && findings.iter().all(|finding| finding.severity != ReleaseSeverity::Error),
+        from: from.map(|version| version.to_string()),
+        to: to.to_string(),
+        findings,
+    }
+}
+
+/// Refuses to restart members with a version if a check of the upgrade finds an error. The guards check the health of the cluster.
+pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> Vec<StepRefusal> {
+    let (view, minor, mut findings) = (&facts.view, to.cluster_version(), Vec::new());
+    let Some(from) = view.oldest_version() else { return Vec::new() };
+    let to_refusals = |code, findings: Vec<VersionFinding>| {
+        let errors = findings.into_iter().filter(|found| found.severity == Error);
+        errors.map(|found| refusal(code, found.describe(), found.remedy)).collect()
+    };
+    // The cluster keeps its version until the last member is upgraded. After that, only a downgrade lowers it.
+    if minor < from.first_of_minor() && view.downgrade_target() != Some(&format_minor_version(minor)) {
+        return vec![refuse_older_version(from, to)];
+    }
+    if minor <= from.first_of_minor() {
+        check_settings(view, minor, inspection, &mut findings);
+    } else if check_distance(view, from, to, &mut findings) {
+        check_minor_upgrade(view, minor, inspection, &mut findings);
+        let is_alarm = |found: &ClusterFinding| [Code::ALARM_RAISED, Code::ORPHAN_ALARM].contains(&found.code);
+        findings.extend(run_checks(facts).into_iter().filter(is_alarm).map(convert_finding));
+    } else {
+        return to_refusals(RefusalCode::VersionSkew, findings);
+    }
+    check_known_bugs(facts, to, &mut findings);
+    to_refusals(RefusalCode::UpgradeBlocked, findings)
+}
+
+fn refuse_older_version(from: Version, to: VersionSpec) -> StepRefusal {
+    let previous = format_minor_version(Version::new(from.major, from.minor.saturating_sub(1), 0));
+    let message =
+        format!("etcd {to} does not start in a cluster that runs {from}, unless a downgrade to it is enabled");
+    let remedy = if from >= releases::FIRST_WITH_DOWNGRADE {
+        format!(
+            "downgrade by one minor version at a time: run `downgrade enable {previous}`, and wait until `downgrade status` shows that it is ready"
+        )
+    } else {
+        "this version cannot be downgraded: install the older binary, and restore a snapshot from before the upgrade"
+            .to_owned()
+    };
+    refusal(RefusalCode::VersionSkew, message, remedy)
+}
+
+/// Checks the distance between the versions. Returns true if the target is a newer minor version.
+fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: &mut Vec<VersionFinding>) -> bool {
+    use ReleaseSeverity::{Error, Info, Warning};
+    let list_versions = || view.members.iter().filter_map(MemberView::etcd_version);
+    let newest = list_versions().max().unwrap_or(from);
+    let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
+    if newest.first_of_minor() > to.cluster_version() {
+        let message = format!("the target version {to} is older than {newest}, which a member already runs");
+        let remedy = format!("check a downgrade with `downgrade validate {to}`");
+        findings.push(VersionFinding::new(Error, "older_version", message, remedy));
+        return false;
+    }
+    if (from.major, from.minor + 1) < (to.version.major, to.version.minor) {
+        let next = format!("{}.{}", from.major, from.minor + 1);
+        let message = format!("the target version {to} is more than one minor version newer than {from}");
+        findings.push(
+            VersionFinding::new(Error, "skips_minor", message, format!("upgrade all members to {next} first"))
+                .with_source(policy),
+        );
+        return false;
+    }
+    if to.cluster_version() > NEWEST_KNOWN_VERSION {
+        let message = format!("this version of etcdsh does not know the upgrade rules for {to}");
+        findings.push(VersionFinding::new(
+            Warning,
+            "unknown_version",
+            message,
+            "use a newer etcdsh, or read the upgrade guide of etcd",
+        ));
+    }
+    let has_reached = |version: Version| {
+        if to.exact { version == to.version } else { version.first_of_minor() == to.cluster_version() }
+    };
+    let upgraded: Vec<_> = view
+        .members
+        .iter()
+        .filter(|m| m.etcd_version().is_some_and(has_reached))
+        .map(|m| m.member.display_name())
+        .collect();
+    if upgraded.len() == view.members.len() {
+        let message = format!("all members already run {to}");
+        findings.push(VersionFinding::new(Info, "already_there", message, "there is nothing to upgrade"));
+    } else if !upgraded.is_empty() {
+        let message =
+            format!("the upgrade is in progress: {} of {} members run {to}", upgraded.len(), view.members.len());
+        findings.push(VersionFinding::new(Info, "under_way", message, "upgrade the other members, one at a time"));
+    }
+    if to.exact && newest > to.version {
+        let message = format!("the target release {to} is older than {newest}, which a member already runs");
+        findings.push(VersionFinding::new(
+            Warning,
+            "older_release",
+            message,
+            "choose a newer release of the same minor version",
+        ));
+    }
+    from.first_of_minor() < to.cluster_version()
+}
+
+/// Checks the rules for an upgrade to a minor version.
+fn check_minor_upgrade(
+    view: &ClusterView,
+    to: Version,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<VersionFinding>,
+) {
+    use ReleaseSeverity::{Error, Info};
+    for required in releases::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
+        for member in &view.members {
+            let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
+            let message = format!(
+                "the member runs {version}, but needs {} or later first: {}",
+                required.minimum, required.reason
+            );
+            let remedy = format!("upgrade the member to {} or a later patch release first", required.minimum);
+            findings.push(
+                VersionFinding::new(Error, "patch_too_old", message, remedy)
+                    .for_member(member)
+                    .with_source(required.source),
+            );
+        }
+    }
+    for advice in releases::STEP_ADVICE.iter().filter(|advice| advice.to == to) {
+        let finding = VersionFinding::new(advice.severity, advice.code, advice.message, advice.remedy);
+        findings.push(finding.with_source(advice.source));
+    }
+    findings.extend(inspection.auth.as_ref().and_then(check_auth));
+    check_leftovers(view, to, inspection, findings);
+    check_settings(view, to, inspection, findings);
+    let rollback = if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade" } else { "restoring a snapshot" };
+    let message = format!(
+        "members can be rolled back to the old version until the last one is upgraded; after that, a \
+                 rollback requires {rollback}"
+    );
+    findings.push(VersionFinding::new(Info, "way_back", message, "save a snapshot first"));
+}
+
+/// Checks that authentication is off for an upgrade to 3.5. Members of 3.4 and 3.5 cannot read each other's raft entries about users.
+/// Changes of users during the upgrade would make the members differ permanently.
+fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding> {
+    let (severity, message) = match auth {
+        Ok(false) => return None,
+        Ok(true) => (
+            ReleaseSeverity::Error,
+            "authentication is enabled, which prevents a rolling upgrade from 3.4 to 3.5".to_owned(),
+        ),
+        Err(why) => (
+            ReleaseSeverity::Warning,
+            format!(
+                "cannot check whether authentication is enabled, which would prevent a rolling upgrade from 3.4 \
+                     to 3.5: {why}"
+            ),
+        ),
+    };
+    let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
+                  users or roles meanwhile";
+    Some(
+        VersionFinding::new(severity, "auth_enabled", message, remedy)
+            .with_source("https://etcd.io/docs/v3.5/upgrades/upgrade_3_5/"),
+    )
+}
+
+/// Reports known bugs of the running releases and of the target release.
+fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+    let view = &facts.view;
+    for bug in RELEASE_BUGS.iter().filter(|bug| !bug.needs_auth || facts.is_auth_enabled != Some(false)) {
+        // Minor bugs do not matter for the decision to upgrade.
+        let is_relevant = bug.severity != ReleaseSeverity::Info;
+        for member in view.members.iter().filter(|_| is_relevant) {
+            let Some(version) = member.etcd_version().filter(|version| bug.affects_release(*version)) else {
+                continue;
+            };
+            let message = format!("the member runs {version}, in which {}", bug.description);
+            // A bug in the running release must not block the upgrade away from that release.
+            let severity = bug.severity.max(ReleaseSeverity::Warning);
+            let finding = VersionFinding::new(severity, bug.code, message, bug.remedy);
+            findings.push(finding.for_member(member).with_source(bug.source));
+        }
+        // Without a fixed release of that minor version there is nothing to choose.
+        let has_choice = bug.first_fix_for(to.version).is_some();
+        if to.exact && has_choice && bug.affects_release(to.version) {
+            let message = format!("in etcd {to}, {}", bug.description);
+            let fixed = bug.fixed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let remedy = format!("choose a release with the fix: {fixed} or later");
+            findings.push(VersionFinding::new(bug.severity, bug.code, message, remedy).with_source(bug.source));
+        }
+    }
+}
+
+record! {
+    /// A finding about an upgrade or downgrade.
+    pub struct VersionFinding {
+        /// Severity: error, warning or info.
+        #[role(Verdict)]
+        severity: ReleaseSeverity,
+        /// Stable code of the finding.
+        code: String,
+        /// Affected member; null if it concerns all members.
+        member: Option<String>,
+        /// Description.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        message: String,
+        /// Remedy.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        remedy: String,
+        /// Source of the rule, as a URL; null for general rules.
+        source: Option<String>,
+    }
+}
+
+impl VersionFinding {
+    fn new(severity: ReleaseSeverity, code: &str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        let (code, message, remedy) = (code.to_owned(), message.into(), remedy.into());
+        VersionFinding { severity, code, member: None, message, remedy, source: None }
+    }
+
+    fn describe(&self) -> String {
+        self.member.as_ref().map_or_else(|| self.message.clone(), |member| format!("{member}: {}", self.message))
+    }
+
+    fn for_member(self, member: &MemberView) -> Self {
+        VersionFinding { member: Some(member.member.display_name()), ..self }
+    }
+
+    fn with_source(self, source: &str) -> Self {
+        VersionFinding { source: Some(source.to_owned()), ..self }
+    }
+}
+
+/// Returns the findings about individual members and the connections to them.
+pub fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
+    let classify = |found: ClusterFinding| {
+        let (severity, code) = match found.code {
+            Code::MEMBER_UNHEALTHY | Code::MEMBER_UNSTARTED | Code::LEARNER_PENDING | Code::MEMBER_NOT_REACHED => {
+                (Error, found.code)
+            }
+            Code::DATA_DIFFERS | Code::MEMBER_WAITING => (Error, Code::MEMBER_UNHEALTHY),
+            code if found.refusal.is_some() && facts.members.len() > 1 => (found.severity, code),
+            Code::MEMBER_LAGGING | Code::HOST_UNREADABLE => (Warning, found.code),
+            _ => return None,
+        };
+        Some(VersionFinding { severity, code: code.to_string(), ..convert_finding(found) })
+    };
+    run_checks(facts).into_iter().filter_map(classify).collect()
+}
+
+/// Adds the findings about quorum, alarms, downgrades and storage versions.
+fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
+    if facts.view.voters().count() == 1 {
+        let message = "the cluster is unavailable while its only voter restarts";
+        let remedy = "plan for the downtime, or add members before the upgrade";
+        findings.push(VersionFinding::new(Warning, "no_tolerance", message, remedy));
+    }
+    let mut all = run_checks(facts);
+    all.sort_by_key(|found| found.code);
+    for (code, found) in all.into_iter().map(|found| (found.code, convert_finding(found))) {
+        match code {
+            Code::NO_QUORUM | Code::NO_TOLERANCE | Code::ALARM_RAISED => findings.push(found),
+            Code::ORPHAN_ALARM => findings.push(VersionFinding { code: Code::ALARM_RAISED.to_string(), ..found }),
+            Code::DOWNGRADE_IN_PROGRESS => {
+                let members = facts.view.members.iter();
+                let affected = members.filter(|m| m.known_status().is_some_and(|s| s.downgrade_target.is_some()));
+                findings.extend(affected.map(|m| VersionFinding { severity: Error, ..found.clone() }.for_member(m)));
+            }
+            Code::UPGRADE_UNFINISHED => {
+                let message = format!("the last upgrade is not finished: {}", found.message);
+                let behind = VersionFinding::new(Warning, "storage_version_behind", message, found.remedy);
+                findings.push(VersionFinding { member: found.member, ..behind });
+            }
+            _ => {}
+        }
+    }
+}
+
+fn convert_finding(found: ClusterFinding) -> VersionFinding {
+    let member = found.member.or_else(|| found.member_id.map(|id| id.to_string()));
+    VersionFinding { member, ..VersionFinding::new(found.severity, found.code.word(), found.message, found.remedy) }
+}
+
+/// Reports settings that the target version does not support. If the settings of a member are unknown, all removed settings are listed.
+pub fn check_settings(
+    view: &ClusterView,
+    to: Version,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<VersionFinding>,
+) {
+    let mut unread = Vec::new();
+    for member in &view.members {
+        let Some((from, inspected)) = member.etcd_version().zip(inspection.find(member)) else { continue };
+        let settings = inspected.settings.as_ref().unwrap_or(&inspected.flags);
+        findings.extend(check_member_settings(settings, from, to).into_iter().map(|found| found.for_member(member)));
+        if let Err(why) = &inspected.settings {
+            let part = if inspected.flags.is_empty() { "" } else { "only its command line was read: " };
+            unread.push((format!("{} ({part}{why})", member.member.display_name()), from));
+        }
+    }
+    let Some(from) = unread.iter().map(|(.., from)| *from).min() else { return };
+    let unread: Vec<_> = unread.into_iter().map(|(label, _)| label).collect();
+    for row in removed_settings(from, to) {
+        let names: Vec<_> = row.names.iter().map(|name| format!("--{name}")).collect();
+        let (line, names, unread) = (format_minor_version(to), names.join(", "), unread.join(", "));
+        let message = format!(
+            "etcd {line} does not start with any of {names}; these members could not be fully checked: {unread}"
+        );
+        findings.push(
+            VersionFinding::new(ReleaseSeverity::Info, "flags_removed", message, row.remedy).with_source(row.source),
+        );
+    }
+}
+
+/// Returns the findings for the settings of a member, grouped by table row and effect.
+fn check_member_settings(settings: &[StartSetting], from: Version, to: Version) -> Vec<VersionFinding> {
+    let mut unsupported: Vec<(UnsupportedSetting, Vec<String>)> = Vec::new();
+    for setting in settings {
+        let find = |version| find_unsupported(version, setting.origin, &setting.name, &setting.value);
+        // A setting without effect in the current version does not matter.
+        let Some(found) = find(to).filter(|_| find(from).is_none()) else { continue };
+        let name = format_setting(setting, found.value);
+        match unsupported
+            .iter_mut()
+            .find(|(known, _)| known.effect == found.effect && std::ptr::eq(known.row, found.row))
+        {
+            Some((_, names)) => names.push(name),
+            None => unsupported.push((found, vec![name])),
+        }
+    }
+    unsupported.into_iter().map(|(found, names)| build_setting_finding(found, &names.join(", "), to)).collect()
+}
+
+fn build_setting_finding(
+    UnsupportedSetting { effect, row, .. }: UnsupportedSetting,
+    names: &str,
+    to: Version,
+) -> VersionFinding {
+    let to = format_minor_version(to);
+    let finding = match effect {
+        SettingEffect::Refused => {
+            let message = format!("the member uses {names}, which prevents etcd {to} from starting");
+            VersionFinding::new(ReleaseSeverity::Error, "unsupported_flag", message, row.remedy)
+        }
+        SettingEffect::Ignored => {
+            let message = format!("the member uses {names}, which has no effect in etcd {to}");
+            VersionFinding::new(ReleaseSeverity::Warning, "ignored_setting", message, row.remedy)
+        }
+    };
+    finding.with_source(row.source)
+}
+
+/// Formats a setting as a flag, variable or config entry. Only an unsupported value is included, because others may be secret.
+fn format_setting(setting: &StartSetting, value: Option<&str>) -> String {
+    let value = value.map(|value| format!("={value}")).unwrap_or_default();
+    match setting.origin {
+        SettingOrigin::Flag => format!("--{}{value}", setting.name),
+        SettingOrigin::Variable => format!("ETCD_{}{value}", setting.name.to_uppercase().replace('-', "_")),
+        SettingOrigin::File => format!("{}{value} in its config file", setting.name),
+    }
+}
+
+/// Formats a version as etcd writes a cluster version in its responses.
+pub fn format_minor_version(version: Version) -> String {
+    format!("{}.{}", version.major, version.minor)
+}
+
+/// Checks the leftovers of the v2 API against the target version.
+fn check_leftovers(
+    view: &ClusterView,
+    to: Version,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<VersionFinding>,
+) {
+    let mut unread = Vec::new();
+    for member in &view.members {
+        match inspection.find(member).and_then(|inspected| inspected.leftovers.as_ref()) {
+            None => {}
+            Some(Err(why)) => unread.push(format!("{} ({why})", member.member.display_name())),
+            Some(Ok(left)) if to == FIRST_WITHOUT_V2_API => {
+                findings.extend(find_user_data(*left).map(|finding| finding.for_member(member)))
+            }
+            Some(Ok(left)) => findings.extend(find_etcd_entries(*left).map(|finding| finding.for_member(member))),
+        }
+    }
+    if unread.is_empty() {
+        return;
+    }
+    let unread = unread.join(", ");
+    findings.push(if to == FIRST_WITHOUT_V2_API {
+        let message = format!(
+            "etcd 3.6 does not start if a member has data of the v2 API, which was enabled by default up to 3.3; \
+             these members could not be checked: {unread}"
+        );
+        let remedy = "on each member's host, run `snapshot verify DATA_DIR`, or \
+                      `etcdutl check v2store --data-dir DATA_DIR` from etcd 3.5.32 or later; or write `hosts` with \
+                      `profile init`";
+        VersionFinding::new(ReleaseSeverity::Warning, "check_v2store", message, remedy).with_source(V2_STORE)
+    } else {
+        let message = format!(
+            "etcd 3.7 panics on WAL entries written by 3.5, unless 3.6 has written a Raft snapshot after them; \
+             these members could not be checked: {unread}"
+        );
+        let remedy = "when all members run 3.6, restart each member once more with 3.6, and check that member/snap \
+                      has a .snap file newer than the first start with 3.6; clusters created with 3.6 have no such \
+                      entries";
+        VersionFinding::new(ReleaseSeverity::Warning, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
+    });
+}
+
+const V2_STORE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
+// Observed with 3.5.35, 3.6.16 and 3.7.3: a member that is upgraded from one to the next within a few entries exits with `panic: unmarshal
+// should never fail`. A restart with 3.6 prevents that, because it writes a snapshot.
+const V2_ENTRIES: &str = "https://github.com/etcd-io/etcd/blob/v3.6.14/server/etcdserver/server.go#L1978";
+
+/// Reports v2 keys, users and roles. 3.6 does not start with them in the v2 store, and panics on v2 requests in the WAL.
+fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
+    let (message, remedy) = match left {
+        V2Leftovers { requests: 1.., .. } => (
+            format!(
+                "the member's WAL contains {} requests of the v2 API, on which etcd {FIRST_WITHOUT_V2_API} panics",
+                left.requests
+            ),
+            "run the member with 3.5 and --snapshot-count=1 until member/snap has a new .snap file, restart it \
+             without that flag, and check again",
+        ),
+        V2Leftovers { stored: 1.., .. } => (
+            format!(
+                "the member's v2 store contains {} keys, users or roles, which prevent etcd {FIRST_WITHOUT_V2_API} \
+                 from starting",
+                left.stored
+            ),
+            "delete the v2 data through the v2 API (3.5 needs --enable-v2 for that) and check again; or start \
+             3.6.13 or later with --v2-deprecation=write-only-skip-check, which ignores the data",
+        ),
+        _ => return None,
+    };
+    Some(VersionFinding::new(ReleaseSeverity::Error, "v2_data", message, remedy).with_source(V2_STORE))
+}
+
+/// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
+fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
+    let message = format!(
+        "the member's WAL contains {} entries written by 3.5, on which etcd {FIRST_WITHOUT_V2_ENTRIES} panics",
+        left.entries
+    );
+    let remedy = "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
+         again";
+    (left.entries > 0).then(|| {
+        VersionFinding::new(ReleaseSeverity::Error, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
+    })
+}
+
+/// Lists the requirements for an upgrade to the next minor version that the cluster does not meet.
+pub fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
+    let Some(oldest) = view.oldest_version() else { return Vec::new() };
+    let next = Version::new(oldest.major, oldest.minor + 1, 0);
+    if next > NEWEST_KNOWN_VERSION || view.members.iter().filter_map(MemberView::etcd_version).any(|v| v >= next) {
+        return Vec::new();
+    }
+    let report = check_upgrade(
+        &ClusterFacts::from_view(view),
+        VersionSpec { version: next, exact: false },
+        &ClusterInspection::default(),
+    );
+    report.findings.into_iter().filter(|found| found.code == codes::PATCH_TOO_OLD).map(|found| found.message).collect()
+}

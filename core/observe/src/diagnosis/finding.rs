@@ -1,0 +1,302 @@
+//! Findings: their codes, their rows in `doctor` with one row for each cause, and the conditions of their remedies.
+
+use std::fmt;
+
+use etcdsh_base::args::{Kind, Typed};
+use etcdsh_base::id::MemberId;
+use etcdsh_base::record;
+use etcdsh_base::value::{Record, Value};
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_host::releases::ReleaseSeverity;
+
+use super::checks::SUBJECTS;
+use crate::refusal::RefusalCode;
+use crate::view::{ClusterView, MemberView};
+
+/// Code of a finding. Among findings of equal severity, those with a lower rank are listed first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FindingCode {
+    pub(super) rank: u16,
+    pub(super) word: &'static str,
+}
+
+/// Declares the codes of a subject, each with its rank.
+macro_rules! finding_codes {
+    ($($rank:literal $name:ident = $word:literal,)*) => {
+        impl FindingCode {
+            $(pub const $name: FindingCode = FindingCode { rank: $rank, word: $word };)*
+        }
+        pub(super) const CODES: &[FindingCode] = &[$(FindingCode::$name),*];
+    };
+}
+pub(super) use finding_codes;
+
+/// The codes of all subjects. Operation specs are constants, so the codes are concatenated at compile time.
+#[expect(clippy::indexing_slicing, reason = "a wrong index fails the build")]
+const WORDS: ([&str; 256], usize) = {
+    let (mut words, mut count, mut subjects) = ([""; 256], 0, SUBJECTS);
+    while let [subject, further @ ..] = subjects {
+        let mut codes = *subject;
+        while let [code, rest @ ..] = codes {
+            (words[count], count, codes) = (code.word, count + 1, rest);
+        }
+        subjects = further;
+    }
+    (words, count)
+};
+
+impl FindingCode {
+    pub fn list_all() -> impl Iterator<Item = FindingCode> {
+        SUBJECTS.iter().copied().flatten().copied()
+    }
+
+    pub const fn word(self) -> &'static str {
+        self.word
+    }
+}
+
+const ALL_WORDS: &[&str] = WORDS.0.split_at(WORDS.1).0;
+
+impl Typed for FindingCode {
+    const KIND: Kind = Kind::Choice(ALL_WORDS);
+}
+
+impl fmt::Display for FindingCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word)
+    }
+}
+
+impl fmt::Debug for FindingCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word)
+    }
+}
+
+impl serde::Serialize for FindingCode {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.word)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for FindingCode {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let word = String::deserialize(deserializer)?;
+        let found = FindingCode::list_all().find(|code| code.word == word);
+        found.ok_or_else(|| serde::de::Error::unknown_variant(&word, ALL_WORDS))
+    }
+}
+
+record! {
+    /// A finding.
+    pub struct DoctorRow {
+        /// Severity: error, warning or info.
+        #[role(Verdict)]
+        severity: ReleaseSeverity,
+        /// Affected member; null if the finding concerns the whole cluster.
+        member: Option<String>,
+        /// Description of the problem.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        message: String,
+        /// Recommended action.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        remedy: String,
+        /// Stable code, for `--ignore` and for scripts.
+        code: FindingCode,
+        /// The figures in the message, as structured values.
+        #[role(Detail)]
+        evidence: Value,
+        /// URL of the source that the check is based on.
+        #[role(Detail)]
+        source: Option<String>,
+    }
+}
+
+/// A finding before it is shown.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ClusterFinding {
+    pub severity: ReleaseSeverity,
+    pub code: FindingCode,
+    /// The member; none if the finding concerns the whole cluster.
+    pub member: Option<String>,
+    /// A sentence about the member or the cluster. It omits the member's name, so that equal findings can be merged.
+    pub message: String,
+    pub remedy: String,
+    pub(crate) evidence: Record,
+    pub(crate) source: Option<&'static str>,
+    /// The ID of the member, or of the removed member whose alarm this is.
+    pub member_id: Option<MemberId>,
+    /// The refusal code, and the plans that are refused because they would turn this problem into an outage.
+    pub refusal: Option<(RefusalCode, RefusedPlans)>,
+}
+
+/// The plans that a finding about a member refuses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefusedPlans {
+    /// Plans that restart this member.
+    OwnRestart,
+    /// Plans that add a member.
+    Joins,
+    /// Plans that restart or add any member, which then has to open new peer connections.
+    NewLinks,
+}
+
+impl ClusterFinding {
+    pub fn new(
+        severity: ReleaseSeverity,
+        code: FindingCode,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        let (message, remedy, evidence) = (message.into(), remedy.into(), Record::new());
+        ClusterFinding {
+            severity,
+            code,
+            member: None,
+            message,
+            remedy,
+            evidence,
+            source: None,
+            member_id: None,
+            refusal: None,
+        }
+    }
+
+    pub(crate) fn for_member(mut self, member: &MemberView) -> Self {
+        self.member = Some(member.member.display_name());
+        self.member_id = Some(member.member.id);
+        self
+    }
+
+    pub(crate) fn refuse_plans(self, code: RefusalCode, plans: RefusedPlans) -> Self {
+        ClusterFinding { refusal: Some((code, plans)), ..self }
+    }
+
+    pub(crate) fn with_evidence(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+        self.evidence.insert(name, value);
+        self
+    }
+
+    fn into_row(self) -> DoctorRow {
+        DoctorRow {
+            severity: self.severity,
+            member: self.member,
+            message: self.message,
+            remedy: self.remedy,
+            code: self.code,
+            evidence: Value::Record(self.evidence),
+            source: self.source.map(str::to_owned),
+        }
+    }
+}
+
+/// Sorts the findings, the most severe first, and merges those that all members share.
+pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRow> {
+    let mut merged: Vec<ClusterFinding> = Vec::new();
+    for finding in &findings {
+        let is_same = |other: &&ClusterFinding| {
+            (other.code, other.severity, &other.remedy) == (finding.code, finding.severity, &finding.remedy)
+                && other.member.is_some()
+                && other.evidence.get("state") == finding.evidence.get("state")
+        };
+        let alike: Vec<&ClusterFinding> = findings.iter().filter(is_same).collect();
+        if finding.member.is_none() || members < 2 || alike.len() < members {
+            merged.push(finding.clone());
+        } else if alike.first().is_some_and(|first| std::ptr::eq(*first, finding)) {
+            merged.push(merge_findings(finding, &alike));
+        }
+    }
+    merged.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
+    merged.into_iter().map(ClusterFinding::into_row).collect()
+}
+
+fn merge_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFinding {
+    let member = first.member.as_deref().unwrap_or_default();
+    let message = if alike.iter().all(|other| other.message == first.message) {
+        format!("all {} members: {}", alike.len(), first.message)
+    } else {
+        format!("all {} members, for example {member}: {}", alike.len(), first.message)
+    };
+    let evidence =
+        alike.iter().filter_map(|other| Some((other.member.clone()?, Value::Record(other.evidence.clone()))));
+    ClusterFinding { member: None, message, evidence: evidence.collect(), ..first.clone() }
+}
+
+/// Appends a precondition to each command in a remedy that would currently be refused because of another fault.
+pub fn add_conditions(view: &ClusterView, remedy: &str) -> String {
+    let (mut completed, mut parts) = (String::new(), remedy.split('`').peekable());
+    while let Some(text) = parts.next() {
+        completed.push_str(text);
+        let Some(command) = parts.next() else { break };
+        completed.push_str(&format!("`{command}`"));
+        let Some(condition) = find_condition(view, command) else { continue };
+        let suffix = format!(" (once {condition})");
+        // A refusal may come from a finding, whose remedy already has the condition.
+        if !parts.peek().is_some_and(|next| next.starts_with(&suffix)) {
+            completed.push_str(&suffix);
+        }
+    }
+    completed
+}
+
+fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
+    let is_command = |names: &[&str]| names.iter().any(|name| command.starts_with(name));
+    let list_others = || view.voters().filter(|m| !command.split(' ').any(|word| word == m.member.command_name()));
+    let is_full = |m: &MemberView| m.size_and_quota(None).is_some_and(|(size, quota)| is_nearly_full(size, quota));
+    let stops_each = is_command(&["defrag", "space recover"]) || command == "rolling-restart";
+    let (replaces, removes) = (is_command(&["member replace "]), is_command(&["member remove "]));
+    let affects_members = stops_each || replaces || removes || is_command(&["member promote ", "member update "]);
+    let needs_others = (replaces || is_command(&["member update "])) && view.voters().count() > 2;
+    let conditions = [
+        (
+            (affects_members || is_command(&["alarm disarm", "compact", "downgrade cancel"])) && !view.accepts_writes(),
+            "there is a quorum",
+        ),
+        (affects_members && view.downgrade_target().is_some(), "the downgrade has ended"),
+        (stops_each && !view.voters().all(MemberView::is_serving), "all voters are healthy and reachable"),
+        (
+            needs_others && list_others().filter(|m| m.is_serving()).count() < view.quorum_size(),
+            "the other voters are healthy and reachable",
+        ),
+        (
+            (stops_each || replaces || removes)
+                && !command.contains("MEMBER")
+                && list_others().any(|m| view.has_alarm(m.member.id, AlarmKind::Corrupt)),
+            "the corrupt member is replaced",
+        ),
+        (
+            replaces && list_others().count() < view.voters().count() && view.learners().next().is_some(),
+            "the cluster has no learners",
+        ),
+        (is_command(&["space recover"]) && view.learners().any(is_full), "the cluster has no learners"),
+    ];
+    conditions.into_iter().find_map(|(applies, condition)| applies.then_some(condition))
+}
+
+/// Returns true from 90 % of the quota on, where the next writes may exceed it.
+pub fn is_nearly_full(size: i64, quota: i64) -> bool {
+    size.saturating_mul(10) >= quota.saturating_mul(9)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finding_of_all_members_is_one_row() {
+        let build_finding = |member: &str, severity, message: &str| ClusterFinding {
+            member: Some(member.to_owned()),
+            ..ClusterFinding::new(severity, FindingCode::TRAFFIC_UNENCRYPTED, message, "use TLS")
+        };
+        let (warning, error) = (ReleaseSeverity::Warning, ReleaseSeverity::Error);
+        let rows = |findings: Vec<ClusterFinding>| {
+            let rows = build_rows(findings, 2).into_iter().map(|row| (row.severity, row.member, row.message));
+            rows.collect::<Vec<_>>()
+        };
+        let same =
+            rows(vec![build_finding("a", warning, "TLS is disabled"), build_finding("b", warning, "TLS is disabled")]);
+        assert_eq!(same, [(warning, None, "all 2 members: TLS is disabled".to_owned())]);
+        let apart = rows(vec![build_finding("a", warning, "x"), build_finding("b", error, "y")]);
+        assert_eq!(apart.iter().map(|row| row.1.as_deref()).collect::<Vec<_>>(), [Some("b"), Some("a")]);
+    }
+}

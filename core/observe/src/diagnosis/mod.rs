@@ -1,0 +1,84 @@
+//! Diagnosis of a cluster. `facts` gathers the data, and the pure functions in `checks` turn it into findings. Commands
+//! differ only in how many facts they gather, and in how they show the findings: `doctor` as rows, changes as
+//! `refusals`, `health` as the verdicts here.
+
+pub mod checks;
+pub mod evidence;
+pub mod facts;
+pub mod finding;
+pub(crate) mod metrics;
+pub mod samples;
+#[cfg(test)]
+mod tests;
+
+pub use finding::{DoctorRow, FindingCode};
+
+use crate::state::{MemberState, RECOVER_ADVICE};
+use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+use finding::ClusterFinding;
+
+/// Returns the verdict of a member, taking cluster-wide alarms and data differences into account.
+fn assess_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
+    // An alarm of a removed member blocks the whole cluster.
+    let is_affected = view.orphaned_alarms().next().is_some()
+        || view.has_different_data(member.member.id)
+        || view.member_state(member) == MemberState::Diverged
+        || !view.list_member_alarms(member).is_empty();
+    match view.assess_member(member) {
+        MemberVerdict::Healthy | MemberVerdict::NotReached if is_affected => MemberVerdict::Degraded,
+        verdict => verdict,
+    }
+}
+
+/// Returns the verdict of a member, also taking its host into account: a member whose manifest is parked may be stopped
+/// at any time.
+pub fn assess_with_findings(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> MemberVerdict {
+    let is_parked = |found: &ClusterFinding| {
+        found.code == FindingCode::MANIFEST_PARKED && found.member_id == Some(member.member.id)
+    };
+    match assess_in_cluster(view, member) {
+        MemberVerdict::Healthy if findings.iter().any(is_parked) || describe_wrong_cluster(view, member).is_some() => {
+            MemberVerdict::Degraded
+        }
+        verdict => verdict,
+    }
+}
+
+/// Describes a member that serves, but not the cluster whose data the other hosts have.
+fn describe_wrong_cluster(view: &ClusterView, member: &MemberView) -> Option<String> {
+    let found = view.find_diagnosis(member).filter(|found| found.was_serving)?;
+    matches!(found.state, MemberState::OtherCluster | MemberState::Removed).then(|| found.reason.clone())
+}
+
+/// Describes the failed request to a member, and any evidence that the member is running nevertheless.
+pub fn describe_failure(view: &ClusterView, member: &MemberView) -> Option<String> {
+    let why = &member.first_failure()?.message;
+    Some(match member.evidence {
+        _ if !view.is_not_reached(member) => why.clone(),
+        PeerEvidence::Linked => format!("unreachable from this host, but connected to the quorum: {why}"),
+        _ => format!("unreachable from this host, but the cluster has a quorum: {why}"),
+    })
+}
+
+/// Describes why a member is not healthy: its failure, and the causes with their remedies.
+pub fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> Option<String> {
+    const CAUSES: [FindingCode; 5] = [
+        FindingCode::ALARM_RAISED,
+        FindingCode::DATA_DIFFERS,
+        FindingCode::MANIFEST_PARKED,
+        FindingCode::MEMBER_UNSTARTED,
+        FindingCode::MEMBER_WAITING,
+    ];
+    if assess_with_findings(view, member, findings) == MemberVerdict::Healthy {
+        return None;
+    }
+    let is_cause = |found: &&ClusterFinding| {
+        let explains = found.refusal.is_some() || CAUSES.contains(&found.code);
+        (found.code == FindingCode::ORPHAN_ALARM && member.is_serving())
+            || (explains && found.member_id == Some(member.member.id))
+    };
+    let causes = findings.iter().filter(is_cause).map(|found| format!("{}; {}", found.message, found.remedy));
+    let wrong = describe_wrong_cluster(view, member).map(|reason| format!("{reason}; {RECOVER_ADVICE}"));
+    let parts: Vec<_> = describe_failure(view, member).into_iter().chain(wrong).chain(causes).collect();
+    Some(if parts.is_empty() { "the member has no leader".to_owned() } else { parts.join("; ") })
+}

@@ -1,0 +1,47 @@
+//! What is observed for the plan of one change only.
+
+use etcdsh_base::id::{LeaseId, MemberId};
+
+use crate::access::AccessView;
+use crate::keys::{NewValue, ObservedKeys};
+use crate::view::DataComparison;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PlanInputs {
+    /// The speed of the last defragmentation measured on this host, in bytes a second.
+    pub copy_speed: Option<i64>,
+    /// The largest consumer of space, for messages.
+    pub largest_consumer: Option<String>,
+    /// Set if the database sizes are current. Freed pages appear only after some writes.
+    pub sizes_are_current: bool,
+    /// The advice for a quota that is filled by current keys.
+    pub remedy: Option<String>,
+    /// The size of all current keys in bytes, if all were read.
+    pub live: Option<i64>,
+    /// The members that the interrupted run removed, or may have removed.
+    pub removed: Vec<MemberId>,
+    /// The member that the interrupted run took down, if it does not serve.
+    pub taken_down: Option<MemberId>,
+    /// The result of comparing the members' data, if the plan depends on it.
+    pub comparison: Option<DataComparison>,
+    /// Set if the data that the plan archives have writes that the quorum lacks.
+    pub last_copy: Option<crate::refusal::StepRefusal>,
+    /// The keys that the plan is about.
+    pub keys: Option<ObservedKeys>,
+    pub new_value: Option<NewValue>,
+    /// The edits of many keys.
+    pub difference: Option<crate::edits::KeyDifference>,
+    /// The action that reverts an earlier run, as a journal has it.
+    pub reversal: Option<serde_json::Value>,
+    /// The users and roles, if the plan changes them.
+    pub access: Option<AccessView>,
+    /// The lease that the plan revokes.
+    pub lease: Option<LeaseView>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaseView {
+    pub id: LeaseId,
+    /// The keys that are attached to it; none if the lease does not exist.
+    pub keys: Option<Vec<Vec<u8>>>,
+}

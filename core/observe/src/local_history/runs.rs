@@ -1,0 +1,296 @@
+//! Reads the journals of runs. The engine of `etcdsh-change` writes them, and interprets their actions.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use etcdsh_base::args::{Kind, Typed};
+use etcdsh_base::error::{ErrorInfo, Result, find_similar_name};
+use etcdsh_base::id::ClusterId;
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+use crate::call::context::ResumeState;
+
+/// Returns the directory of journals in a state directory.
+pub fn journal_dir(state: &Path) -> PathBuf {
+    state.join("changes")
+}
+
+etcdsh_base::choice! {
+    /// The state of a run.
+    pub enum RunState {
+        /// The run is in progress.
+        Running = "running",
+        /// Every step is done.
+        Done = "done",
+        /// The run stopped with an error.
+        Stopped = "stopped",
+        /// The run's process was killed, or its host crashed.
+        Interrupted = "interrupted",
+        /// A later run resumed and finished the change.
+        Resumed = "resumed",
+    }
+}
+
+impl RunState {
+    /// Returns whether the run can be resumed.
+    pub fn is_resumable(self) -> bool {
+        matches!(self, Self::Stopped | Self::Interrupted)
+    }
+}
+
+/// The ID of a run, as given by the user. It is a string with its own kind, so that shells can suggest runs: all of
+/// them, or with `OPEN` only those that can be resumed.
+#[derive(Debug, Clone, Deserialize)]
+pub struct RunName<const OPEN: bool = false>(pub String);
+
+impl<const OPEN: bool> Typed for RunName<OPEN> {
+    const KIND: Kind = Kind::Run { open: OPEN };
+}
+
+/// A run, read from its journal.
+#[derive(Debug, Clone)]
+pub struct RunRecord {
+    pub id: String,
+    /// The start time, as RFC 3339.
+    pub started: String,
+    pub operation: String,
+    pub cluster_id: ClusterId,
+    /// The arguments for planning again.
+    pub resume_args: serde_json::Map<String, Json>,
+    /// The refusals that the user allowed.
+    pub allow: Vec<String>,
+    /// The run that it resumed.
+    pub resumes: Option<String>,
+    /// Set if a closure acted on the hosts.
+    pub by_closure: bool,
+    /// The planned actions, as in the journal.
+    pub planned: Vec<Json>,
+    /// The steps that were begun or skipped, in order.
+    pub steps: Vec<StepRecord>,
+    pub state: RunState,
+    /// The error code, if it stopped.
+    pub stopped_by: Option<String>,
+}
+
+/// A step of a run.
+#[derive(Debug, Clone)]
+pub struct StepRecord {
+    /// Its position in the plan, counted from one.
+    pub number: i64,
+    /// The action, as in the journal.
+    pub action: Json,
+    /// The outcome; none if the run ended before it was known.
+    pub outcome: Option<String>,
+    pub detail: String,
+    pub result: Json,
+    /// The time of the last entry, as RFC 3339.
+    pub time: String,
+}
+
+#[derive(Deserialize)]
+struct PlanLine {
+    operation: String,
+    cluster_id: ClusterId,
+    steps: Vec<Json>,
+    #[serde(default, rename = "again")]
+    resume_args: serde_json::Map<String, Json>,
+    #[serde(default)]
+    by_closure: bool,
+}
+
+impl RunRecord {
+    /// Reads a journal. An incomplete last line, as after a crash, is ignored.
+    fn read_journal(path: &Path) -> Option<Self> {
+        let id = path.file_stem()?.to_string_lossy().into_owned();
+        // A crash may have cut the last line within a character.
+        let bytes = std::fs::read(path).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
+        let lines: Vec<Json> = text.lines().map_while(|line| serde_json::from_str(line).ok()).collect();
+        let word = |line: &Json, name: &str| line.get(name).and_then(Json::as_str).unwrap_or_default().to_owned();
+        let first = lines.first().filter(|line| word(line, "entry") == "plan")?;
+        let plan = PlanLine::deserialize(first.get("plan")?).ok()?;
+        let list = |name: &str| first.get(name).and_then(Json::as_array).cloned().unwrap_or_default();
+        let planned = plan.steps.into_iter().map(remove_reason).collect::<Vec<_>>();
+        let mut run = RunRecord {
+            id,
+            started: word(first, "time"),
+            operation: plan.operation,
+            cluster_id: plan.cluster_id,
+            resume_args: plan.resume_args,
+            allow: list("allow").iter().filter_map(Json::as_str).map(str::to_owned).collect(),
+            resumes: first.get("resumes").and_then(Json::as_str).map(str::to_owned),
+            by_closure: plan.by_closure,
+            planned,
+            steps: Vec::new(),
+            state: if is_locked(path) { RunState::Running } else { RunState::Interrupted },
+            stopped_by: None,
+        };
+        for line in lines.get(1..).unwrap_or_default() {
+            let number = line.get("number").and_then(Json::as_i64).unwrap_or_default();
+            let time = word(line, "time");
+            match word(line, "entry").as_str() {
+                "intent" => {
+                    let action = line.get("step").cloned().map(remove_reason).unwrap_or_default();
+                    let (outcome, detail, result) = (None, String::new(), Json::Null);
+                    run.steps.push(StepRecord { number, action, outcome, detail, result, time });
+                }
+                "outcome" => {
+                    let (outcome, detail) = (Some(word(line, "outcome")), word(line, "detail"));
+                    let result = line.get("result").cloned().unwrap_or_default();
+                    // Steps that run at the same time end in any order.
+                    match run.steps.iter_mut().rfind(|step| step.number == number && step.outcome.is_none()) {
+                        Some(step) => {
+                            (step.outcome, step.detail, step.result, step.time) = (outcome, detail, result, time);
+                        }
+                        None => {
+                            let at = usize::try_from(number - 1).ok();
+                            let planned = || at.and_then(|at| run.planned.get(at)).cloned().unwrap_or_default();
+                            // Older journals do not name the step here.
+                            let action = line.get("step").cloned().map_or_else(planned, remove_reason);
+                            run.steps.push(StepRecord { number, action, outcome, detail, result, time });
+                        }
+                    }
+                }
+                "end" => {
+                    let ok = line.get("ok").and_then(Json::as_bool) == Some(true);
+                    run.state = if ok { RunState::Done } else { RunState::Stopped };
+                    run.stopped_by = line.get("code").and_then(Json::as_str).map(str::to_owned);
+                }
+                _ => {}
+            }
+        }
+        Some(run)
+    }
+
+    /// Returns the number of finished steps.
+    pub fn count_finished_steps(&self) -> usize {
+        // A leadership transfer before a step has the same number, so the last outcome counts.
+        let last = self.steps.iter().map(|step| (step.number, step.outcome.as_deref())).collect::<BTreeMap<_, _>>();
+        last.into_values().filter(|outcome| matches!(outcome, Some("done" | "already"))).count()
+    }
+}
+
+/// Removes the reason, because the same step may be planned with another one.
+fn remove_reason(mut step: Json) -> Json {
+    if let Some(fields) = step.as_object_mut() {
+        fields.remove("reason");
+    }
+    step
+}
+
+fn is_locked(path: &Path) -> bool {
+    // A shared lock lets several readers check at once without appearing as the run.
+    let lock = File::open(path).map(|file| file.try_lock_shared());
+    matches!(lock, Ok(Err(std::fs::TryLockError::WouldBlock)))
+}
+
+fn list_journals(state: &Path) -> impl Iterator<Item = PathBuf> {
+    let files = std::fs::read_dir(journal_dir(state)).into_iter().flatten().flatten();
+    // Opening a named pipe would block.
+    let is_journal = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "jsonl") && path.is_file();
+    files.map(|file| file.path()).filter(is_journal)
+}
+
+/// Returns the IDs of runs with unreadable journals. An empty journal belongs to a run that ended before its first line.
+pub fn list_unreadable(state: &Path) -> Vec<String> {
+    let written = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 0);
+    let corrupt = list_journals(state).filter(|path| written(path) && RunRecord::read_journal(path).is_none());
+    corrupt.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect()
+}
+
+/// Returns all runs in a state directory, newest first.
+pub fn list_runs(state: &Path) -> Vec<RunRecord> {
+    let mut runs: Vec<_> = list_journals(state).filter_map(|path| RunRecord::read_journal(&path)).collect();
+    runs.sort_by(|a, b| (&b.started, &b.id).cmp(&(&a.started, &a.id)));
+    // A run that is being resumed counts as running, and one whose resumed run is done counts as resumed.
+    for (of, becomes) in [(RunState::Running, RunState::Running), (RunState::Done, RunState::Resumed)] {
+        let with = |run: &&RunRecord| run.state == of;
+        let mut before: Vec<String> = runs.iter().filter(with).filter_map(|run| run.resumes.clone()).collect();
+        // This also applies to the runs that it resumed in turn.
+        while let Some(id) = before.pop() {
+            if let Some(run) = runs.iter_mut().find(|run| run.id == id && run.state != RunState::Done) {
+                run.state = becomes;
+                before.extend(run.resumes.clone());
+            }
+        }
+    }
+    runs
+}
+
+/// Returns the runs that a user may choose: all, or those that can be resumed.
+pub fn list_selectable(state: &Path, open: bool) -> impl Iterator<Item = RunRecord> {
+    list_runs(state).into_iter().filter(move |run| run.state.is_resumable() || !open)
+}
+
+/// Finds a run by its ID or a unique prefix of it.
+///
+/// # Errors
+/// No run matches, or more than one.
+pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
+    let mut all = list_runs(state);
+    if let Some(at) = all.iter().position(|run| run.id == wanted) {
+        return Ok(all.swap_remove(at));
+    }
+    let ids: Vec<String> = all.iter().map(|run| run.id.clone()).collect();
+    let mut found: Vec<_> = all.into_iter().filter(|run| !wanted.is_empty() && run.id.starts_with(wanted)).collect();
+    match (found.len(), found.pop()) {
+        (1, Some(run)) => Ok(run),
+        (0, _) => {
+            if let Some(id) = list_unreadable(state).into_iter().find(|id| id == wanted) {
+                return Err(RunLookupError::Unreadable { id }.into());
+            }
+            let known: Vec<&str> = ids.iter().map(String::as_str).collect();
+            Err(RunLookupError::Unknown { wanted: wanted.to_owned(), suggestion: find_similar_name(wanted, &known) }
+                .into())
+        }
+        _ => Err(RunLookupError::Several { wanted: wanted.to_owned() }.into()),
+    }
+}
+
+/// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of them.
+pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
+    let (mut last, all) = (run, list_runs(state));
+    // The newest run is first, and a run can only resume an older one.
+    while let Some(next) = all.iter().find(|next| next.resumes.as_ref() == Some(&last.id)) {
+        last = next.clone();
+    }
+    last
+}
+
+/// The ID matches no run, or several.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(argument = "id")]
+enum RunLookupError {
+    #[error("no run matches {wanted:?}")]
+    #[info(code = "run_not_found")]
+    #[help(if let Some(near) = suggestion, "did you mean {near}?")]
+    #[help("`change list` shows the runs; a unique prefix is enough")]
+    Unknown { wanted: String, suggestion: Option<String> },
+    #[error("several runs match {wanted:?}")]
+    #[info(code = "run_ambiguous")]
+    #[help("`change list` shows the runs; a unique prefix is enough")]
+    Several { wanted: String },
+    #[error("cannot read the journal of run {id}")]
+    #[info(code = "run_unreadable")]
+    #[help(
+        "the first line of the journal is corrupt; run the operation again, which skips steps that are already \
+         done"
+    )]
+    Unreadable { id: String },
+}
+
+impl ResumeState {
+    /// Loads the state of a run and of all runs that it resumed.
+    pub fn load(state: &Path, run: &RunRecord) -> Self {
+        let (id, planned) = (run.id.clone(), run.planned.clone());
+        let mut resume_state = ResumeState { run: id, cluster_id: run.cluster_id, planned, steps: Vec::new() };
+        let mut next = Some(run.clone());
+        while let Some(run) = next {
+            resume_state.steps.extend(run.steps.into_iter().rev().map(|step| (step.action, step.outcome)));
+            next = run.resumes.and_then(|id| RunRecord::read_journal(&journal_dir(state).join(format!("{id}.jsonl"))));
+        }
+        resume_state
+    }
+}

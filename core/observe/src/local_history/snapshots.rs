@@ -1,0 +1,105 @@
+//! The snapshots that changes save in the state directory, where the newest ones of each cluster are kept.
+
+use std::path::{Path, PathBuf};
+
+use chrono::NaiveDateTime;
+use etcdsh_base::id::ClusterId;
+use etcdsh_base::random::random_number;
+
+use super::runs::{RunState, list_runs};
+use super::{FILE_TIME_FORMAT, format_file_time};
+
+/// The number of snapshots that are kept for each cluster.
+const KEPT_SNAPSHOTS: usize = 5;
+
+fn snapshot_dir(state: &Path) -> PathBuf {
+    state.join("snapshots")
+}
+
+/// Returns the path of a new snapshot. The random part separates runs that start within the same second.
+pub fn new_snapshot_path(state: &Path, cluster: ClusterId) -> PathBuf {
+    snapshot_dir(state).join(format!("{cluster}-{}-{:04x}.db", format_file_time(), random_number() & 0xffff))
+}
+
+/// Lists the saved snapshots of a cluster, each with its time in nanoseconds.
+pub fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
+    let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten().map(|file| file.path());
+    let parse_time = |path: &Path| {
+        let name = path.file_name()?.to_str().filter(|name| has_generated_name(name, cluster))?;
+        let time = name.strip_prefix(&format!("{cluster}-"))?.split('-').next()?;
+        NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).ok()?.and_utc().timestamp_nanos_opt()
+    };
+    files.filter_map(|path| Some((parse_time(&path)?, path))).collect()
+}
+
+/// Deletes old snapshots of a cluster. Those of unfinished runs are kept, but only the newest of them: a user who repeats a change instead
+/// of resuming it leaves one for each attempt.
+pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
+    let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten();
+    let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
+    // The names contain the time after the cluster ID, so they sort by age.
+    let mut ours: Vec<String> = names.filter(|name| has_generated_name(name, cluster)).collect();
+    ours.sort();
+    ours.truncate(ours.len().saturating_sub(KEPT_SNAPSHOTS));
+    if ours.is_empty() {
+        return;
+    }
+    let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == cluster);
+    let unfinished = runs.filter(|run| run.state.is_resumable() || run.state == RunState::Running);
+    let needed: Vec<String> = unfinished
+        .filter_map(|run| {
+            let planned = run.planned.iter().find_map(|step| step.get("path"));
+            run.resume_args.get("snapshot").or(planned)?.as_str().map(str::to_owned)
+        })
+        .take(KEPT_SNAPSHOTS)
+        .collect();
+    for name in ours.into_iter().filter(|name| !needed.iter().any(|path| Path::new(path).ends_with(name))) {
+        // The next change tries again to delete it.
+        let _ = std::fs::remove_file(snapshot_dir(state).join(name));
+    }
+}
+
+/// Returns whether a file has a generated name. Files of the user do not.
+fn has_generated_name(name: &str, cluster: ClusterId) -> bool {
+    let rest = name.strip_prefix(&format!("{cluster}-")).and_then(|rest| rest.strip_suffix(".db"));
+    rest.and_then(|rest| rest.split_once('-')).is_some_and(|(time, number)| {
+        let hex = number.len() == 4 && number.chars().all(|digit| digit.is_ascii_hexdigit());
+        hex && NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).is_ok()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local_history::runs::journal_dir;
+
+    #[test]
+    fn newest_and_needed_snapshots_are_kept() {
+        let home = tempfile::tempdir().unwrap();
+        let (state, cluster) = (home.path(), ClusterId(0xa));
+        std::fs::create_dir_all(snapshot_dir(state)).unwrap();
+        let name = |day: u32| format!("a-202611{day:02}T031500Z-00ff.db");
+        let others = ["a.db", "a-20261101T031500Z-00ff.db.mine", "a-before-0001.db", "ab-20261101T031500Z-00ff.db"];
+        let put = |name: &str| std::fs::write(snapshot_dir(state).join(name), "").unwrap();
+        (1..=9).map(name).for_each(|name| put(&name));
+        others.iter().for_each(|name| put(name));
+        // The first run stopped, and the second one finished.
+        std::fs::create_dir_all(journal_dir(state)).unwrap();
+        for (day, end) in [(1, r#"{"entry":"end","ok":false,"code":"x"}"#), (2, r#"{"entry":"end","ok":true}"#)] {
+            let path = snapshot_dir(state).join(name(day));
+            let again = format!(r#""again":{{"snapshot":{path:?}}}"#);
+            let plan = format!(r#"{{"operation":"member replace","cluster_id":"a","steps":[],{again}}}"#);
+            let text = format!("{{\"time\":\"t\",\"entry\":\"plan\",\"plan\":{plan}}}\n{end}\n");
+            std::fs::write(journal_dir(state).join(format!("{day}.jsonl")), text).unwrap();
+        }
+        delete_old_snapshots(state, cluster);
+        let left = std::fs::read_dir(snapshot_dir(state)).unwrap().map(|file| file.unwrap().file_name());
+        let mut left: Vec<_> = left.map(|name| name.into_string().unwrap()).collect();
+        let mut expected: Vec<_> = [1, 5, 6, 7, 8, 9].map(name).into_iter().chain(others.map(str::to_owned)).collect();
+        left.sort();
+        expected.sort();
+        assert_eq!(left, expected);
+        let new = new_snapshot_path(state, cluster);
+        assert!(has_generated_name(&new.file_name().unwrap().to_string_lossy(), cluster), "{new:?}");
+    }
+}

@@ -1,0 +1,52 @@
+//! The states of the members as a part of the observed cluster, with the remedies that the planner has given them.
+
+use etcdsh_base::id::MemberId;
+use serde::{Deserialize, Serialize};
+
+use super::MemberState;
+use crate::view::{ClusterView, MemberView};
+
+/// The state of each member and what to do about it, as `health` and `doctor` show them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterAdvice {
+    pub members: Vec<MemberAdvice>,
+    /// What to do about the cluster as a whole.
+    pub remedy: String,
+    /// True if the evidence shows that it serves no client at all.
+    pub is_down: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberAdvice {
+    pub id: MemberId,
+    pub was_serving: bool,
+    pub state: MemberState,
+    pub reason: String,
+    pub remedy: String,
+}
+
+/// The remedy for a cluster whose members were not diagnosed.
+pub const RECOVER_ADVICE: &str = "run `cluster recover --dry-run`, which diagnoses all members and shows the way back";
+
+impl ClusterView {
+    /// Returns the diagnosis of a member, unless a step has started or stopped it since.
+    pub fn find_diagnosis(&self, member: &MemberView) -> Option<&MemberAdvice> {
+        let found = self.diagnosis.as_ref()?.members.iter().find(|it| it.id == member.member.id)?;
+        (found.was_serving == member.is_serving()).then_some(found)
+    }
+
+    pub fn member_state(&self, member: &MemberView) -> MemberState {
+        let otherwise =
+            if self.diagnosis.is_some() && member.is_serving() { MemberState::Healthy } else { MemberState::Unknown };
+        self.find_diagnosis(member).map_or(otherwise, |found| found.state)
+    }
+
+    /// Returns the next step towards health for a member, or for the cluster.
+    pub fn suggest_recovery(&self, id: Option<MemberId>) -> String {
+        let remedy = match id {
+            Some(id) => self.get(id).and_then(|member| self.find_diagnosis(member)).map(|found| &found.remedy),
+            None => self.diagnosis.as_ref().map(|diagnosis| &diagnosis.remedy),
+        };
+        remedy.map_or(RECOVER_ADVICE, String::as_str).to_owned()
+    }
+}

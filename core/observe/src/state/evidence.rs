@@ -1,0 +1,204 @@
+//! What is known of each member, from its ports, its process, its log and its disk. It is plain data, without any conclusion.
+
+use std::collections::BTreeMap;
+
+use etcdsh_base::codes;
+use etcdsh_base::id::{ClusterId, Revision};
+use etcdsh_host::ExitCause;
+use etcdsh_storage::format::wal::WalMetadata;
+
+use super::data_copy::DataCopy;
+use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
+use crate::view::{ClusterView, MemberFailure, MemberView};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessFact {
+    Stopped,
+    /// There is no process, but its process manager may start one at any time.
+    Restarting,
+    Running,
+    /// It is suspended, or it neither responds nor uses any CPU time.
+    Frozen,
+    Unknown,
+}
+
+/// A member of the cluster, a host in the profile that is none, or a member that the list on the disks lacks.
+#[derive(Debug, Clone)]
+pub struct MemberEvidence {
+    /// The name of its host in the profile, or else the name or ID of the member.
+    pub name: String,
+    /// None if it is not in the member list.
+    pub view: Option<MemberView>,
+    pub peer_urls: Vec<String>,
+    pub has_host: bool,
+    /// True if it serves as a part of the quorum. Its database is not read then, but asked for its hash.
+    pub is_serving: bool,
+    pub process: ProcessFact,
+    pub owner: Option<WalMetadata>,
+    /// True if its data belong to a cluster that this one has replaced, in a rebuild or a restore.
+    pub is_superseded: bool,
+    /// True if the member list on its disk lets it form a quorum beside that of the cluster.
+    pub has_own_quorum: bool,
+    /// True if it was a member when the cluster was last seen, and the list on the disks lacks it. Those disks may be from before it joined.
+    pub is_unlisted: bool,
+    /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
+    pub may_have_wal_elsewhere: bool,
+    /// True if it does not serve, and its process has a database that was deleted.
+    pub has_deleted_database: bool,
+    /// None if it has no WAL, and at most an unused database. The error is the reason why it is unknown.
+    pub disk: Result<Option<DataCopy>, String>,
+    /// Why its last process has exited, with the words of its log.
+    pub exit: Option<(ExitCause, String)>,
+    /// Whether its peer port responds; none if it was not tried.
+    pub peer_port: Option<Result<(), String>>,
+}
+
+/// Returns true if a server has accepted the connection, and TLS has failed. It may be serving other clients.
+pub fn is_tls_failure(code: &str) -> bool {
+    [
+        codes::TLS_CERTIFICATE,
+        codes::TLS_CLIENT_CERTIFICATE_REJECTED,
+        codes::TLS_CLIENT_CERTIFICATE_REQUIRED,
+        codes::TLS_EXPIRED,
+        codes::TLS_NAME,
+        codes::TLS_PIN,
+        codes::TLS_TO_PLAIN_PORT,
+        codes::TLS_UNKNOWN_AUTHORITY,
+        codes::PLAIN_TO_TLS_PORT,
+    ]
+    .contains(&code)
+}
+
+impl MemberEvidence {
+    pub(super) fn without_host(name: String, member: Option<&MemberView>) -> Self {
+        MemberEvidence {
+            name,
+            view: member.cloned(),
+            peer_urls: member.map(|view| view.member.peer_urls.clone()).unwrap_or_default(),
+            has_host: false,
+            is_serving: false,
+            process: ProcessFact::Unknown,
+            owner: None,
+            is_superseded: false,
+            has_own_quorum: false,
+            is_unlisted: false,
+            may_have_wal_elsewhere: false,
+            has_deleted_database: false,
+            disk: Err("the profile has no host for it".to_owned()),
+            exit: None,
+            peer_port: None,
+        }
+    }
+
+    /// Returns the failure of a running member that may be serving clients with other certificates or another login.
+    pub fn find_access_failure(&self) -> Option<&MemberFailure> {
+        let failure = self.view.as_ref()?.first_failure().filter(|_| self.may_run());
+        failure.filter(|failure| is_tls_failure(failure.code) || failure.rejects_user())
+    }
+
+    pub fn copy(&self) -> Option<&DataCopy> {
+        self.disk.as_ref().ok()?.as_ref()
+    }
+
+    pub fn may_be_member(&self) -> bool {
+        self.view.is_some() || self.is_unlisted
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| !view.member.is_learner)
+    }
+
+    /// Returns true if it may have a process, now or soon.
+    pub fn may_run(&self) -> bool {
+        self.process != ProcessFact::Stopped
+    }
+
+    /// Returns true if it was added to the cluster, and has never published its name.
+    pub fn is_unstarted(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| !view.member.has_started())
+    }
+
+    /// Returns the cluster that its data belongs to, if that is another one.
+    pub fn find_other_cluster(&self, own: ClusterId) -> Option<ClusterId> {
+        self.owner.map(|owner| owner.cluster).filter(|cluster| *cluster != own)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct ClusterEvidence {
+    /// The member list is that of the quorum, or else the newest one on a disk.
+    pub view: ClusterView,
+    pub members: Vec<MemberEvidence>,
+    /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower one first.
+    pub comparisons: BTreeMap<(usize, usize), bool>,
+    /// The revision with which a rebuild or a restore from this host has created the cluster.
+    pub first_revision: Option<Revision>,
+}
+
+impl ClusterEvidence {
+    /// Returns true if hosts have data of this cluster, and no client has written to any of them.
+    pub(crate) fn is_unused(&self) -> bool {
+        let mut own = self.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == self.view.cluster_id));
+        own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing))
+    }
+
+    /// Returns true if a plan for the cluster `planned` is about this one. A database without a WAL has no cluster ID, and is counted to an
+    /// unused cluster once that is stopped.
+    pub fn fits_plan_for(&self, planned: ClusterId) -> bool {
+        planned == self.view.cluster_id || planned == UNKNOWN_CLUSTER && self.is_unused()
+    }
+
+    /// Returns whether two members have the same data; none if they were not compared.
+    pub fn is_same(&self, a: usize, b: usize) -> Option<bool> {
+        if a == b { Some(true) } else { self.comparisons.get(&(a.min(b), a.max(b))).copied() }
+    }
+
+    /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of all clusters with the
+    /// same IDs are equal. A leader would apply its log to the wrong data. Only a raised revision shows that both come from one restore.
+    pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &'e MemberEvidence) -> Option<&'e MemberEvidence> {
+        let read = |it: &'e MemberEvidence| {
+            let copy = it.copy().filter(|_| it.find_other_cluster(self.view.cluster_id).is_none())?;
+            Some((it, copy, copy.database.as_ref().ok()))
+        };
+        let own = read(member).filter(|(_, copy, _)| copy.is_newly_restored() && !member.is_serving)?.2?;
+        let used = self.members.iter().filter_map(read).filter(|(_, copy, database)| {
+            !copy.is_newly_restored()
+                && !copy.holds_nothing()
+                && (database.is_some() || copy.log.list_writes().next().is_some())
+        });
+        let (other, _, database) = used.max_by_key(|(.., database)| database.map(|it| it.revision))?;
+        let raised = Some(own.revision).filter(|revision| revision.0 > RAISED_REVISION);
+        let is_shared = [database.and_then(|it| it.compacted), self.first_revision].contains(&raised);
+        (raised.is_none() || own.compacted != raised || !is_shared).then_some(other)
+    }
+
+    /// Marks the newly restored members that the operator may have meant to keep: they may have other data than the used ones, or could form a
+    /// quorum. The others are replaced.
+    pub(super) fn mark_restored_histories(&mut self) {
+        let find_other = |(at, member)| Some((at, self.find(&self.find_log_beside_restored(member)?.name)?));
+        let apart: Vec<_> = self.members.iter().enumerate().filter_map(find_other).collect();
+        let revision = |at: usize| Some(self.members.get(at)?.copy()?.database.as_ref().ok()?.revision);
+        let is_meant = |(at, other): &&(usize, usize)| {
+            apart.len() >= self.view.quorum_size()
+                || revision(*at) > revision(*other)
+                // Users and leases have no revision.
+                || revision(*at) == revision(*other) && self.members.get(*other).is_some_and(|it| !it.is_serving)
+                || self.is_same(*at, *other) == Some(false)
+        };
+        for (at, _) in apart.iter().filter(is_meant).collect::<Vec<_>>() {
+            if let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = self.members.get_mut(*at) {
+                copy.is_other_history = true;
+            }
+        }
+    }
+
+    pub fn find(&self, name: &str) -> Option<usize> {
+        self.members.iter().position(|member| member.name == name)
+    }
+
+    /// Returns true if a host has the data and the peer URLs of a member that is listed under another name.
+    pub fn is_misnamed(&self, host: &MemberEvidence) -> bool {
+        let listed = host.owner.and_then(|owner| self.view.get(owner.member)).filter(|it| it.member.name != host.name);
+        listed.zip(self.view.hosting.find_host(&host.name)).is_some_and(|(it, own)| own.has_peer_urls(&it.member))
+    }
+}

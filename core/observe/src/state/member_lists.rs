@@ -1,0 +1,204 @@
+//! The member lists on the disks. Raft counts votes by a member's own list, so a disk from before the cluster grew, or one that ran with
+//! `--force-new-cluster`, can elect a second leader under the same cluster ID. Everything here is pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::Member;
+use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog, WalMetadata};
+use etcdsh_storage::restore::NewCluster;
+
+use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence};
+use crate::view::ClusterView;
+
+type Voters = BTreeSet<MemberId>;
+
+/// Returns the members that a copy knows: those in its database, with the committed changes in its log.
+pub(super) fn list_members_of(copy: &DataCopy) -> Vec<Member> {
+    let (mut members, applied) = copy.database.as_ref().map_or((Vec::new(), 0), |it| (it.members.clone(), it.applied));
+    for (_, change) in copy.log.changes.iter().filter(|(index, _)| (applied + 1..=copy.log.commit).contains(index)) {
+        let known = members.iter_mut().find(|member| member.id == change.member);
+        match (change.kind, known, &change.attributes) {
+            (ConfChangeKind::Remove, ..) => members.retain(|member| member.id != change.member),
+            (ConfChangeKind::Add, Some(known), _) => known.is_learner = false,
+            (ConfChangeKind::Update, Some(known), Some(new)) => known.peer_urls.clone_from(&new.peer_urls),
+            (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(new)) => members.push(new.clone()),
+            _ => {}
+        }
+    }
+    members
+}
+
+fn list_voters<'m>(members: impl IntoIterator<Item = &'m Member>) -> Voters {
+    members.into_iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
+}
+
+/// Gives an owner to each database that is shown to be of another cluster than the observed one. Only the start of a WAL has the cluster
+/// ID, but a rebuild or a restore changes all member IDs too.
+pub(super) fn infer_other_owners(members: &mut [MemberEvidence], view: &ClusterView) {
+    let list = |member: &MemberEvidence| member.copy().map(list_members_of).unwrap_or_default();
+    let confirmed = view.members.iter().filter(|_| view.confirmed);
+    let mut known: BTreeMap<_, _> = confirmed.map(|it| (it.member.id, view.cluster_id)).collect();
+    for member in members.iter() {
+        let (stored, owner) = (list(member), member.owner);
+        let is_own = owner.is_none() && NewCluster::compute_id(&stored) == view.cluster_id;
+        let Some(cluster) = owner.map(|it| it.cluster).or(is_own.then_some(view.cluster_id)) else { continue };
+        for id in stored.iter().map(|it| it.id).chain(owner.map(|it| it.member)) {
+            // Some restores leave the old members in the database.
+            known
+                .entry(id)
+                .and_modify(|it| *it = if cluster == view.cluster_id { cluster } else { *it })
+                .or_insert(cluster);
+        }
+    }
+    if !known.values().any(|cluster| *cluster == view.cluster_id) {
+        return;
+    }
+    for member in members.iter_mut().filter(|member| member.owner.is_none()) {
+        let stored = list(member);
+        let clusters = || stored.iter().filter_map(|it| known.get(&it.id).copied());
+        if !stored.is_empty() && clusters().all(|cluster| cluster != view.cluster_id) {
+            let id = stored.iter().find(|it| it.name == member.name).map_or(MemberId(0), |it| it.id);
+            let cluster = clusters().next().unwrap_or_else(|| NewCluster::compute_id(&stored));
+            member.owner = Some(WalMetadata { member: id, cluster });
+        }
+    }
+}
+
+/// The disk of a member of this cluster that has a valid database.
+struct StoredList<'e> {
+    at: usize,
+    owner: Option<MemberId>,
+    copy: &'e DataCopy,
+    members: Vec<Member>,
+}
+
+fn read_lists(members: &[MemberEvidence], cluster: ClusterId) -> Vec<StoredList<'_>> {
+    let own = members.iter().enumerate().filter(|(_, member)| member.find_other_cluster(cluster).is_none());
+    let lists = own.filter_map(|(at, member)| {
+        let copy = member.copy().filter(|copy| copy.database.is_ok())?;
+        Some(StoredList { at, owner: member.owner.map(|owner| owner.member), copy, members: list_members_of(copy) })
+    });
+    lists.collect()
+}
+
+/// Selects the disks that form a majority of their own list, while the remaining `voters` are a majority too. Raft's membership changes
+/// never lead to that.
+fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l StoredList<'e>> {
+    let is_apart = |list: &&StoredList<'_>| {
+        let own = list_voters(&list.members);
+        let like = lists.iter().filter(|other| list_voters(&other.members) == own);
+        let group: Voters = like.filter_map(|other| other.owner).filter(|id| own.contains(id)).collect();
+        list.owner.is_some_and(|id| group.contains(&id))
+            && group.len() * 2 > own.len()
+            && voters.difference(&group).count() * 2 > voters.len()
+    };
+    lists.iter().filter(is_apart).collect()
+}
+
+/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `name`, the member that the operator has
+/// chosen as the source, and then the longest.
+pub(super) fn choose_member_list(
+    members: &[MemberEvidence],
+    cluster: ClusterId,
+    name: Option<&str>,
+) -> Option<Vec<Member>> {
+    let lists = read_lists(members, cluster);
+    let newest = lists.iter().max_by_key(|list| (!list.copy.holds_nothing(), list.copy.position().1))?;
+    let source = lists.iter().find(|list| members.get(list.at).map(|member| &*member.name) == name);
+    let rank = |list: &&StoredList<'_>| {
+        let voters = list_voters(&list.members);
+        let has_source = source.and_then(|source| source.owner).is_some_and(|id| voters.contains(&id));
+        let is_of_source = source.is_some_and(|source| list_voters(&source.members) == voters);
+        (has_source, !list.copy.holds_nothing(), voters.len(), is_of_source, list.copy.position().1)
+    };
+    let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
+    // Unless it was removed, a source without a WAL may be of another cluster, whose indexes cannot be compared with these.
+    let is_left_out = |source: &&StoredList<'_>| {
+        let own = source.members.iter().find(|it| Some(&*it.name) == name);
+        source.owner.is_none()
+            && !chosen.copy.has_removed_member()
+            && own.is_some_and(|own| chosen.members.iter().all(|it| it.id != own.id))
+    };
+    Some(source.filter(is_left_out).unwrap_or(chosen).members.clone()).filter(|members| !members.is_empty())
+}
+
+/// Returns true if `--force-new-cluster` has removed a member in one log, where the other log has another entry.
+fn is_forced_apart(own: &RaftLog, other: &RaftLog) -> bool {
+    let mut forced = own.changes.iter().filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request == 0);
+    forced.any(|change| other.get(change.0).is_some() && !other.changes.contains(change))
+}
+
+impl ClusterEvidence {
+    /// Marks or adds the members that were `seen`, if a list that no quorum has confirmed lacks them, and no WAL has their removal.
+    pub(super) fn add_unlisted_members(&mut self, mut seen: Vec<Member>) {
+        let is_from_disks = !self.view.confirmed && self.members.iter().any(|member| member.has_host);
+        let logs = self.members.iter().filter_map(MemberEvidence::copy).flat_map(|copy| &copy.log.changes);
+        // `--force-new-cluster` removes members without a request, and they can go on.
+        let removed: Vec<_> = logs.filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request != 0).collect();
+        seen.retain(|member| {
+            is_from_disks
+                && member.has_started()
+                && self.view.get(member.id).is_none()
+                && removed.iter().all(|(_, change)| change.member != member.id)
+        });
+        for Member { name, peer_urls, .. } in seen {
+            if self.find(&name).is_none() {
+                self.members.push(MemberEvidence::without_host(name.clone(), None));
+            }
+            if let Some(known) = self.members.iter_mut().find(|it| it.name == name && it.view.is_none()) {
+                known.is_unlisted = true;
+                known.peer_urls = if known.peer_urls.is_empty() { peer_urls } else { known.peer_urls.clone() };
+            }
+        }
+    }
+
+    /// Marks the members that could form a second quorum.
+    pub(super) fn mark_own_quorums(&mut self) {
+        let (lists, voters) = (read_lists(&self.members, self.view.cluster_id), self.view.members.iter());
+        let apart = select_apart(&lists, &list_voters(voters.map(|view| &view.member)));
+        let apart: Vec<_> = apart.iter().map(|list| list.at).collect();
+        self.members.iter_mut().enumerate().for_each(|(at, member)| member.has_own_quorum = apart.contains(&at));
+    }
+
+    /// Returns true if the disks are not those of one Raft group: they allow two quorums, or show that there were two.
+    fn has_two_sides(&self) -> bool {
+        let own = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
+        let copies: Vec<_> = own.filter_map(MemberEvidence::copy).filter(|copy| !copy.holds_nothing()).collect();
+        let is_apart = |a: &DataCopy, b: &DataCopy| {
+            is_forced_apart(&a.log, &b.log) || is_forced_apart(&b.log, &a.log) || a.contradicts(b) && b.contradicts(a)
+        };
+        self.members.iter().any(|member| member.has_own_quorum)
+            || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
+    }
+
+    /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have acknowledged.
+    fn has_later_leader(&self, own: &DataCopy) -> bool {
+        let members = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
+        members.filter_map(MemberEvidence::copy).any(|copy| {
+            copy.position().0 > own.position().0
+                && copy.position().1 >= own.committed()
+                && !copy.contradicts(own)
+                && !is_forced_apart(&copy.log, &own.log)
+                // A database alone shows neither of the two.
+                && copy.database.is_ok()
+                && copy.find_lone_database().is_none()
+        })
+    }
+
+    /// Lets the last writes of each side count as committed, if there are two. No leader of the one has decided about those of the other.
+    pub(super) fn commit_writes_of_two_sides(&mut self) {
+        let has_two_sides = self.has_two_sides();
+        let is_open = |it: &MemberEvidence| {
+            has_two_sides && !it.is_serving && it.copy().is_some_and(|copy| !self.has_later_leader(copy))
+        };
+        let are_open: Vec<_> = self.members.iter().map(is_open).collect();
+        for (member, _) in self.members.iter_mut().zip(are_open).filter(|(_, is_open)| *is_open) {
+            if let Ok(Some(copy)) = &mut member.disk {
+                let last_write = copy.log.list_writes().next();
+                copy.log.commit = copy.log.commit.max(last_write.unwrap_or(0));
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Reads the database and the WAL of a member, and checks that they belong together.
+
+use std::cell::Cell;
+use std::collections::{HashMap, VecDeque};
+use std::path::{Path, PathBuf};
+
+use etcdsh_base::codes;
+use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_base::id::MemberId;
+use etcdsh_base::version::Version;
+use etcdsh_host::DiskCopy;
+use etcdsh_storage::format::archive::DatabaseFile;
+use etcdsh_storage::format::bolt::BoltFile;
+use etcdsh_storage::format::check::{CorruptionSeverity, check_file};
+use etcdsh_storage::format::mvcc::for_each_row;
+use etcdsh_storage::format::snap::SnapFile;
+use etcdsh_storage::format::v2::V2Store;
+use etcdsh_storage::format::wal::{RaftLog, find_applied_lease_change, list_puts, may_put, read_store_requests};
+
+use super::data_copy::{DataCopy, DatabaseFacts, NO_WAL_FILES};
+use crate::call::context::CallContext;
+use crate::file_source::read_file;
+
+/// The number of last writes of a WAL that are searched in a database, or the reverse. Any of the former may have failed.
+const COMPARED_WRITES: usize = 100;
+
+pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
+    let Some(directory) = directory else {
+        return Ok(RaftLog { problem: Some(NO_WAL_FILES.to_owned()), ..RaftLog::default() });
+    };
+    Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
+}
+
+/// Checks a database. The inner error is its corruption.
+///
+/// # Errors
+/// The file cannot be read.
+pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<DatabaseFacts, String>> {
+    let checked = match read_file(ctx, "file", path, check_file).await {
+        Err(error)
+            if error.is_retryable() || [codes::FILE_UNREADABLE, CallInterrupted::CODE].contains(&error.code()) =>
+        {
+            return Err(error);
+        }
+        // The message would name the local copy.
+        Err(error) => return Ok(Err(error.to_single_line().replace(&*path.to_string_lossy(), "member/snap/db"))),
+        Ok(checked) => checked,
+    };
+    if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
+        return Ok(Err(found.problem.error_kind().to_string()));
+    }
+    let (records, revision) = (checked.records, checked.span.newest_revision());
+    let version = records.cluster_version.as_deref().and_then(Version::parse);
+    // etcd 3.4 never updates the term that a restore or a later version has stored.
+    let has_term = version.is_some_and(|version| version >= Version::new(3, 5, 0));
+    Ok(Ok(DatabaseFacts {
+        revision: etcdsh_base::id::Revision(revision),
+        compacted: checked.span.compacted_revision().map(etcdsh_base::id::Revision),
+        applied: records.applied.consistent_index.unwrap_or(0),
+        term: records.applied.term.filter(|term| has_term && *term > 0),
+        keys: Some(checked.stats.keys),
+        is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
+        version,
+        has_removed: !records.removed.is_empty(),
+        members: records.members,
+    }))
+}
+
+pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
+    let mut log = read_log(files.wal.clone()).await?;
+    if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
+        && let Ok(store) = V2Store::parse(&snapshot.store)
+    {
+        let stored = (store.user_nodes + store.auth_nodes > 0).then_some(snapshot.index);
+        log.v2_write = log.v2_write.filter(|index| *index > snapshot.index).or(stored);
+    }
+    let mut database = match &files.database {
+        Some(path) if DatabaseFile::from(path).is_wrapped() => {
+            Err("it is compressed or encrypted, so etcd cannot open it until it is unpacked".to_owned())
+        }
+        Some(path) => read_database(ctx, path).await?,
+        None if files.wal.is_none() => return Ok(None),
+        None => Err("the file is missing".to_owned()),
+    };
+    // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
+    if let (Some(path), None) = (&files.database, &files.wal) {
+        let has_no_store =
+            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|it| it.code() == codes::STORE_MISSING);
+        if has_no_store || database.as_ref().is_ok_and(|database| database.is_unused) {
+            return Ok(None);
+        }
+    }
+    // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
+    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|it| it.is_unused && it.applied == 0) {
+        database = Err("the file is empty, and the WAL has only the later writes".to_owned());
+    }
+    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
+    let is_foreign = |database: &DatabaseFacts| {
+        let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
+        let mut known =
+            log.owner.iter().map(|owner| owner.member).chain(log.changes.iter().map(|(_, change)| change.member));
+        log.owner.is_some() && !log.changes.is_empty() && !database.members.is_empty() && !known.any(has_member)
+    };
+    if database.as_ref().is_ok_and(is_foreign) {
+        database = Err("it belongs to another cluster than the WAL".to_owned());
+    }
+    let mut copy = DataCopy::new(database, log);
+    if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.clone()))
+        && facts.term.is_none()
+        && copy.log.problem.is_none()
+        && copy.log.list_writes().next() > Some(copy.committed())
+    {
+        let after = facts.applied;
+        let applied = read_file(ctx, "file", path, move |image| find_applied_lease_change(&wal, after, image)).await?;
+        copy.log.commit = copy.log.commit.max(applied.unwrap_or(0));
+    }
+    if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.as_deref()))
+        && facts.applied > copy.log.last_index()
+        && copy.log.problem.is_none()
+        && let Some(first) = copy.log.list_writes().take(COMPARED_WRITES).last()
+    {
+        // A cluster that is restored or bootstrapped again counts its entries from 1, and may have the same IDs.
+        let (found, missing) = count_puts_in_database(ctx, path, (wal, first)).await?;
+        let log_alone = DataCopy::new(
+            Err("it is ahead of the WAL, but lacks its writes; it may be a backup from before them".to_owned()),
+            copy.log.clone(),
+        );
+        if found == 0 && missing > 0 && facts.compacted.is_none() {
+            copy = log_alone;
+        } else if copy.log.is_restored && (found == 0 || missing > 0) {
+            // A compaction may have removed them, so the operator decides.
+            copy.later_log = Some(Box::new(DataCopy { is_other_history: true, ..log_alone }));
+        }
+    }
+    Ok(Some(copy))
+}
+
+/// Counts the puts of a WAL, from an entry on, that a database has and that it lacks.
+async fn count_puts_in_database(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    (wal, first): (&Path, u64),
+) -> Result<(usize, usize)> {
+    let wal = wal.to_owned();
+    let count = move |image: &BoltFile| {
+        let requests = read_store_requests(&wal, first - 1)?;
+        let puts = requests.iter().flat_map(|request| list_puts(request));
+        let puts: HashMap<_, _> = puts.map(|put| (put, Cell::new(false))).collect();
+        for_each_row(image, None, |_, _, pair| {
+            puts.get(&(pair.key, pair.value)).into_iter().for_each(|is_found| is_found.set(true));
+            true
+        })?;
+        let found = puts.values().filter(|is_found| is_found.get()).count();
+        Ok((found, puts.len() - found))
+    };
+    read_file(ctx, "file", path, count).await
+}
+
+/// Returns true if one of the last puts of a database is shown to be missing in a copy, whose WAL is in `wal`.
+pub(super) async fn has_unlogged_put(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    (wal, copy): (&Path, &DataCopy),
+) -> Result<bool> {
+    let (wal, base) =
+        (wal.to_owned(), copy.database.as_ref().ok().map(|it| (it.applied, it.revision.0, COMPARED_WRITES)));
+    // Without a database, only the newest put is known to be in the WAL, if that has any.
+    let (after, revision, count) = base.unwrap_or((copy.log.start, 0, 1));
+    let search = move |image: &BoltFile| {
+        let (requests, mut last) = (read_store_requests(&wal, after)?, VecDeque::new());
+        for_each_row(image, None, |_, row, pair| {
+            if row.rev.main > revision && !row.is_tombstone {
+                last.truncate(count - 1);
+                last.push_front((pair.key.to_vec(), pair.value.to_vec()));
+            }
+            true
+        })?;
+        let can_tell = base.is_some() || requests.iter().any(|request| list_puts(request).next().is_some());
+        Ok(can_tell && last.iter().any(|(key, value)| !requests.iter().any(|request| may_put(request, key, value))))
+    };
+    read_file(ctx, "file", path, search).await
+}

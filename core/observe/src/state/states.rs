@@ -1,0 +1,604 @@
+//! Gives each member one state, and finds the best copy of the data. Everything here is pure.
+
+use etcdsh_base::codes;
+use etcdsh_base::id::MemberId;
+use etcdsh_host::ExitCause;
+
+use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use crate::refusal::{MAX_OTHERS_LAG, RefusalCode};
+use crate::view::shorten_failure;
+
+etcdsh_base::choice! {
+    /// The state of a member, from its ports, its process, its log and its disk.
+    pub enum MemberState {
+        /// The member serves as a part of the quorum.
+        Healthy = "healthy",
+        /// The member serves, but is far behind the others.
+        Lagging = "lagging",
+        /// The member is running, and waits for a quorum.
+        Waiting = "waiting",
+        /// The member's process exists, but does nothing.
+        Frozen = "frozen",
+        /// The member is stopped, and its data is intact.
+        Stopped = "stopped",
+        /// The member was added, but has never started.
+        Unstarted = "unstarted",
+        /// The member has lost its data.
+        NoData = "no_data",
+        /// The member's data is an outdated copy that cannot rejoin the cluster.
+        StaleData = "stale_data",
+        /// The member's database is corrupt.
+        CorruptDatabase = "corrupt_database",
+        /// The member's WAL is corrupt.
+        CorruptWal = "corrupt_wal",
+        /// The member's data differs from that of the majority.
+        Diverged = "diverged",
+        /// The member's host has the data of another cluster.
+        OtherCluster = "other_cluster",
+        /// The member's host has the data of a member that was removed.
+        Removed = "removed",
+        /// The member cannot start with its etcd version or its settings.
+        CannotStart = "cannot_start",
+        /// The member cannot start, because its disk is full.
+        DiskFull = "disk_full",
+        /// A fact is missing that would decide the state.
+        Unknown = "unknown",
+    }
+}
+
+impl MemberState {
+    /// Returns true if the member cannot rejoin with the data that it has.
+    pub fn needs_new_data(self) -> bool {
+        use MemberState::{CorruptDatabase, CorruptWal, Diverged, NoData, OtherCluster, Removed, StaleData};
+        matches!(self, NoData | StaleData | CorruptDatabase | CorruptWal | Diverged | OtherCluster | Removed)
+    }
+
+    pub fn is_serving(self) -> bool {
+        matches!(self, MemberState::Healthy | MemberState::Lagging)
+    }
+
+    /// Returns true if it has its data, and can be started with them.
+    pub fn can_start(self) -> bool {
+        matches!(self, MemberState::Stopped | MemberState::Frozen)
+    }
+
+    pub fn can_run(self) -> bool {
+        self.is_serving() || self.can_start() || self == MemberState::Waiting
+    }
+
+    /// Returns true if it has its data, and needs a repair on its host to start.
+    pub fn is_blocked(self) -> bool {
+        matches!(self, MemberState::CannotStart | MemberState::DiskFull)
+    }
+}
+
+/// A member with its state.
+#[derive(Debug, Clone)]
+pub struct DiagnosedMember<'e> {
+    pub(crate) evidence: &'e MemberEvidence,
+    pub state: MemberState,
+    /// The evidence for the state, as a sentence without the member's name.
+    pub reason: String,
+    /// Its position in the evidence.
+    pub at: usize,
+    /// Its data, if they count: they are of this cluster, and the operator has not chosen others.
+    pub copy: Option<&'e DataCopy>,
+}
+
+impl std::ops::Deref for DiagnosedMember<'_> {
+    type Target = MemberEvidence;
+
+    fn deref(&self) -> &MemberEvidence {
+        self.evidence
+    }
+}
+
+impl<'e> DiagnosedMember<'e> {
+    /// Returns its data, if a cluster could be built from its database.
+    pub fn valid_copy(&self) -> Option<&'e DataCopy> {
+        self.copy.filter(|copy| copy.database.is_ok() && self.state != MemberState::Diverged)
+    }
+
+    /// Returns true if it is not in the member list, and cannot be read.
+    pub fn is_unread_outsider(&self) -> bool {
+        self.view.is_none() && self.state == MemberState::Unknown && self.disk.is_err()
+    }
+
+    /// Returns the copy that has the writes of its WAL.
+    pub fn log_copy(&self) -> Option<&'e DataCopy> {
+        self.copy.map(|copy| copy.later_log.as_deref().unwrap_or(copy))
+    }
+
+    /// Changes the state, unless the member already needs new data for another reason.
+    fn condemn(&mut self, state: MemberState, reason: String) {
+        if !self.state.needs_new_data() {
+            (self.state, self.reason) = (state, reason);
+        }
+    }
+}
+
+/// Copies of which the operator must choose one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataConflict {
+    pub code: RefusalCode,
+    pub problem: String,
+    /// The positions of the members, the one with the most data first.
+    pub members: Vec<usize>,
+}
+
+const TWO_HISTORIES: &str = "the members have different histories, each with writes that another one lacks";
+
+/// What the operator has decided about the data of the members.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DataChoice<'c> {
+    /// The member whose data are kept.
+    pub source: Option<&'c str>,
+    /// The members whose data do not count.
+    pub lost: &'c [String],
+    /// The ID of the source, if it was serving until the recovery stopped it.
+    pub served_as: Option<MemberId>,
+}
+
+#[derive(Debug, Clone)]
+pub struct ClusterDiagnosis<'e> {
+    pub evidence: &'e ClusterEvidence,
+    pub members: Vec<DiagnosedMember<'e>>,
+    /// The member whose copy has every committed write of the other valid ones.
+    pub best: Option<usize>,
+    pub conflict: Option<DataConflict>,
+    /// The ID of the source, if it is serving, or was until the recovery stopped it.
+    pub served_as: Option<MemberId>,
+    /// The positions of the members whose writes are given up, because the source lacks them.
+    pub given_up: Vec<usize>,
+}
+
+/// Returns the state that the data of a member decide alone.
+fn judge_data(all: &ClusterEvidence, member: &MemberEvidence, is_source: bool) -> Option<(MemberState, String)> {
+    let failure = member.view.as_ref().and_then(|view| view.first_failure());
+    if let Some(cluster) = member.find_other_cluster(all.view.cluster_id) {
+        let held = member
+            .copy()
+            .map(|it| if it.holds_nothing() { "nothing was ever written".to_owned() } else { it.describe() });
+        let held = held.map(|held| format!(" ({held})")).unwrap_or_default();
+        let verb = if member.process == ProcessFact::Running { "runs as" } else { "has the data of" };
+        let which = if member.is_superseded { "the cluster that this one has replaced" } else { "another cluster" };
+        return Some((MemberState::OtherCluster, format!("it {verb} {which}, {cluster}{held}")));
+    }
+    if !member.has_host && failure.is_some_and(|failure| failure.code == codes::CLUSTER_MISMATCH) {
+        return Some((MemberState::OtherCluster, "its endpoint belongs to another cluster".to_owned()));
+    }
+    // Such a process may have the last copy, in files that were deleted or overwritten under it.
+    let status = member.view.as_ref().and_then(|view| view.known_status());
+    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1)
+        || member.has_deleted_database && !all.view.has_quorum();
+    let found = match &member.disk {
+        Err(_) => return None,
+        Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),
+        Ok(None) => (MemberState::NoData, "its data directory has no data".to_owned()),
+        Ok(Some(copy)) => judge_copy(all, member, copy, is_source)?,
+    };
+    Some(match found {
+        (MemberState::NoData | MemberState::CorruptDatabase | MemberState::CorruptWal, reason)
+            if has_data_in_memory =>
+        {
+            (MemberState::Unknown, format!("it is running with data, but {reason}"))
+        }
+        found => found,
+    })
+}
+
+fn judge_copy(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+    copy: &DataCopy,
+    is_source: bool,
+) -> Option<(MemberState, String)> {
+    let holds_data = |it: &MemberEvidence| it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.holds_nothing());
+    let mut own_cluster = all.members.iter().filter(|it| it.find_other_cluster(all.view.cluster_id).is_none());
+    // A member of a quorum with data is catching up.
+    let is_left_empty = copy.holds_nothing()
+        && !member.is_unstarted()
+        && own_cluster.any(holds_data)
+        && !(member.is_serving && all.members.iter().any(|it| it.is_serving && holds_data(it)));
+    // A member that is starting may have created its WAL after its host was inspected.
+    let owner = member.owner.or(copy.log.owner).map(|owner| owner.member);
+    let listed = member.view.as_ref().map(|view| view.member.id);
+    Some(match (&copy.database, &copy.log.problem, &member.exit) {
+        _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),
+        _ if member.is_serving => return None,
+        _ if owner != listed && owner.and_then(|id| all.view.get(id)).is_some() => {
+            // A process on a copied data directory gives its own name to that member.
+            let may_be_own = |it: &MemberEvidence| it.view.as_ref().is_none_or(|own| Some(own.member.id) == owner);
+            let original =
+                all.members.iter().find(|it| it.owner == member.owner && it.name != member.name && may_be_own(it));
+            let other =
+                original.map(|it| it.name.clone()).or(owner.map(|id| all.view.member_label(id))).unwrap_or_default();
+            let mut same_id = all.members.iter().filter(|it| it.owner == member.owner).filter_map(MemberEvidence::copy);
+            match same_id.any(|it| it.contradicts(copy)) {
+                // The operator has checked the profile.
+                _ if is_source && listed.is_some() && !member.may_run() && !all.is_misnamed(member) => {
+                    (MemberState::StaleData, format!("its host has the data of {other} ({})", copy.describe()))
+                }
+                true => (
+                    MemberState::OtherCluster,
+                    format!("it is another cluster with the IDs of {other} ({})", copy.describe()),
+                ),
+                false if all.is_misnamed(member) => {
+                    let listed = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
+                    (MemberState::Unknown, format!("its member is listed as {listed}"))
+                }
+                false => (
+                    MemberState::Unknown,
+                    format!("its host has the data of {other}, so `hosts` in the profile may be wrong"),
+                ),
+            }
+        }
+        (Err(problem), ..) => (MemberState::CorruptDatabase, format!("its database is corrupt: {problem}")),
+        (_, Some(problem), _) => (MemberState::CorruptWal, format!("its WAL is corrupt: {problem}")),
+        _ if owner != listed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
+        (Ok(database), ..) if database.applied > copy.log.last_index() => {
+            let (applied, last) = (database.applied, copy.log.last_index());
+            (MemberState::CorruptWal, format!("its WAL ends with entry {last}, but its database has entry {applied}"))
+        }
+        _ if member.has_own_quorum => (
+            MemberState::StaleData,
+            format!(
+                "it has an outdated member list, ran with --force-new-cluster or was bootstrapped without the other hosts, so it can \
+                 elect a second leader ({})",
+                copy.describe()
+            ),
+        ),
+        (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
+            (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
+        }
+        (_, _, Some((ExitCause::LostSnapshot, quote))) => {
+            (MemberState::CorruptWal, format!("its WAL begins after a Raft snapshot that is missing ({quote})"))
+        }
+        (_, _, Some((ExitCause::LostMember, quote))) => {
+            (MemberState::StaleData, format!("its database lacks a member that its WAL has ({quote})"))
+        }
+        (_, _, exit) if copy.find_lone_database().is_some() || matches!(exit, Some((ExitCause::OldDatabase, _))) => {
+            (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
+        }
+        _ => {
+            let (other, held) = (&all.find_log_beside_restored(member)?.name, copy.describe());
+            (
+                MemberState::StaleData,
+                format!("it was restored from a snapshot ({held}), which the log of {other} may not continue"),
+            )
+        }
+    })
+}
+
+/// Returns the state of a member whose data are not known to be bad.
+fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState, String) {
+    let view = member.view.as_ref();
+    let failure = view.and_then(|view| Some(shorten_failure(view, &view.first_failure()?.message)));
+    let unknown = |reason: String| (MemberState::Unknown, reason);
+    if member.is_serving {
+        return match view.and_then(|view| all.view.member_lag(view)).filter(|lag| *lag > MAX_OTHERS_LAG) {
+            Some(lag) => (MemberState::Lagging, format!("it is {lag} Raft entries behind")),
+            None => (MemberState::Healthy, String::new()),
+        };
+    }
+    if view.is_some_and(|view| all.view.is_not_reached(view)) {
+        return unknown("it is unreachable from this host, but nothing shows that it has failed".to_owned());
+    }
+    if member.find_access_failure().is_some() {
+        return unknown(format!("it is running, but this host cannot connect to it: {}", failure.unwrap_or_default()));
+    }
+    let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
+    let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
+    match (member.process, &member.disk, &member.exit) {
+        (ProcessFact::Unknown, ..) if !member.has_host && member.is_unstarted() && !responds => {
+            let start = if all.view.confirmed { "has never started" } else { "is not known to have started" };
+            (MemberState::Unstarted, format!("it was added, but {start}"))
+        }
+        (ProcessFact::Unknown, ..) if !member.has_host && responds => {
+            (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())
+        }
+        (_, Err(why), _) if member.is_unlisted => unknown(format!(
+            "it was a member when the cluster was last seen, but is not in the member list on the disks, and cannot be read: {why}"
+        )),
+        (_, Err(why), _) if member.has_host => unknown(format!("its host or its disk cannot be read: {why}")),
+        (_, Err(_), _) if let Some(own) = view.filter(|own| all.view.shares_name(&own.member)) => {
+            unknown(format!("it does not serve, and shares the name {} with another member", own.member.display_name()))
+        }
+        (ProcessFact::Unknown, ..) | (_, Err(_), _) => unknown(format!(
+            "{}, and the profile has no host for it",
+            failure.as_deref().unwrap_or("it does not respond")
+        )),
+        (ProcessFact::Running, ..) if all.members.iter().any(|it| it.has_own_quorum && it.may_run()) => {
+            (MemberState::Waiting, format!("it is running{held}, and may be serving beside a second leader"))
+        }
+        (ProcessFact::Running, ..) => {
+            (MemberState::Waiting, format!("it is running{held}, but is not a part of a quorum"))
+        }
+        (ProcessFact::Frozen, ..) => {
+            (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"))
+        }
+        (_, _, Some((ExitCause::DiskFull, quote))) => (MemberState::DiskFull, format!("its disk is full ({quote})")),
+        (_, _, Some((ExitCause::Settings, quote))) => (
+            MemberState::CannotStart,
+            format!("its last start failed because of its etcd version or its settings ({quote})"),
+        ),
+        _ => (MemberState::Stopped, format!("it is stopped, and its data is intact{held}")),
+    }
+}
+
+impl<'e> ClusterDiagnosis<'e> {
+    /// Diagnoses all members.
+    pub fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, served_as }: DataChoice<'_>) -> Self {
+        // The WAL of another member shows that the profile is right about its place.
+        let is_wal_missing =
+            source.is_none() && evidence.members.iter().all(|it| it.copy().is_none_or(|copy| copy.log.owner.is_none()));
+        let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
+            let (state, reason) = match lost.contains(&member.name) {
+                true => {
+                    let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
+                    (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
+                }
+                false if is_wal_missing && member.may_have_wal_elsewhere => (
+                    MemberState::Unknown,
+                    "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned(),
+                ),
+                false => judge_data(evidence, member, source == Some(&member.name))
+                    .unwrap_or_else(|| judge_process(evidence, member)),
+            };
+            let counts =
+                !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !lost.contains(&member.name);
+            DiagnosedMember { evidence: member, state, reason, at, copy: member.copy().filter(|_| counts) }
+        };
+        let members = evidence.members.iter().enumerate().map(diagnose).collect();
+        let mut diagnosis =
+            ClusterDiagnosis { evidence, members, best: None, conflict: None, served_as: None, given_up: Vec::new() };
+        let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
+        let source = source.and_then(|name| evidence.find(name));
+        diagnosis.prefer_later_logs();
+        source.into_iter().for_each(|source| diagnosis.follow_source(source, served_as));
+        let mixed = diagnosis.find_mixed_histories();
+        diagnosis.find_diverged();
+        diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
+        if source.is_none() {
+            diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_other_cluster(|_| false));
+        }
+        // A member that cannot start could not start with new data either.
+        for member in diagnosis.members.iter_mut().filter(|member| member.state.needs_new_data()) {
+            if let Some(first) = blocked.iter().find(|first| first.at == member.at) {
+                let reason = format!("{}, and {}", first.reason, member.reason);
+                *member = DiagnosedMember { reason, copy: None, ..first.clone() };
+            }
+        }
+        diagnosis
+    }
+
+    pub fn get(&self, at: Option<usize>) -> Option<&DiagnosedMember<'e>> {
+        self.members.get(at?)
+    }
+
+    fn list_valid(&self) -> impl Iterator<Item = (&DiagnosedMember<'e>, &'e DataCopy)> + Clone {
+        self.members.iter().filter_map(|member| Some((member, member.valid_copy()?)))
+    }
+
+    /// Lets the WAL beside an outdated database count in its place, if another member has all that this database has.
+    fn prefer_later_logs(&mut self) {
+        let (evidence, valid): (_, Vec<_>) =
+            (self.evidence, self.list_valid().map(|(it, copy)| (it.at, copy)).collect());
+        for member in &mut self.members {
+            let Some(own) = member.copy.filter(|copy| copy.later_log.as_ref().is_some_and(|log| !log.is_other_history))
+            else {
+                continue;
+            };
+            let has_more = |(at, other): &(usize, &DataCopy)| {
+                other.position().1 > own.position().1
+                    && other.covers(own)
+                    && evidence.is_same(*at, member.at) != Some(false)
+            };
+            if valid.iter().any(has_more) {
+                member.copy = member.log_copy();
+            }
+        }
+    }
+
+    /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the writes that it lacks.
+    fn follow_source(&mut self, source: usize, served_as: Option<MemberId>) {
+        let Some((chosen, own)) = self.members.get(source).and_then(|it| Some((it.clone(), it.copy?))) else { return };
+        let (evidence, name) = (self.evidence, &chosen.name);
+        self.served_as =
+            chosen.owner.map(|owner| owner.member).filter(|id| chosen.is_serving || served_as == Some(*id));
+        for member in self.members.iter_mut().filter(|member| member.at != source) {
+            let Some(copy) = member.copy else { continue };
+            let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
+            let is_other_history = is_newer
+                && (self.served_as.is_some() || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
+                || member.is_serving && !chosen.is_serving && !copy.covers(own);
+            if is_other_history {
+                member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));
+                member.copy = None;
+                self.given_up.extend(is_newer.then_some(member.at));
+            } else if evidence.is_same(source, member.at) == Some(false) {
+                (member.state, member.reason) =
+                    (MemberState::Diverged, format!("its data differs from that of {name}"));
+                // Its later writes are kept only if they can be applied to the chosen data.
+                member.copy = member.copy.filter(|copy| copy.continues(own));
+            } else if member.state.is_blocked() && !own.covers_tail(copy) {
+                member.copy = None;
+            }
+        }
+    }
+
+    /// Finds members that serve together although they have committed different entries. Wiped members can form a quorum with the same
+    /// IDs and terms, which the last copy of the old data then joins. A majority proves nothing there.
+    fn find_mixed_histories(&self) -> Option<DataConflict> {
+        let serving = || self.list_valid().filter(|(member, _)| member.is_serving);
+        let is_mixed = serving().any(|(one, own)| {
+            serving()
+                .any(|(other, copy)| self.evidence.is_same(one.at, other.at) == Some(false) && own.contradicts(copy))
+        });
+        let problem = "members serve together, but have different histories".to_owned();
+        let members = serving().map(|(member, _)| member.at).collect();
+        is_mixed.then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members))
+    }
+
+    /// Finds the members that differ from a majority of the voters, which agree with each other.
+    fn find_diverged(&mut self) {
+        let (evidence, quorum) = (self.evidence, self.evidence.view.quorum_size());
+        let voters: Vec<_> = self.list_valid().filter(|(it, _)| it.is_voter()).map(|(it, _)| it.clone()).collect();
+        for member in self.members.iter_mut().filter(|member| member.valid_copy().is_some()) {
+            let others = || voters.iter().filter(|voter| evidence.is_same(voter.at, member.at) == Some(false));
+            let agree_with = |one: &DiagnosedMember<'_>| -> Vec<&str> {
+                others().filter(|it| evidence.is_same(it.at, one.at) == Some(true)).map(|it| &*it.name).collect()
+            };
+            if let Some(majority) = others().map(agree_with).find(|group| group.len() >= quorum) {
+                member.state = MemberState::Diverged;
+                member.reason = format!("its data differs from that of {}", majority.join(" and "));
+            }
+        }
+    }
+
+    /// Lists the members of a conflict, and all others with writes that the choice of one of them could give up.
+    pub fn list_at_stake(&self, conflict: &DataConflict) -> Vec<&DiagnosedMember<'e>> {
+        let listed = || conflict.members.iter().filter_map(|at| self.members.get(*at));
+        let has_more = |other: &&DiagnosedMember<'_>| {
+            let lacks =
+                |it: &DiagnosedMember<'_>| it.copy.zip(other.log_copy()).is_some_and(|(own, copy)| !own.covers(copy));
+            !other.is_serving && !conflict.members.contains(&other.at) && listed().any(lacks)
+        };
+        let mut members = conflict.members.clone();
+        members.extend(self.members.iter().filter(has_more).map(|member| member.at));
+        if members != conflict.members {
+            self.sort_by_data(&mut members);
+        }
+        let others = self.find_other_cluster(|_| false).map(|other| other.members).unwrap_or_default();
+        members.extend(others.into_iter().filter(|at| Some(*at) != self.best && !conflict.members.contains(at)));
+        members.into_iter().filter_map(|at| self.members.get(at)).collect()
+    }
+
+    fn build_conflict(&self, code: RefusalCode, problem: String, mut members: Vec<usize>) -> DataConflict {
+        self.sort_by_data(&mut members);
+        DataConflict { code, problem, members }
+    }
+
+    /// Puts the member with the most data first.
+    fn sort_by_data(&self, members: &mut [usize]) {
+        let measure = |at: &usize| {
+            let copy = self.members.get(*at).and_then(|member| member.evidence.copy());
+            let revision = copy.and_then(|copy| Some(copy.database.as_ref().ok()?.revision.0));
+            let later = copy.map_or(0, |copy| copy.count_writes_after(copy).try_into().unwrap_or(0));
+            std::cmp::Reverse(revision.map(|revision| revision.saturating_add(later)))
+        };
+        members.sort_by_key(measure);
+    }
+
+    /// Finds members that differ at one revision, although no majority shows which one is right.
+    fn find_difference(&self) -> Option<DataConflict> {
+        let current = || self.list_valid().map(|(it, _)| it).filter(|it| it.state != MemberState::Removed);
+        let differs =
+            |one: &&DiagnosedMember<'_>| current().any(|it| self.evidence.is_same(it.at, one.at) == Some(false));
+        let members: Vec<_> = current().filter(differs).map(|member| member.at).collect();
+        let problem =
+            "the members' data contradict each other, and no majority of the voters is shown to agree".to_owned();
+        (!members.is_empty()).then(|| self.build_conflict(RefusalCode::DataDiffers, problem, members))
+    }
+
+    /// Finds a member with the data of another cluster, unless that is known to hold nothing. A host that `joins` counts as a member.
+    pub fn find_other_cluster(&self, joins: impl Fn(&str) -> bool) -> Option<DataConflict> {
+        let holds_data = |it: &&DiagnosedMember<'_>| {
+            it.state == MemberState::OtherCluster
+                && it.has_host
+                && (it.view.is_some() || joins(&it.name) || it.is_superseded && it.process == ProcessFact::Running)
+                && !it.copy().is_some_and(DataCopy::holds_nothing)
+        };
+        let others: Vec<_> = self.members.iter().filter(holds_data).map(|member| member.at).collect();
+        let problem = "the hosts have data of different clusters".to_owned();
+        let members = self.best.into_iter().chain(others.iter().copied()).collect();
+        (!others.is_empty()).then_some(DataConflict { code: RefusalCode::HistoriesDiffer, problem, members })
+    }
+
+    /// Chooses the best copy, and finds the members that cannot follow it.
+    fn choose_best(&mut self) -> Option<DataConflict> {
+        let members = self.members.clone();
+        let valid = members.iter().filter_map(|member| Some((member, member.valid_copy()?)));
+        let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| {
+            (!member.has_own_quorum, copy.position(), member.state.can_run(), member.is_voter())
+        };
+        let serving = valid.clone().filter(|(member, _)| member.is_serving).max_by_key(rank);
+        let covers_all =
+            |(_, copy): &(&DiagnosedMember<'_>, &DataCopy)| valid.clone().all(|(_, other)| copy.covers(other));
+        let Some((best, own)) = serving.or_else(|| valid.clone().filter(covers_all).max_by_key(rank)) else {
+            let members: Vec<_> = valid.clone().map(|(member, _)| member.at).collect();
+            let problem = TWO_HISTORIES.to_owned();
+            return (!members.is_empty()).then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members));
+        };
+        // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
+        let is_left_out = |member: &&DiagnosedMember<'_>| {
+            member.copy.is_some_and(|copy| match best.is_serving {
+                true => !member.is_serving && !own.covers(copy),
+                false => copy.database.is_ok() && !own.covers(copy) && !copy.continues(own),
+            })
+        };
+        let (name, at, is_serving) = (best.name.clone(), best.at, best.is_serving);
+        let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
+        self.best = Some(at);
+        // A copy that a majority has outvoted is not among the valid ones, and may still be one of two histories.
+        let is_apart = |at: &usize| members.get(*at).and_then(|it| it.copy).is_some_and(|copy| !copy.covers(own));
+        if !is_serving && newer.iter().any(is_apart) {
+            return Some(self.build_conflict(
+                RefusalCode::HistoriesDiffer,
+                TWO_HISTORIES.to_owned(),
+                [newer, vec![at]].concat(),
+            ));
+        }
+        if !newer.is_empty() {
+            let who = if is_serving { "the quorum that is serving" } else { "the majority of the voters" };
+            // etcd 3.4 can have a write in its database that --force-new-cluster has cut from its WAL.
+            let lacks = if self.members.iter().any(|it| it.has_own_quorum) { "may lack" } else { "lacks" };
+            newer.push(at);
+            return Some(self.build_conflict(
+                RefusalCode::WritesMissing,
+                format!("{who} {lacks} writes that another disk has"),
+                newer,
+            ));
+        }
+        for member in self.members.iter_mut().filter(|member| !member.is_serving) {
+            // A member beside a quorum may be ahead of it by an entry that is not committed yet.
+            let is_behind = |copy: &DataCopy| if is_serving { own.contradicts(copy) } else { own.excludes(copy) };
+            if member.state != MemberState::Unknown && member.valid_copy().is_some_and(is_behind) {
+                member.condemn(
+                    MemberState::StaleData,
+                    format!("it went on from an outdated copy, and cannot follow {name}"),
+                );
+            }
+        }
+        None
+    }
+
+    /// Finds a member with a corrupt or outdated database whose WAL has writes that the best copy lacks, and cannot get from any WAL.
+    pub fn find_orphaned_log(&self) -> Option<&DiagnosedMember<'e>> {
+        let kept = [self.get(self.best).filter(|best| !best.is_serving)?.copy?, self.choose_log()?.copy?];
+        let is_orphaned = |copy: &DataCopy| {
+            copy.database.is_err() && !copy.continues(kept[0]) && kept.iter().all(|own| !own.covers(copy))
+        };
+        self.members.iter().find(|member| member.log_copy().is_some_and(is_orphaned))
+    }
+
+    /// Finds a member that is not running, and whose last writes the start of another one could discard, by giving a quorum without them.
+    pub fn find_stopped_ahead(&self, member: &DiagnosedMember<'_>) -> Option<&DiagnosedMember<'e>> {
+        let own = member.copy.filter(|_| !self.evidence.view.has_quorum())?;
+        let is_ahead = |it: &&DiagnosedMember<'_>| it.copy.is_some_and(|copy| !own.covers_tail(copy));
+        let ahead = [self.choose_log(), self.get(self.best)].into_iter().flatten().find(is_ahead);
+        ahead.filter(|it| it.state != MemberState::Waiting)
+    }
+
+    /// Returns the member whose WAL has the most writes for the database of the best copy.
+    pub fn choose_log(&self) -> Option<&DiagnosedMember<'e>> {
+        let best = self.get(self.best)?;
+        let own = best.copy?;
+        let has_more = |copy: &DataCopy| {
+            copy.continues(own) && !own.covers_tail(copy) && (!own.covers(copy) || copy.position() > own.position())
+        };
+        let others = self.members.iter().filter(|member| member.copy.is_some_and(has_more));
+        others.max_by_key(|member| member.copy.map(DataCopy::position)).or(Some(best))
+    }
+}

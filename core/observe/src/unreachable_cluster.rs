@@ -1,0 +1,267 @@
+//! The view of a cluster without a responding member. The members' hosts provide the member list on disk and the state of the processes.
+
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{Error, Result};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::id::ClusterId;
+use etcdsh_base::member::Member;
+use etcdsh_base::value::to_value;
+use etcdsh_host::{DataOwner, HostProcessState, MemberDriver, StoredState};
+use futures_util::future::join_all;
+
+use crate::call::context::CallContext;
+use crate::hosts::observe_hosts;
+use crate::members::{ObserveDepth, observe_members};
+use crate::view::{ClusterView, HostAccess, HostObservation, MemberFailure, MemberView};
+
+/// The error codes that mean that no member responded.
+pub const NO_RESPONSE_CODES: [&str; 6] = [
+    codes::UNREACHABLE,
+    codes::DNS,
+    codes::TIMEOUT,
+    codes::HANDSHAKE_TIMEOUT,
+    codes::CONNECT_TIMEOUT,
+    codes::CONNECTION_LOST,
+];
+
+/// Returns whether an error means that no member responded.
+pub fn is_no_response(error: &Error) -> bool {
+    NO_RESPONSE_CODES.contains(&error.code())
+}
+
+/// Adds the command that starts stopped members to the help of such an error.
+pub fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
+    let has_hosts = ctx.cluster.as_ref().is_some_and(|cluster| cluster.profile().hosts.is_some());
+    let has_advice = error.help().is_some_and(|help| help.contains("`health`"));
+    if has_hosts && !has_advice && is_no_response(&error) {
+        error.with_help("`health` shows the state of each member, and `cluster recover` brings them back")
+    } else {
+        error
+    }
+}
+
+/// Finds the other members before a call, if the endpoints in the profile are unreachable: the members cached by an
+/// earlier run, or else those listed on the members' disks. If none responds, the call itself reports the failure of
+/// its endpoints.
+pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
+    let Some(cluster) = &ctx.cluster else { return Ok(()) };
+    cluster.remember_in(&ctx.caller_dirs().state);
+    if !cluster.known_members().is_empty() {
+        return Ok(());
+    }
+    let cached = cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
+    let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs());
+    let has_more_hosts = hosts.is_ok_and(|hosts| hosts.len() > cluster.seed_endpoints().len());
+    if cached.is_none() && !has_more_hosts {
+        return Ok(());
+    }
+    // A rejected certificate or password is a response, and may come from another cluster.
+    let seed_error = match cluster.probe_seeds().await {
+        Err(error) if is_no_response(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER) => {
+            error
+        }
+        _ => return Ok(()),
+    };
+    let mut reached = match cached {
+        Some(list) => cluster.reach_through(list.cluster_id, &list.members).await,
+        None => None,
+    };
+    if reached.is_none()
+        && has_more_hosts
+        && let Some(view) = view_of_hosts(ctx).await?
+    {
+        let members: Vec<_> = view.members.into_iter().map(|view| view.member).collect();
+        reached = cluster.reach_through(view.cluster_id, &members).await;
+    }
+    if let Some(endpoint) = reached {
+        let message =
+            format!("{}; connected through another member at {endpoint} instead", seed_error.to_single_line());
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
+    Ok(())
+}
+
+/// Observes a cluster. If no member responds, the view is built from the members' hosts.
+///
+/// # Errors
+/// No member responds, and the hosts have no member list.
+pub async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
+    match observe_members(ctx, depth).await {
+        Err(error) if is_no_response(&error) => view_of_hosts(ctx).await?.ok_or(error),
+        observed => observed,
+    }
+}
+
+/// If no member responds, adds a row to the error for each member that an earlier run cached.
+pub fn add_known_rows<R: serde::Serialize>(
+    ctx: &CallContext<'_>,
+    error: Error,
+    build_row: impl Fn(&ClusterView, &MemberView) -> R,
+) -> Error {
+    let Some(cluster) = &ctx.cluster else { return error };
+    let Some(list) = cluster.remembered_members().filter(|_| is_no_response(&error)) else { return error };
+    let failure =
+        MemberFailure::without_request(error.code(), "no member responds; this member is known from an earlier run");
+    let to_failed_view = |member: Member| MemberView {
+        status: member.has_started().then(|| Err(failure.clone())),
+        ..build_member_view(member, &[], cluster.profile().tls.is_set())
+    };
+    let view = ClusterView::unconfirmed(list.cluster_id, list.members.into_iter().map(to_failed_view).collect());
+    error.with_rows(to_value(&view.members.iter().map(|member| build_row(&view, member)).collect::<Vec<_>>()).ok())
+}
+
+/// Builds a view from the members' hosts: the newest member list on their disks, and the state of their processes.
+///
+/// # Errors
+/// The host settings in the profile are invalid.
+pub async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<ClusterView>> {
+    if let Some(replay) = ctx.replay() {
+        return Ok(replay.view_of_hosts());
+    }
+    let profile = ctx.require_cluster()?.profile();
+    let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
+    let names: Vec<String> = drivers.iter().map(|host| host.member_name().to_owned()).collect();
+    let HostAccess::Drivers(hosts) = observe_hosts(ctx, &names).await? else { return Ok(None) };
+    let Some(cluster_id) = profile.cluster_id.or_else(|| most_common_cluster(&hosts)) else { return Ok(None) };
+    let has_own_data =
+        |host: &HostObservation| matches!(host.view.data, DataOwner::Member { cluster, .. } if cluster == cluster_id);
+    let reads =
+        drivers.iter().zip(&hosts).filter(|(_, host)| has_own_data(host)).map(|(host, _)| host.read_stored_state(ctx));
+    // A start that fails can leave an empty database.
+    let stored = join_all(reads).await.into_iter().flatten().filter(|state| !state.members.is_empty());
+    let Some(newest) = stored.max_by_key(|state| state.applied_index) else { return Ok(None) };
+    let is_tls = profile.tls.is_set();
+    let mut members: Vec<_> =
+        name_members(newest, &hosts).into_iter().map(|m| build_member_view(m, &hosts, is_tls)).collect();
+    join_all(members.iter_mut().map(|member| mark_crash_loop(ctx, &drivers, member))).await;
+    Ok(Some(ClusterView { hosting: HostAccess::Drivers(hosts), ..ClusterView::unconfirmed(cluster_id, members) }))
+}
+
+/// An installed manifest, or a unit between two starts, counts as running. Without a process, its member is down and
+/// not unresponsive.
+async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member: &mut MemberView) {
+    if member.has_failed_with(&[codes::TIMEOUT])
+        && let Some(host) = drivers.iter().find(|host| host.member_name() == member.member.name)
+        && let Ok(None) = host.process_id(ctx).await
+    {
+        let message = format!("{} should be running, but has no process", host.describe_driver());
+        member.status = Some(Err(MemberFailure::without_request("unreachable", &message)));
+    }
+}
+
+/// Returns whether enough voters run for a quorum. They may serve other clients, although none responds to this host.
+pub fn has_running_quorum(view: &ClusterView) -> bool {
+    view.voters().filter(|m| is_process_running(view, m) && !m.has_failed_with(&[codes::UNREACHABLE])).count()
+        >= view.quorum_size()
+}
+
+/// Returns whether a member's process runs, according to its host.
+pub fn is_process_running(view: &ClusterView, member: &MemberView) -> bool {
+    view.hosting.find_host(&member.member.name).is_some_and(|host| host.view.process == HostProcessState::Running)
+}
+
+/// Returns the cluster of most data directories; none if two clusters are equally common.
+fn most_common_cluster(hosts: &[HostObservation]) -> Option<ClusterId> {
+    let clusters = || {
+        hosts.iter().filter_map(|host| match host.view.data {
+            DataOwner::Member { cluster, .. } => Some(cluster),
+            DataOwner::None | DataOwner::Unknown(_) => None,
+        })
+    };
+    let count = |id: ClusterId| clusters().filter(|cluster| *cluster == id).count();
+    let most = clusters().max_by_key(|id| count(*id))?;
+    clusters().all(|id| id == most || count(id) < count(most)).then_some(most)
+}
+
+/// Returns the stored members. Older versions do not store the name of an added member, so the host with its data provides it.
+fn name_members(stored: StoredState, hosts: &[HostObservation]) -> Vec<Member> {
+    let find_name = |member: &Member| {
+        let has_own_data =
+            |host: &&HostObservation| matches!(host.view.data, DataOwner::Member { member: id, .. } if id == member.id);
+        hosts.iter().find(has_own_data).map(|host| host.view.name.clone()).unwrap_or_default()
+    };
+    let members = stored.members.into_iter();
+    members.map(|m| if m.has_started() { m } else { Member { name: find_name(&m), ..m } }).collect()
+}
+
+pub(crate) fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) -> MemberView {
+    let host = hosts.iter().find(|host| host.view.name == member.name);
+    let (code, message) = match host.map(|host| (host.view.process, &host.view.data, &host.about)) {
+        Some((HostProcessState::Stopped, DataOwner::None, about)) => {
+            ("unreachable", format!("its process is stopped, and it has no data ({about})"))
+        }
+        Some((HostProcessState::Stopped, _, about)) => ("unreachable", format!("its process is stopped ({about})")),
+        Some((HostProcessState::Running, _, about)) => {
+            ("timeout", format!("its process is running ({about}) but does not respond"))
+        }
+        Some((HostProcessState::Unknown, data, about)) => {
+            let why = if let DataOwner::Unknown(why) = data { format!(": {why}") } else { String::new() };
+            (
+                "unreachable",
+                format!(
+                    "the member does not respond, and the cause could not be determined on its host ({about}){why}"
+                ),
+            )
+        }
+        None => ("unreachable", "the member does not respond".to_owned()),
+    };
+    let endpoint = member.client_urls.iter().find_map(|url| Endpoint::parse(url, is_tls).ok());
+    let status = (member.has_started() || host.is_some()).then(|| Err(MemberFailure::without_request(code, &message)));
+    MemberView { endpoint, status, ..MemberView::unasked(member) }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_base::id::{MemberId, Revision};
+    use etcdsh_host::HostView;
+
+    use super::*;
+
+    fn host(name: &str, process: HostProcessState, data: DataOwner) -> HostObservation {
+        let view = HostView { name: name.to_owned(), process, data, configured_name: None };
+        HostObservation { view, peer_urls: None, about: format!("the unit of {name}") }
+    }
+
+    fn data(member: u64, cluster: u64) -> DataOwner {
+        DataOwner::Member { member: MemberId(member), cluster: ClusterId(cluster) }
+    }
+
+    #[test]
+    fn cluster_is_the_one_of_most_data_dirs() {
+        let choose_cluster = |clusters: &[u64]| {
+            let hosts =
+                clusters.iter().zip(1..).map(|(cluster, id)| host("a", HostProcessState::Stopped, data(id, *cluster)));
+            most_common_cluster(
+                &hosts.chain([host("b", HostProcessState::Stopped, DataOwner::None)]).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(
+            [choose_cluster(&[7, 8, 7]), choose_cluster(&[7]), choose_cluster(&[7, 8]), choose_cluster(&[])],
+            [Some(ClusterId(7)), Some(ClusterId(7)), None, None]
+        );
+    }
+
+    #[test]
+    fn member_state_comes_from_its_host() {
+        let member = |id, name: &str| Member {
+            id: MemberId(id),
+            name: name.to_owned(),
+            peer_urls: Vec::new(),
+            client_urls: vec!["http://10.0.0.1:2379".to_owned()],
+            is_learner: false,
+        };
+        let seen = [
+            host("a", HostProcessState::Stopped, data(1, 7)),
+            host("b", HostProcessState::Running, data(2, 7)),
+            host("c", HostProcessState::Unknown, DataOwner::Unknown("no route".to_owned())),
+        ];
+        let members = vec![member(1, ""), member(2, "b"), member(3, "c"), member(4, "d")];
+        let stored =
+            StoredState { revision: Revision(1), applied_index: 1, auth_revision: None, members, removed: Vec::new() };
+        let views = name_members(stored, &seen).into_iter().map(|member| build_member_view(member, &seen, false));
+        let codes: Vec<_> = views.map(|view| (view.member.name.clone(), view.first_failure().unwrap().code)).collect();
+        let expected = [("a", "unreachable"), ("b", "timeout"), ("c", "unreachable"), ("d", "unreachable")];
+        assert_eq!(codes, expected.map(|(name, code)| (name.to_owned(), code)));
+    }
+}

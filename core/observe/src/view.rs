@@ -1,0 +1,621 @@
+//! The state of a cluster at one point in time, without connections. All methods are pure, and so is the prediction of
+//! a step's effect. Unknown values count as bad.
+
+use std::time::Duration;
+
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_base::member::{ClusterMembership, Member, MemberRef, NoSuchMember};
+use etcdsh_base::version::Version;
+use etcdsh_client::rpc::{Alarm, AlarmKind, StatusResponse};
+use etcdsh_host::{DataOwner, HostProcessState, HostView};
+
+use crate::inputs::PlanInputs;
+use crate::members::collect_alarms;
+use crate::state::ClusterAdvice;
+
+/// A member and its responses.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct MemberView {
+    /// The member, as in the member list.
+    pub member: Member,
+    /// The endpoint that was asked; none if the member has never started.
+    pub endpoint: Option<Endpoint>,
+    /// Its status; `None` if it could not be asked.
+    pub status: Option<MemberResponse<StatusResponse>>,
+    /// The result of a serializable read; `None` if it was not tried.
+    pub serializable: Option<MemberResponse<()>>,
+    /// The result of a linearizable read; `None` if it was not tried. Learners serve none.
+    pub linearizable: Option<MemberResponse<()>>,
+    /// The duration of the slowest response.
+    pub latency: Option<Duration>,
+    /// The evidence of the other members, if it does not respond.
+    pub evidence: PeerEvidence,
+}
+
+impl MemberView {
+    /// Returns a member that was not asked.
+    pub fn unasked(member: Member) -> Self {
+        let evidence = PeerEvidence::None;
+        MemberView {
+            member,
+            endpoint: None,
+            status: None,
+            serializable: None,
+            linearizable: None,
+            latency: None,
+            evidence,
+        }
+    }
+
+    /// Returns the status, if it is known.
+    pub fn known_status(&self) -> Option<&StatusResponse> {
+        self.status.as_ref().and_then(|status| status.as_ref().ok())
+    }
+
+    /// Returns its first failed response.
+    pub fn first_failure(&self) -> Option<&MemberFailure> {
+        let status = self.status.as_ref().and_then(|answer| answer.as_ref().err());
+        let reads = [&self.serializable, &self.linearizable];
+        status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|a| a.as_ref().err())))
+    }
+
+    /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as before 3.6.
+    pub fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
+        self.known_status().and_then(|status| Some((status.db_size, status.db_quota.or(quota)?)))
+    }
+
+    pub fn etcd_version(&self) -> Option<Version> {
+        self.known_status().and_then(|status| Version::parse(&status.version))
+    }
+
+    /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a learner.
+    pub fn is_serving(&self) -> bool {
+        let is_ok = |answer: &Option<MemberResponse<()>>| matches!(answer, Some(Ok(())));
+        let reads = if self.member.is_learner { is_ok(&self.serializable) } else { is_ok(&self.linearizable) };
+        self.known_status().is_some_and(|status| status.leader.is_some()) && reads
+    }
+
+    fn assess_with_alarms(&self, alarms: &[Alarm]) -> MemberVerdict {
+        match self.status.as_ref() {
+            None => MemberVerdict::Unstarted,
+            Some(Err(failure)) => match failure.code {
+                codes::UNREACHABLE | codes::DNS => MemberVerdict::Down,
+                codes::TIMEOUT | codes::HANDSHAKE_TIMEOUT | codes::CONNECT_TIMEOUT => MemberVerdict::Unresponsive,
+                _ => MemberVerdict::Degraded,
+            },
+            Some(Ok(_)) if self.is_serving() && alarms.iter().all(|alarm| alarm.member_id != self.member.id) => {
+                MemberVerdict::Healthy
+            }
+            Some(Ok(_)) => MemberVerdict::Degraded,
+        }
+    }
+}
+
+/// The evidence that an unreachable member is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PeerEvidence {
+    /// Nothing shows that it runs.
+    None,
+    /// It may run: the cluster has a quorum, and its links cannot be read.
+    Possible,
+    /// A member of the quorum has a link to it.
+    Linked,
+}
+
+/// The failure of a request to a member.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo, serde::Serialize, serde::Deserialize)]
+#[error("{message}")]
+#[info(code = *code, sent = *sent)]
+#[help(help.clone())]
+pub struct MemberFailure {
+    #[serde(deserialize_with = "read_code")]
+    pub code: ErrorCode,
+    /// The error with its causes, in one line.
+    pub message: String,
+    /// The advice for the user.
+    pub help: Option<String>,
+    /// The stage that the request reached: not sent, sent without a response, or answered.
+    pub sent: SendState,
+}
+
+/// With a plain reference, serde would borrow from the file.
+type ErrorCode = &'static str;
+
+/// Codes are static. A recording has a few, which stay in memory.
+fn read_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ErrorCode, D::Error> {
+    <String as serde::Deserialize>::deserialize(deserializer).map(|code| &*code.leak())
+}
+
+/// The response of a member to one request.
+pub type MemberResponse<T> = Result<T, MemberFailure>;
+
+impl MemberFailure {
+    /// Builds a failure that is known without a request.
+    pub fn without_request(code: &'static str, message: &str) -> Self {
+        MemberFailure { code, message: message.to_owned(), help: None, sent: SendState::Never }
+    }
+
+    pub(crate) fn rejects_user(&self) -> bool {
+        matches!(self.code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
+    }
+}
+
+/// Shortens the message of a failure for the row of its member: without the member's endpoint, and the number of a system error.
+pub fn shorten_failure(member: &MemberView, message: &str) -> String {
+    let own = member.endpoint.as_ref().and_then(|endpoint| message.strip_prefix(&format!("{endpoint}: ")));
+    let cause = own.unwrap_or(message);
+    let parts = cause.split_once(" (os error ").and_then(|(before, rest)| Some((before, rest.split_once(')')?.1)));
+    parts.map_or_else(|| cause.to_owned(), |(before, after)| format!("{before}{after}"))
+}
+
+impl From<Error> for MemberFailure {
+    fn from(error: Error) -> Self {
+        let sent = error.send_state().unwrap_or(SendState::Answered);
+        MemberFailure { code: error.code(), message: error.to_single_line(), help: error.help(), sent }
+    }
+}
+
+etcdsh_base::choice! {
+    /// The role of a member.
+    pub enum MemberRole {
+        /// The member is the leader.
+        Leader = "leader",
+        /// The member is a voter other than the leader.
+        Follower = "follower",
+        /// The member is a learner.
+        Learner = "learner",
+        /// The member has never started.
+        Unstarted = "unstarted",
+        /// The member's role is unknown.
+        Unknown = "unknown",
+    }
+}
+
+etcdsh_base::choice! {
+    /// The health of a member.
+    pub enum MemberVerdict {
+        /// The member serves all requests of its role, knows its leader, and has no alarm.
+        Healthy = "healthy",
+        /// The member responds, but fails requests, has no leader, or has an alarm.
+        Degraded = "degraded",
+        /// The member is running, but does not respond in time.
+        Unresponsive = "unresponsive",
+        /// Nothing is listening at the member's endpoint.
+        Down = "down",
+        /// The member is in the member list, but has never started.
+        Unstarted = "unstarted",
+        /// The member is not reachable from this host, but nothing shows that it has failed.
+        NotReached = "not_reached",
+    }
+}
+
+/// The observed state of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ClusterView {
+    pub cluster_id: ClusterId,
+    /// Set if a quorum confirmed the member list. Otherwise it is the list of one member, which may be old.
+    pub confirmed: bool,
+    /// All members, sorted by name, those without a name last.
+    pub members: Vec<MemberView>,
+    /// The active alarms that members report.
+    pub alarms: Vec<Alarm>,
+    /// The access to the members' hosts, and their observed state.
+    pub hosting: HostAccess,
+    /// The state of each member and the way back to health, if the members were diagnosed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diagnosis: Option<ClusterAdvice>,
+    /// Further inputs for the plan of one change.
+    #[serde(skip)]
+    pub inputs: PlanInputs,
+}
+
+/// The result of comparing the members' data.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DataComparison {
+    /// The members with different data than the majority.
+    pub differing: Vec<MemberId>,
+    /// The result, or the reason for a missing one.
+    pub reason: String,
+    /// Members differ, and no majority agrees.
+    #[serde(default)]
+    pub is_undecided: bool,
+}
+
+impl ClusterView {
+    /// Returns the view of a cluster of which nothing is known.
+    pub fn without_members(cluster_id: ClusterId) -> Self {
+        let (members, alarms, hosting, inputs) = Default::default();
+        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, diagnosis: None, inputs }
+    }
+
+    /// Returns the view of members without hosts, whose list no quorum has confirmed.
+    pub fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
+        members.sort_by(|a, b| a.member.compare_by_name(&b.member));
+        let (alarms, hosting, inputs) = (collect_alarms(&members), HostAccess::None, PlanInputs::default());
+        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, diagnosis: None, inputs }
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &MemberView> {
+        self.members.iter().filter(|m| !m.member.is_learner)
+    }
+
+    pub fn learners(&self) -> impl Iterator<Item = &MemberView> {
+        self.members.iter().filter(|m| m.member.is_learner)
+    }
+
+    /// Returns the number of voters that serve linearizable reads. Alarms do not matter, because a member with an alarm still votes.
+    pub fn healthy_voters(&self) -> usize {
+        self.voters().filter(|m| m.is_serving()).count()
+    }
+
+    /// Returns this view, unless missing permissions hide the members' health. That is the case if a member rejects the user and no voter
+    /// serves. A server of 3.4 lists the members for every user, and one of 3.6 before 3.6.12 reports its status only to root. An existing
+    /// quorum would then seem lost.
+    ///
+    /// # Errors
+    /// The member's rejection.
+    pub fn require_access(self) -> Result<Self> {
+        match self.find_rejection() {
+            Some(rejection) => Err(rejection.clone().into()),
+            None => Ok(self),
+        }
+    }
+
+    /// Returns the failure for which [`Self::require_access`] fails.
+    pub(crate) fn find_rejection(&self) -> Option<&MemberFailure> {
+        let mut failures = self.members.iter().filter_map(MemberView::first_failure);
+        failures.find(|failure| failure.rejects_user()).filter(|_| self.healthy_voters() == 0)
+    }
+
+    /// Returns the number of voters needed for a quorum.
+    pub fn quorum_size(&self) -> usize {
+        quorum_of(self.voters().count())
+    }
+
+    /// Returns whether enough voters serve and have confirmed the member list.
+    pub fn has_quorum(&self) -> bool {
+        self.confirmed && self.healthy_voters() >= self.quorum_size()
+    }
+
+    /// Returns whether too few voters run for a quorum. A member that is started then does not serve until others run too.
+    pub fn has_too_few_running(&self) -> bool {
+        let runs = |m: &&MemberView| !matches!(self.assess_member(m), MemberVerdict::Down | MemberVerdict::Unstarted);
+        self.voters().filter(runs).count() < self.quorum_size()
+    }
+
+    /// Returns the members that run or respond but do not serve, if they and the serving ones are enough for a quorum. They may be
+    /// starting, or have lost their leader. Members that hang are excluded, because the observation already waited for them.
+    pub fn list_starting(&self) -> Vec<String> {
+        let has_process = |m: &MemberView| {
+            self.hosting.find_host(&m.member.name).is_some_and(|h| h.view.process == HostProcessState::Running)
+        };
+        let is_running = |m: &MemberView| {
+            m.known_status().is_some() || (has_process(m) && self.assess_member(m) != MemberVerdict::Unresponsive)
+        };
+        let is_starting = |m: &&MemberView| !m.is_serving() && is_running(m);
+        if self.voters().filter(|m| m.is_serving() || is_starting(m)).count() < self.quorum_size() {
+            return Vec::new();
+        }
+        self.members.iter().filter(is_starting).map(|m| m.member.display_name()).collect()
+    }
+
+    /// Returns the number of further voters that may fail; none without a quorum.
+    #[cfg(any(test, feature = "fixtures"))]
+    pub fn failure_tolerance(&self) -> Option<usize> {
+        self.healthy_voters().checked_sub(self.quorum_size())
+    }
+
+    /// Returns the member with this ID.
+    pub fn get(&self, id: MemberId) -> Option<&MemberView> {
+        self.members.iter().find(|m| m.member.id == id)
+    }
+
+    /// Returns the member with this name, id or URL.
+    ///
+    /// # Errors
+    /// No member or more than one matches.
+    pub fn select_member(&self, wanted: &MemberRef) -> Result<&MemberView> {
+        let id = self.to_membership().select_member(wanted)?.id;
+        self.get(id).ok_or_else(|| Error::internal("the view lacks a member of its own membership list"))
+    }
+
+    /// Returns the ID of the member with this name, ID or URL. The ID of a removed member is accepted while it has an alarm, because etcd
+    /// keeps the alarms of removed members.
+    ///
+    /// # Errors
+    /// No member or more than one matches.
+    pub fn select_alarm_owner(&self, wanted: &MemberRef) -> Result<MemberId> {
+        let error = match self.select_member(wanted) {
+            Ok(member) => return Ok(member.member.id),
+            Err(error) => error,
+        };
+        let given = wanted.0.trim().parse::<MemberId>().ok();
+        match given.filter(|id| self.alarms.iter().any(|alarm| alarm.member_id == *id)) {
+            Some(id) => Ok(id),
+            None if error.code() == NoSuchMember::UNKNOWN && self.orphaned_alarms().next().is_some() => {
+                let help =
+                    "if the member was removed and its alarm is still active, pass the ID that `alarm list` shows";
+                Err(error.with_help(help))
+            }
+            None => Err(error),
+        }
+    }
+
+    /// Returns the member with these peer URLs.
+    pub fn find_by_peer_urls(&self, peer_urls: &[String]) -> Option<&MemberView> {
+        self.members.iter().find(|m| same_urls(&m.member.peer_urls, peer_urls))
+    }
+
+    /// Returns the leader according to the members with the highest term, if it is in the member list.
+    pub fn find_leader(&self) -> Option<&MemberView> {
+        let newest = self.statuses().filter(|s| s.leader.is_some());
+        let leader = newest.max_by_key(|status| status.raft_term).and_then(|status| status.leader)?;
+        self.get(leader)
+    }
+
+    pub fn member_role(&self, view: &MemberView) -> MemberRole {
+        if !view.member.has_started() && view.known_status().is_none() {
+            MemberRole::Unstarted
+        } else if view.member.is_learner {
+            MemberRole::Learner
+        } else if view.known_status().is_none() {
+            MemberRole::Unknown
+        } else if self.find_leader().is_some_and(|leader| leader.member.id == view.member.id) {
+            MemberRole::Leader
+        } else {
+            MemberRole::Follower
+        }
+    }
+
+    /// Returns the health of a member.
+    pub fn assess_member(&self, view: &MemberView) -> MemberVerdict {
+        if self.is_not_reached(view) { MemberVerdict::NotReached } else { view.assess_with_alarms(&self.alarms) }
+    }
+
+    /// Returns the alarms without a current member: the member was removed, or is unknown. They count for the whole cluster.
+    pub fn orphaned_alarms(&self) -> impl Iterator<Item = &Alarm> {
+        self.alarms.iter().filter(|alarm| self.get(alarm.member_id).is_none())
+    }
+
+    /// Returns the lag of a member in log entries, behind the newest entry that any member knows.
+    pub fn member_lag(&self, view: &MemberView) -> Option<i64> {
+        let newest = self.statuses().map(|s| s.raft_index).max()?;
+        view.known_status().map(|status| (newest - status.raft_applied_index).max(0))
+    }
+
+    /// Returns the newest revision of any member.
+    pub fn newest_revision(&self) -> Option<Revision> {
+        self.statuses().map(|status| status.revision).max()
+    }
+
+    /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters count.
+    pub fn common_revision(&self) -> Option<Revision> {
+        let find_lowest = |led: bool| {
+            let known = self.voters().filter_map(MemberView::known_status);
+            known.filter(|status| !led || status.leader.is_some()).map(|status| status.revision).min()
+        };
+        find_lowest(true).or_else(|| find_lowest(false)).filter(|revision| revision.0 > 0)
+    }
+
+    /// Returns the oldest known version of a member.
+    pub fn oldest_version(&self) -> Option<Version> {
+        self.members.iter().filter_map(MemberView::etcd_version).min()
+    }
+
+    /// Returns whether a member has different data than the majority, or an alarm that prevents it from leading. NOSPACE does not, because
+    /// it affects the whole cluster.
+    pub fn is_unfit_to_lead(&self, id: MemberId) -> bool {
+        self.has_different_data(id)
+            || self.alarms.iter().any(|alarm| alarm.member_id == id && alarm.kind != AlarmKind::NoSpace)
+    }
+
+    /// Returns the healthy voter with the smallest lag, other than the current leader. A member with a NOSPACE alarm qualifies, because
+    /// the alarm blocks writes in the whole cluster.
+    pub fn choose_transferee(&self) -> Option<&MemberView> {
+        let leader = self.find_leader().map(|m| m.member.id);
+        self.voters()
+            .filter(|m| Some(m.member.id) != leader && m.is_serving())
+            .filter(|m| !self.is_unfit_to_lead(m.member.id))
+            .min_by_key(|m| (self.member_lag(m), m.member.id))
+    }
+
+    /// Returns whether a comparison found different data on a member than on the majority.
+    pub fn has_different_data(&self, id: MemberId) -> bool {
+        self.inputs.comparison.as_ref().is_some_and(|comparison| comparison.differing.contains(&id))
+    }
+
+    /// Returns the active alarms of a member.
+    pub fn list_member_alarms(&self, member: &MemberView) -> Vec<AlarmKind> {
+        self.alarms.iter().filter(|alarm| alarm.member_id == member.member.id).map(|alarm| alarm.kind).collect()
+    }
+
+    /// Returns whether a member has this alarm.
+    pub fn has_alarm(&self, id: MemberId, kind: AlarmKind) -> bool {
+        self.alarms.iter().any(|alarm| alarm.member_id == id && alarm.kind == kind)
+    }
+
+    fn to_membership(&self) -> ClusterMembership {
+        ClusterMembership {
+            cluster_id: self.cluster_id,
+            members: self.members.iter().map(|view| view.member.clone()).collect(),
+            linearizable: self.confirmed,
+        }
+    }
+
+    /// Returns the member that was added with these peer URLs but has never started. An existing voter also satisfies a request for a
+    /// learner, which is only the usual first step. An existing learner does not satisfy a request for a voter.
+    pub fn find_unstarted(&self, peer_urls: &[String], learner: bool) -> Option<&MemberView> {
+        let is_waiting = |m: &&MemberView| !m.member.has_started() && (learner || !m.member.is_learner);
+        self.members.iter().filter(is_waiting).find(|m| same_urls(&m.member.peer_urls, peer_urls))
+    }
+}
+
+/// Returns whether two lists have the same URLs, in any order.
+pub fn same_urls(a: &[String], b: &[String]) -> bool {
+    let sort_urls = |urls: &[String]| {
+        let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
+        urls.sort();
+        urls
+    };
+    sort_urls(a) == sort_urls(b)
+}
+
+/// Returns the quorum for a number of voters.
+pub fn quorum_of(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+pub fn to_i64(number: usize) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+impl ClusterView {
+    /// Returns the status of each member that reported one.
+    pub fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
+        self.members.iter().filter_map(MemberView::known_status)
+    }
+
+    /// Returns the voters that serve. The leader comes first, because it knows best which members are connected.
+    pub fn list_serving_voters(&self) -> Vec<&MemberView> {
+        let leader = self.find_leader().map(|m| m.member.id);
+        let mut voters: Vec<_> = self.voters().filter(|m| m.is_serving()).collect();
+        voters.sort_by_key(|m| Some(m.member.id) != leader);
+        voters
+    }
+
+    /// Returns a member's name and ID for messages.
+    pub fn member_label(&self, id: MemberId) -> String {
+        self.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name_with_id())
+    }
+
+    /// Returns true if another member has the name of one. etcd lists a member under the `--name` of the last process on its data.
+    pub fn shares_name(&self, one: &Member) -> bool {
+        one.has_started() && self.members.iter().any(|it| it.member.id != one.id && it.member.name == one.name)
+    }
+
+    /// Returns the names of some members for messages.
+    pub fn join_names(&self, is_wanted: impl Fn(&MemberView) -> bool) -> String {
+        self.members.iter().filter(|m| is_wanted(m)).map(|m| m.member.display_name()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns the target version of a downgrade in progress, if members report it.
+    pub fn downgrade_target(&self) -> Option<&str> {
+        let version = self.statuses().find_map(|status| status.downgrade_target.as_deref())?;
+        // Some servers report the version with its patch number.
+        Some(version.strip_suffix(".0").filter(|v| v.contains('.')).unwrap_or(version))
+    }
+
+    pub fn process_state(&self, name: &str) -> Option<HostProcessState> {
+        self.hosting.find_host(name).map(|host| host.view.process)
+    }
+
+    pub fn host_data(&self, name: &str) -> Option<&DataOwner> {
+        self.hosting.find_host(name).map(|host| &host.view.data)
+    }
+}
+
+/// The parts from which actions make their predictions.
+impl ClusterView {
+    pub fn get_mut(&mut self, id: MemberId) -> Option<&mut MemberView> {
+        self.members.iter_mut().find(|m| m.member.id == id)
+    }
+
+    pub fn statuses_mut(&mut self) -> impl Iterator<Item = &mut StatusResponse> {
+        self.members.iter_mut().filter_map(|m| m.status.as_mut()?.as_mut().ok())
+    }
+
+    pub fn hosts_mut(&mut self) -> impl Iterator<Item = &mut HostView> {
+        let hosts = if let HostAccess::Drivers(hosts) = &mut self.hosting { hosts.as_mut_slice() } else { &mut [] };
+        hosts.iter_mut().map(|host| &mut host.view)
+    }
+
+    /// Returns the cluster after all responding members have caught up.
+    #[must_use]
+    pub fn predict_caught_up(&self) -> ClusterView {
+        let (mut next, newest) = (self.clone(), self.statuses().map(|status| status.raft_index).max());
+        next.statuses_mut().for_each(|status| status.raft_applied_index = newest.unwrap_or_default());
+        next
+    }
+
+    /// Returns the cluster while a member is down.
+    #[must_use]
+    pub fn predict_without(&self, id: MemberId) -> ClusterView {
+        let mut next = self.clone();
+        if let Some(m) = next.get_mut(id) {
+            let gone = MemberFailure::without_request("unreachable", "the member is stopped");
+            (m.serializable, m.linearizable) = (Some(Err(gone.clone())), Some(Err(gone.clone())));
+            (m.status, m.evidence) = (Some(Err(gone)), PeerEvidence::None);
+        }
+        next.replace_leader(id);
+        next
+    }
+
+    /// Marks a member as serving, with the status of the leader.
+    pub fn mark_serving(&mut self, id: MemberId) {
+        if let Some(leader) = self.find_leader().and_then(MemberView::known_status).cloned()
+            && let Some(m) = self.get_mut(id)
+        {
+            m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..leader }));
+            (m.serializable, m.linearizable) = (Some(Ok(())), (!m.member.is_learner).then_some(Ok(())));
+        }
+    }
+
+    /// Replaces a leader that is down. The remaining voters elect another one if they have a quorum, but which one is unknown.
+    pub fn replace_leader(&mut self, id: MemberId) {
+        let next = self.voters().find(|m| m.member.id != id && m.is_serving()).map(|m| m.member.id);
+        self.statuses_mut().filter(|status| status.leader == Some(id)).for_each(|status| status.leader = next);
+    }
+}
+
+/// The access to the members' hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HostAccess {
+    #[default]
+    None,
+    /// The caller's closure. The state of the hosts is unknown.
+    Closure,
+    /// The drivers in the profile, for some or all members.
+    Drivers(Vec<HostObservation>),
+}
+
+/// The observed state of a member's host.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct HostObservation {
+    /// The process and its data.
+    pub view: HostView,
+    /// The member's peer URLs, if the host knows them.
+    pub peer_urls: Option<Vec<String>>,
+    /// The description of the host, for messages.
+    pub about: String,
+}
+
+impl HostObservation {
+    pub fn has_peer_urls(&self, member: &Member) -> bool {
+        self.peer_urls.as_ref().is_some_and(|urls| same_urls(urls, &member.peer_urls))
+    }
+}
+
+impl HostAccess {
+    /// Returns the observed host of a member.
+    pub fn find_host(&self, name: &str) -> Option<&HostObservation> {
+        match self {
+            HostAccess::Drivers(hosts) => hosts.iter().find(|host| host.view.name == name),
+            HostAccess::None | HostAccess::Closure => None,
+        }
+    }
+
+    /// Returns whether the state of a member's process is known, if a driver reports it.
+    pub fn knows_process(&self, name: &str) -> bool {
+        self.find_host(name).is_none_or(|host| host.view.process != HostProcessState::Unknown)
+    }
+
+    /// Returns whether a member can be started and stopped.
+    pub fn can_control(&self, name: &str) -> bool {
+        *self == HostAccess::Closure || self.find_host(name).is_some()
+    }
+}

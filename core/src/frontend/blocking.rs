@@ -1,0 +1,381 @@
+//! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
+//! plugin would also end all other calls of that plugin.
+
+mod local_etcd;
+mod multi_cluster;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use etcdsh_base::args::{BadArgument, Kind};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
+use etcdsh_base::error::{CallInterrupted, Error, Result, SendState};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::report::OperationOutput;
+use etcdsh_base::stream::panic_error;
+use etcdsh_base::units::UtcTimestamp;
+use etcdsh_base::value::{Record, Value, parse_elapsed};
+use etcdsh_change::report::interrupted_after_end;
+use etcdsh_client::profile::{Profile, discover_endpoints};
+use etcdsh_client::rpc::Cluster;
+use etcdsh_observe::call::context::{CallContext, ClosureFn, InputFn, NotRecorded, SecretFn, refuse_secret};
+use etcdsh_observe::call::data_source::DataSource;
+use etcdsh_observe::call::operation::CatalogueEntry;
+use etcdsh_observe::call::spec::{Capability, OperationEffect, OperationSpec, OperationTarget};
+use etcdsh_observe::replay::Replay;
+use etcdsh_observe::unreachable_cluster::{advise_start, find_other_members, is_no_response};
+use futures_util::FutureExt;
+use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
+
+use crate::catalogue::CATALOGUE;
+
+/// Help for a default endpoint that does not respond.
+const DEFAULT_ENDPOINT_HELP: &str = "no cluster was given, so the default endpoint 127.0.0.1:2379 was used; pass `--profile` or `--endpoints`, or write a profile with `profile init`";
+
+/// Help for a discovered cluster that does not respond.
+const DISCOVERED_HELP: &str = "after `profile init`, `health` also examines the members' hosts";
+
+/// Help for a rejected server certificate if the user asked to skip the check.
+const VERIFY_HELP: &str =
+    "ETCDCTL_INSECURE_SKIP_TLS_VERIFY is ignored; to accept this certificate, pass its SHA-256 as `--tls-pin`";
+
+/// Help for a failed login if the password begins or ends with white space.
+const PASSWORD_HELP: &str = "the password begins or ends with white space; remove it if it is not part of the password";
+
+/// Adds help to an error that the connection settings probably caused.
+fn add_settings_help(error: Error, profile: &Profile) -> Error {
+    let has_blanks = profile.user.as_ref().is_some_and(|user| {
+        let password = user.password.expose_secret();
+        password.trim().len() != password.len()
+    });
+    let advice = match error.code() {
+        codes::UNAUTHENTICATED if has_blanks => PASSWORD_HELP,
+        codes::TLS_UNKNOWN_AUTHORITY | codes::TLS_EXPIRED | codes::TLS_NAME | codes::TLS_CERTIFICATE
+            if profile.wants_no_verify =>
+        {
+            VERIFY_HELP
+        }
+        _ if profile.assumed && error.send_state() == Some(SendState::Never) => DEFAULT_ENDPOINT_HELP,
+        _ if profile.allows_discovery && !profile.assumed && is_no_response(&error) => DISCOVERED_HELP,
+        _ => return error,
+    };
+    error.with_help(advice)
+}
+
+/// Replaces each duration that denotes a point in time, so that it is relative to the clock of a replay.
+fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
+    for param in entry.all_params().filter(|param| param.kind == Kind::Time) {
+        let given = args.get(param.name).filter(|value| matches!(value, Value::Text(_) | Value::Elapsed(_)));
+        if let Some(span) = given.and_then(parse_elapsed) {
+            args.insert(param.name, Value::Time(now.0.saturating_sub(span)));
+        }
+    }
+}
+
+/// Returns the error for an operation that does not run on multiple clusters.
+pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
+    let names: Vec<_> =
+        CATALOGUE.iter().filter(|entry| entry.spec.multi_cluster.is_some()).map(|entry| entry.spec.name).collect();
+    let problem = format!("selects multiple clusters, but `{}` works on one cluster at a time", spec.name);
+    let help = format!(
+        "select one cluster with `--profile`; only these commands support multiple clusters: {}",
+        names.join(", ")
+    );
+    BadArgument::invalid("profiles", problem, help).into()
+}
+
+async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
+    // After Ctrl-C the operation reports how far it got.
+    ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
+    etcdsh_backup::point_in_time::run_at_point_in_time(entry, ctx, args).await
+}
+
+/// The lifetime of the connections of a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConnectionUse {
+    /// Connections are kept for later calls.
+    Shared,
+    /// Connections are closed after the call. Keeping them for a hundred clusters would exhaust the file descriptors.
+    Once,
+}
+
+/// Runs operations for synchronous callers, and keeps connections between calls.
+pub struct OperationRunner {
+    runtime: Runtime,
+    clusters: Mutex<HashMap<String, Arc<Cluster>>>,
+    /// Warnings about settings, each of which is sent once.
+    warnings: Mutex<HashSet<String>>,
+    /// The recording on which all calls run.
+    replay: Option<Replay>,
+    /// The last result of discovery.
+    local_etcd: Mutex<Option<local_etcd::LocalEtcd>>,
+}
+
+/// An operation with its arguments, and what the caller provides for it.
+pub struct OperationCall<'a> {
+    /// Operation to run.
+    pub entry: &'a CatalogueEntry,
+    /// Arguments by name.
+    pub args: Record,
+    /// Cluster or file to work on, if the operation needs one.
+    pub source: Option<DataSource>,
+    /// Directories of the caller.
+    pub dirs: &'a CallerDirs,
+    /// Closures that `Value::Closure` in the arguments refers to.
+    pub closures: &'a [ClosureFn<'a>],
+    /// Receives events while the operation runs.
+    pub events: &'a dyn Fn(&OperationEvent),
+    /// Reads standard input. Only the CLI provides it.
+    pub input: Option<InputFn<'a>>,
+    /// Standard output, if it takes the place of the file that the operation writes.
+    pub output: Option<&'a std::fs::File>,
+    /// Asks the user for a secret, such as a new password; `refuse_secret` if there is no user.
+    pub secrets: SecretFn<'a>,
+    /// Cancelled by Ctrl-C.
+    pub cancel: CancellationToken,
+    /// True if a dry run also fills in what a real run would have created, so that a script can go on.
+    pub predicts_result: bool,
+    /// True if an earlier change of the script was only a dry run, so that what it would have created is missing.
+    pub follows_dry_run: bool,
+    /// Present if the closures have no real effects, so that they can be called on a recording.
+    pub simulated_runs: Option<etcdsh_observe::call::context::SimulatedRunsFn<'a>>,
+    /// Stops the closure that is running, if the caller can do that.
+    pub stop_closure: Option<etcdsh_observe::call::context::StopFn>,
+}
+
+impl<'a> OperationCall<'a> {
+    /// Creates a call without a data source, closures, standard streams or a user to ask. Its events are dropped.
+    pub fn new(entry: &'a CatalogueEntry, args: Record, dirs: &'a CallerDirs) -> Self {
+        OperationCall {
+            entry,
+            args,
+            source: None,
+            dirs,
+            closures: &[],
+            events: &|_| {},
+            input: None,
+            output: None,
+            secrets: &refuse_secret,
+            cancel: CancellationToken::new(),
+            predicts_result: false,
+            follows_dry_run: false,
+            simulated_runs: None,
+            stop_closure: None,
+        }
+    }
+}
+
+impl OperationRunner {
+    /// Starts a runtime.
+    ///
+    /// # Errors
+    /// The system refuses to start threads.
+    pub fn new() -> Result<Self> {
+        // Two workers are enough: calls mostly wait, and decode while they read.
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(2).enable_all().build().map_err(Error::internal)?;
+        Ok(OperationRunner {
+            runtime,
+            clusters: Mutex::default(),
+            warnings: Mutex::default(),
+            replay: None,
+            local_etcd: Mutex::default(),
+        })
+    }
+
+    /// Makes all calls run on a recording, which retains their changes. No cluster is contacted, regardless of the
+    /// settings.
+    #[must_use]
+    pub fn with_replay(self, replay: Option<Replay>) -> Self {
+        OperationRunner { replay, ..self }
+    }
+
+    /// Returns the recording of a call, if it has one.
+    fn find_replay(&self, spec: &OperationSpec, source: Option<&DataSource>) -> Result<Option<Replay>> {
+        let replay = match (&self.replay, source) {
+            (Some(replay), Some(DataSource::Recording(path))) => replay.select_recording(path),
+            (Some(replay), _) => replay.clone(),
+            (None, Some(DataSource::Recording(path))) => Replay::load(path)?,
+            (None, _) => return Ok(None),
+        };
+        // An operation on a cluster first requires the cluster, which fails in a replay. The others would write files
+        // or start processes.
+        let asks_first = spec.target == OperationTarget::Cluster && spec.capability != Capability::Restore;
+        if !asks_first && spec.capability != Capability::Read {
+            return Err(NotRecorded(format!(
+                "`{}` would make changes on this host, which is not allowed in a replay",
+                spec.name
+            ))
+            .into());
+        }
+        Ok(Some(replay).filter(|_| !matches!(source, Some(DataSource::File(_)))))
+    }
+
+    /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation continues to
+    /// its next safe point, and reports its progress.
+    ///
+    /// # Errors
+    /// The operation failed.
+    pub fn run_call(&self, mut call: OperationCall<'_>) -> Result<OperationOutput> {
+        if let Some(profile) = self.find_local_etcd(&call)? {
+            call.source = Some(DataSource::Cluster(profile));
+        }
+        match (&call.source, call.entry.spec.multi_cluster) {
+            (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
+                Err(NotRecorded("a recording contains only one cluster".to_owned()).into())
+            }
+            (Some(DataSource::Clusters(selected)), Some(mode)) => {
+                multi_cluster::run_on_multiple_clusters(self, &call, mode, selected)
+            }
+            (Some(DataSource::Clusters(_)), None) => Err(refuse_multiple_clusters(&call.entry.spec)),
+            _ => self.run_on_one(call, ConnectionUse::Shared),
+        }
+    }
+
+    fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
+        let OperationCall {
+            entry,
+            mut args,
+            source,
+            dirs,
+            closures,
+            events,
+            input,
+            output,
+            secrets,
+            cancel,
+            predicts_result,
+            follows_dry_run,
+            simulated_runs,
+            stop_closure,
+        } = call;
+        let replay = self.find_replay(&entry.spec, source.as_ref())?;
+        // Below this path nothing can be read or written, so a replay neither reads nor writes local state.
+        let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..dirs.clone() });
+        let dirs = stateless.as_ref().unwrap_or(dirs);
+        replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
+        let source = source.filter(|_| replay.is_none() && entry.spec.target.needs_source(&args));
+        source.iter().try_for_each(|source| source.check_supported(&entry.spec))?;
+        let (cluster, settings, file) = match source {
+            Some(DataSource::Cluster(profile)) if !entry.spec.target.connects() => {
+                (None, Some(Arc::new(profile)), None)
+            }
+            Some(DataSource::Cluster(profile)) => {
+                let cluster = self.connect(profile, usage)?;
+                if let Some(message) =
+                    cluster.profile().describe_plaintext().filter(|message| self.is_new_warning(message))
+                {
+                    events(&OperationEvent::Warning { message });
+                }
+                (Some(cluster), None, None)
+            }
+            Some(DataSource::File(file)) => (None, None, Some(file)),
+            Some(DataSource::Recording(_) | DataSource::Clusters(_)) | None => (None, None, None),
+        };
+        let used_cluster = cluster.clone();
+        let response = self.block_on(async {
+            let ctx = CallContext {
+                cluster,
+                settings,
+                file,
+                replay: replay.as_ref(),
+                closures,
+                input,
+                output,
+                secrets,
+                predicts_result,
+                follows_dry_run,
+                simulated_runs,
+                stop_closure,
+                ..CallContext::without_cluster(dirs, events, &cancel)
+            };
+            let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();
+            let done = if entry.spec.effect == OperationEffect::Reads {
+                tokio::select! {
+                    biased;
+                    () = ctx.cancel.cancelled() => return Err(CallInterrupted.into()),
+                    done = work => done,
+                }
+            } else {
+                work.await
+            };
+            let done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
+            done.map_err(|error| advise_start(&ctx, error))
+        });
+        let response = match response {
+            Ok(OperationOutput::Value(report))
+                if entry.spec.effect != OperationEffect::Reads
+                    && !entry.spec.runs_until_stopped
+                    && cancel.is_cancelled() =>
+            {
+                Err(interrupted_after_end(entry.spec.name, report))
+            }
+            other => other,
+        };
+        response.map_err(|error| {
+            let error = match &used_cluster {
+                Some(cluster) => add_settings_help(error, cluster.profile()),
+                None => error,
+            };
+            if entry.spec.changes_cluster() { error.mark_as_change() } else { error }
+        })
+    }
+
+    /// Returns the connections to a cluster, and reuses those of an earlier call with the same profile.
+    ///
+    /// # Errors
+    /// The profile has an invalid endpoint or certificate.
+    pub fn get_or_connect(&self, profile: Profile) -> Result<Arc<Cluster>> {
+        self.connect(profile, ConnectionUse::Shared)
+    }
+
+    fn connect(&self, profile: Profile, usage: ConnectionUse) -> Result<Arc<Cluster>> {
+        if self.replay.is_some() {
+            return Err(NotRecorded("cannot connect to a cluster during a replay".to_owned()).into());
+        }
+        let profile = if profile.discovery.is_some() { self.block_on(discover_endpoints(profile))? } else { profile };
+        // Channels register with the runtime when they are created.
+        let _entered = self.runtime.enter();
+        if usage == ConnectionUse::Once {
+            return Cluster::new(profile).map(Arc::new);
+        }
+        let identity = profile.cache_key();
+        let mut clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = clusters.get(&identity) {
+            return Ok(Arc::clone(known));
+        }
+        let cluster = Arc::new(Cluster::new(profile)?);
+        clusters.insert(identity, Arc::clone(&cluster));
+        Ok(cluster)
+    }
+
+    /// Makes further calls use new connections.
+    pub fn close_connections(&self) {
+        self.clusters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .for_each(|cluster| cluster.close_connections());
+    }
+
+    /// Returns the members of all clusters whose response a call has awaited for this long.
+    pub fn list_late_members(&self, span: std::time::Duration) -> Vec<String> {
+        let clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        let late: BTreeSet<_> = clusters.values().flat_map(|cluster| cluster.list_late_members(span)).collect();
+        late.into_iter().collect()
+    }
+
+    fn is_new_warning(&self, message: &str) -> bool {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message.to_owned())
+    }
+
+    /// Runs a future to its end for other work of a front end, such as completion.
+    #[expect(clippy::disallowed_methods, reason = "this is the one block_on")]
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        // The caller may be a closure that an outer call runs; see `CallContext::call_closure`.
+        self.runtime.block_on(work)
+    }
+}

@@ -1,0 +1,344 @@
+//! Command lines in the syntax of etcdctl and kubectl. They are translated only after our own parser has rejected them.
+//! An exact equivalent is accepted. Otherwise a complete command is suggested, which never changes more than the typed
+//! one would.
+
+use OptionMeaning::{Lacking, Same, Similar};
+use etcdsh_base::args::{Kind, Param};
+use etcdsh_observe::call::operation::CatalogueEntry;
+use etcdsh_observe::call::spec::OperationEffect;
+
+use crate::catalogue::{CATALOGUE, find_entry, suggest_operation};
+
+/// The equivalent of another program's option in etcdsh.
+#[derive(Clone, Copy)]
+enum OptionMeaning {
+    /// These options, or none. A final `=` takes the typed value.
+    Same(&'static str),
+    /// Like `Same`, but the result differs, so it is only suggested.
+    Similar(&'static str),
+    /// There is no equivalent; the text says what to do.
+    Lacking(&'static str),
+}
+
+/// Operations (empty for all), options, and their meaning. A final `=` matches every value. The first match counts.
+#[rustfmt::skip]
+const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
+    ("", "-w=table -w=simple --write-out=table --write-out=simple", Same("")),
+    ("", "-w=fields --write-out=fields", Similar("-o=yaml")),
+    ("", "-w= --write-out=", Similar("-o=")),
+    ("", "--command-timeout= --request-timeout=", Same("--timeout=")),
+    ("", "--dial-timeout=", Same("--connect-timeout=")),
+    ("", "-d=", Same("--discovery-srv=")),
+    ("", "--endpoint=", Same("--endpoints=")),
+    ("", "--ca-file=", Same("--cacert=")),
+    ("", "--cert-file=", Same("--cert=")),
+    ("", "--key-file=", Same("--key=")),
+    ("", "--no-headers", Same("--no-header")),
+    ("", "--dry-run=client --dry-run=server", Same("--dry-run")),
+    ("", "--keepalive-time= --keepalive-timeout= --max-request-bytes= --max-recv-bytes=", Similar("")),
+    ("", "--context= --kubeconfig=", Lacking("etcdsh talks to etcd, not to an API server: pass `--profile` or `--endpoints`")),
+    ("", "--password=", Lacking("pass `--password-file`, or set ETCDCTL_PASSWORD")),
+    ("", "--auth-jwt-token=", Lacking("set ETCDCTL_AUTH_JWT_TOKEN")),
+    ("", "--insecure-skip-tls-verify", Lacking("certificates are always checked: pass `--cacert` or `--tls-pin`")),
+    ("", "--insecure-transport --insecure-transport=false", Lacking("prefix the endpoints with http:// or https://")),
+    ("", "--insecure-discovery --insecure-discovery=false", Lacking("set ETCDCTL_INSECURE_DISCOVERY")),
+    ("", "--debug", Lacking("set ETCDSH_LOG=debug")),
+    ("", "--hex", Lacking("IDs are always in hex; -o csv writes binary keys and values in hex")),
+    ("health,status,hash,defrag", "--cluster", Same("")),
+    ("defrag", "--data-dir=", Lacking("`defrag --restart --members MEMBER` defragments a member offline")),
+    ("get,keys,watch,hash", "--rev=", Same("--revision=")),
+    ("get,keys", "--consistency=s", Same("--serializable")),
+    ("get,keys", "--consistency=l --order=ASCEND --sort-by=KEY", Same("")),
+    ("member list", "--consistency=", Similar("")),
+    ("get,keys", "--print-value-only", Same("--columns=value -o=raw")),
+    ("get", "--keys-only", Same("--columns=key -o=raw")),
+    ("get", "--limit=", Same("")),
+    ("get,keys", "--count-only", Lacking("`usage --prefix PREFIX --depth 0` counts keys")),
+    ("get,keys", "--order= --sort-by= --min-mod-rev= --max-mod-rev= --min-create-rev= --max-create-rev=",
+        Lacking("`keys` takes `--sort-by` with a column, such as -mod_revision; to filter the rows, process the output of -o jsonl")),
+    ("watch", "--prev-kv", Same("--previous")),
+    ("watch", "--progress-notify", Similar("")),
+    ("put,delete", "--prev-kv", Lacking("omit this option; `history KEY` shows earlier values")),
+    ("put", "--ignore-lease --ignore-value", Lacking("pass the value and `--lease`; `get KEY` shows both")),
+    ("delete", "--from-key --range", Lacking(NO_RANGES)),
+    ("member add", "--learner", Same("")),
+    ("member add", "--learner=false", Same("--voter")),
+    ("lease list", "--keys", Similar("")),
+    ("user list", "--detail", Similar("")),
+    ("user add,user password", "--interactive --interactive=false", Same("")),
+    ("user add", "--new-user-password=", Lacking("pass the password on standard input, or as `--new-password-file`")),
+    ("kube get,kube list", "-n=", Same("--namespace=")),
+    ("kube list,kube usage", "-A --all-namespaces", Same("")),
+    ("kube get", "-A --all-namespaces", Lacking("`kube list KIND --name NAME` searches all namespaces")),
+    ("kube get", "--show-managed-fields", Same("--managed-fields")),
+    ("kube list", "-o=name --output=name", Similar("--columns=name -o=raw")),
+    ("kube get,kube list", "-l= --selector= --field-selector= --sort-by= --show-labels",
+        Lacking("`kube list` selects by `--namespace` and `--name`; to sort or filter by other fields, process the output of -o jsonl")),
+    ("kube get,kube list", "--watch -w", Lacking("`watch --prefix /registry/KIND/` shows events")),
+];
+
+const NO_RANGES: &str = "`delete` does not accept a key range: `keys --from KEY --keys-only` lists keys, and \
+                         `delete --keys KEY` or `delete --stdin` deletes several";
+
+/// Commands that have no counterpart, and what to do.
+const COMMANDS: &[(&str, &str)] = &[
+    ("cluster-health", "`health` checks each member, and `quorum` the cluster as a whole"),
+    (
+        "check perf,check datascale",
+        "etcdsh does not run load tests; `doctor` checks the disks and the network under the current load",
+    ),
+    (
+        "lease keep-alive,txn,elect",
+        "use etcdctl for this command; `profile env` prints the connection settings for etcdctl",
+    ),
+    (
+        "make-mirror",
+        "to copy keys once, save the output of `keys --prefix PREFIX` with -o jsonl, and run `import FILE` on the other cluster",
+    ),
+    ("check v2store", "`cluster upgrade-check 3.6` looks for v2 data, if the profile has `hosts`"),
+    (
+        "migrate",
+        "etcdsh does not migrate data in place; `snapshot restore FILE --target-version VERSION` creates a data directory for an older version",
+    ),
+    ("version", "`status` shows the versions of the members, and `etcdsh --version` shows the version of etcdsh"),
+];
+
+/// Options of all CLI commands that take a value.
+const OUTPUT_OPTIONS: [&str; 5] = ["-o", "--output", "--columns", "--fail-on", "--host"];
+
+/// The translation of a command line.
+#[derive(Debug, PartialEq, Eq)]
+pub enum WordTranslation {
+    /// These words mean the same.
+    Accepted(Vec<String>),
+    /// These words, of this operation, are probably meant.
+    Suggested(&'static str, Vec<String>),
+    /// No command does the same.
+    Advice(&'static str),
+}
+
+/// Returns the advice for a command of etcdctl that has no counterpart.
+pub fn find_advice(words: &[String]) -> Option<&'static str> {
+    COMMANDS.iter().find(|(names, _)| names.split(',').any(|name| begins_with(words, name))).map(|(_, advice)| *advice)
+}
+
+fn begins_with(words: &[String], name: &str) -> bool {
+    words.iter().map(String::as_str).take(name.split(' ').count()).eq(name.split(' '))
+}
+
+/// Translates the arguments after the name of the binary. Returns none if they name no operation.
+pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
+    if let [program, command, rest @ ..] = words
+        && (program.as_str(), command.as_str()) == ("kubectl", "get")
+    {
+        return translate_words(&[&["kube".to_owned(), command.clone()], rest].concat()).map(|translation| {
+            match translation {
+                WordTranslation::Accepted(words) => WordTranslation::Suggested("kube get", words),
+                other => other,
+            }
+        });
+    }
+    let (_, operands) = split_words(words, None, false);
+    if let Some(advice) = find_advice(&operands) {
+        return Some(WordTranslation::Advice(advice));
+    }
+    let (entry, length) = find_operation(&operands)?;
+    let is_renamed = !begins_with(&operands, entry.spec.name);
+    let (options, operands) = split_words(words, Some(entry), is_renamed);
+    let mut line = TypedLine { entry, options, operands: operands.get(length..)?.to_vec(), is_same: !is_renamed };
+    line.choose_neighbour();
+    Some(match line.translate_options().and_then(|()| line.place_operands(is_renamed)) {
+        Err(advice) => WordTranslation::Advice(advice),
+        Ok(()) if line.is_same => WordTranslation::Accepted(line.into_words()),
+        Ok(()) => WordTranslation::Suggested(line.entry.spec.name, line.into_words()),
+    })
+}
+
+/// Finds the operation, and the number of words that name it.
+fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> {
+    let named = CATALOGUE.iter().filter(|entry| begins_with(words, entry.spec.name));
+    if let Some(entry) = named.max_by_key(|entry| entry.spec.name.len()) {
+        return Some((entry, entry.spec.name.split(' ').count()));
+    }
+    let suggest = |length: usize| Some((find_entry(suggest_operation(&words.get(..length)?.join(" "))?.name)?, length));
+    let group = format!("{} ", words.first()?);
+    let is_group = CATALOGUE.iter().any(|entry| entry.spec.name.starts_with(&group));
+    match suggest(1) {
+        // The next word is its target, which the suggestion must keep.
+        Some(change) if change.0.spec.effect != OperationEffect::Reads => Some(change),
+        single => suggest(2).or(single.filter(|_| !is_group)),
+    }
+}
+
+fn find_option(entry: Option<&'static CatalogueEntry>, option: &str) -> Option<&'static Param> {
+    let name = option.strip_prefix("--")?.replace('-', "_");
+    let own = entry.into_iter().flat_map(CatalogueEntry::all_params);
+    own.chain(etcdsh_observe::call::data_source::list_source_params())
+        .find(|param| !param.positional && param.name == name)
+}
+
+/// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a switch.
+fn split_words(
+    words: &[String],
+    entry: Option<&'static CatalogueEntry>,
+    is_foreign: bool,
+) -> (Vec<String>, Vec<String>) {
+    let takes_value = |option: &str| match find_option(entry, option) {
+        Some(param) => param.kind != Kind::Bool && !(is_foreign && option == "--prefix"),
+        None => {
+            let mut known = OPTIONS.iter().flat_map(|(_, options, _)| options.split(' '));
+            OUTPUT_OPTIONS.contains(&option) || known.any(|known| known.strip_suffix('=') == Some(option))
+        }
+    };
+    let (mut options, mut operands) = (Vec::new(), Vec::new());
+    let mut words = words.iter().peekable();
+    let is_option = |word: &str| word.len() > 1 && word.starts_with('-');
+    while let Some(word) = words.next() {
+        if matches!(word.strip_suffix("=false"), Some(switch @ ("--prefix" | "--from-key")) if !takes_value(switch)) {
+            continue;
+        }
+        if word == "--" {
+            operands.extend(words.by_ref().cloned());
+        } else if !is_option(word) {
+            operands.push(word.clone());
+        } else if let Some(switch) = word.strip_suffix("=true").filter(|option| !takes_value(option)) {
+            options.push(switch.to_owned());
+        } else if let Some(value) = words.next_if(|next| takes_value(word) && !is_option(next)) {
+            options.push(format!("{word}={value}"));
+        } else if let Some((short, value)) =
+            word.split_at_checked(2).filter(|(short, value)| takes_value(short) && !value.is_empty())
+        {
+            options.push(format!("{short}={}", value.strip_prefix('=').unwrap_or(value)));
+        } else {
+            options.push(word.clone());
+        }
+    }
+    (options, operands)
+}
+
+struct TypedLine {
+    entry: &'static CatalogueEntry,
+    options: Vec<String>,
+    operands: Vec<String>,
+    is_same: bool,
+}
+
+impl TypedLine {
+    fn has_option(&self, names: &[&str]) -> bool {
+        self.options.iter().any(|option| option.split('=').next().is_some_and(|name| names.contains(&name)))
+    }
+
+    fn switch_to(&mut self, name: &str) {
+        (self.entry, self.is_same) = (find_entry(name).unwrap_or(self.entry), false);
+    }
+
+    /// Chooses among the operations that other programs all call `get`.
+    fn choose_neighbour(&mut self) {
+        if self.entry.spec.name == "get" && self.has_option(&["--prefix", "--from-key"]) {
+            self.switch_to("keys");
+        } else if self.entry.spec.name == "get" && self.has_option(&["-n", "-A", "--all-namespaces", "--namespace"]) {
+            self.switch_to("kube get");
+        }
+        if let ("kube get", [only]) = (self.entry.spec.name, self.operands.as_slice()) {
+            match only.split_once('/') {
+                Some((kind, name)) => self.operands = vec![kind.to_owned(), name.to_owned()],
+                None => self.switch_to("kube list"),
+            }
+        }
+    }
+
+    fn translate_options(&mut self) -> Result<(), &'static str> {
+        for typed in std::mem::take(&mut self.options) {
+            let fits = |known: &str| known == typed || (known.ends_with('=') && typed.starts_with(known));
+            let found = OPTIONS.iter().find(|(operations, options, _)| {
+                (operations.is_empty() || operations.split(',').any(|name| name == self.entry.spec.name))
+                    && options.split(' ').any(fits)
+            });
+            let ours = match found.map(|(_, _, meaning)| *meaning) {
+                None => {
+                    self.options.push(typed);
+                    continue;
+                }
+                Some(Lacking(advice)) => return Err(advice),
+                Some(Same(ours)) => ours,
+                Some(Similar(ours)) => {
+                    self.is_same = false;
+                    ours
+                }
+            };
+            let value = typed.split_once('=').map_or("", |(_, value)| value);
+            let fill = |option: &str| format!("{option}{}", if option.ends_with('=') { value } else { "" });
+            self.options.extend(ours.split_whitespace().map(fill));
+        }
+        Ok(())
+    }
+
+    /// Turns operands into the options that take them here.
+    fn place_operands(&mut self, is_renamed: bool) -> Result<(), &'static str> {
+        let (name, is_read) = (self.entry.spec.name, self.entry.spec.effect == OperationEffect::Reads);
+        let is_access = |word: &String| ["read", "write", "readwrite"].contains(&word.as_str());
+        if name == "role grant" && self.operands.get(1).is_some_and(is_access) {
+            self.options.push(format!("--access={}", self.operands.remove(1)));
+            self.is_same = false;
+        }
+        let keys = self.operands.len().saturating_sub(usize::from(name.starts_with("role ")));
+        for (switch, ours) in [("--prefix", "--prefix"), ("--from-key", "--from")] {
+            if let Some(option) = self.options.iter_mut().find(|option| *option == switch).filter(|_| keys == 1) {
+                *option = format!("{ours}={}", self.operands.pop().unwrap_or_default());
+                self.is_same &= is_read;
+            }
+        }
+        match name {
+            // The second key of etcdctl is the exclusive end of a range, and must not be deleted.
+            "delete" if is_renamed && keys > 1 => return Err(NO_RANGES),
+            "delete" if keys > 1 && !self.has_option(&["--prefix"]) => {
+                self.options.extend(self.operands.drain(..).map(|key| format!("--keys={key}")));
+                self.is_same = false;
+            }
+            "get" if keys > 1 => {
+                return Err("`get` reads one key; `keys --from KEY --limit 100` reads a range of keys");
+            }
+            "role grant" | "role revoke" if is_renamed && keys == 2 => {
+                self.options.extend(self.operands.pop().map(|end| format!("--range-end={end}")));
+            }
+            _ => {}
+        }
+        // Beside a key, a further operand must not become a prefix.
+        if self.operands.is_empty()
+            || self.entry.positional_params().any(|param| !is_renamed || param.kind != Kind::Closure)
+        {
+            return Ok(());
+        }
+        let option = match (name, self.entry.param_list.find_main_option(), keys) {
+            ("profile show" | "profile env", _, 1) => "profile",
+            ("compact", _, 1) => "revision",
+            (_, Some(param), _) if keys == 1 || matches!(param.kind, Kind::List(_)) => param.name,
+            _ => return Ok(()),
+        };
+        self.is_same &= option == "profile";
+        self.options.insert(0, format!("--{option}={}", std::mem::take(&mut self.operands).join(",")));
+        Ok(())
+    }
+
+    fn into_words(self) -> Vec<String> {
+        let is_option = |word: &str| word.len() > 1 && word.starts_with('-');
+        let mut options = Vec::new();
+        for option in &self.options {
+            // Apart from a switch or an unknown option, a value would become an operand.
+            let takes_value = |name: &str| {
+                OUTPUT_OPTIONS.contains(&name)
+                    || find_option(Some(self.entry), name).is_some_and(|param| param.kind != Kind::Bool)
+            };
+            match option.split_once('=').filter(|(name, value)| takes_value(name) && !is_option(value)) {
+                Some((name, value)) => options.extend([name.to_owned(), value.to_owned()]),
+                None => options.push(option.clone()),
+            }
+        }
+        let name = self.entry.spec.name.split(' ').map(str::to_owned);
+        if self.operands.iter().any(|word| is_option(word)) {
+            name.chain(options).chain(["--".to_owned()]).chain(self.operands).collect()
+        } else {
+            name.chain(self.operands).chain(options).collect()
+        }
+    }
+}

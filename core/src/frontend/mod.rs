@@ -1,0 +1,8 @@
+//! What all front ends share on the way into an operation. [`blocking`] is their entry point.
+
+pub mod blocking;
+pub mod foreign_words;
+pub mod logging;
+pub mod piped_input;
+pub mod standard_streams;
+pub mod text_commands;

@@ -1,0 +1,458 @@
+//! Applies the input of a pipeline to a call. Lists and bytes are used or refused. A single item is used only where it is clearly meant,
+//! because a loop also passes its item to commands that do not want it.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Cursor, Read};
+
+use etcdsh_base::args::{Kind, Param};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::CallInterrupted;
+use etcdsh_base::member::NoSuchMember;
+use etcdsh_base::report::OperationOutput;
+use etcdsh_observe::call::context::CancelToken;
+use etcdsh_observe::call::data_source::DataSource;
+use etcdsh_observe::call::operation::{CatalogueEntry, make_entry};
+use etcdsh_observe::unreachable_cluster::observe_with_hosts;
+use etcdsh_storage::format::bolt::has_database_header;
+
+use crate::frontend::blocking::{OperationCall, OperationRunner};
+use crate::frontend::standard_streams::StandardStreams;
+use crate::ops::prelude::*;
+use crate::output::multi_cluster::choose_shape;
+
+/// The smallest part of a database.
+const PAGE_SIZE: usize = 4096;
+
+/// The input of a call.
+pub enum PipedData {
+    /// A single item; null if there is no input.
+    Item(Value),
+    /// The null that a command such as `first` returns for an empty list.
+    NoItem,
+    /// A list or a table, which may never end.
+    List(Box<dyn Iterator<Item = Result<Value>>>),
+    Bytes(Box<dyn Read>),
+}
+
+/// The arguments of a call after its input was applied, and what remains of that input.
+pub struct PipedCall {
+    entry: &'static CatalogueEntry,
+    pub args: Record,
+    /// The connection settings.
+    pub settings: Record,
+    /// Holds the copy of a piped file.
+    pub streams: StandardStreams,
+    /// Bytes that the operation reads itself, as standard input or as a secret.
+    bytes: Option<RefCell<Box<dyn Read>>>,
+    /// A single item that selects a member if the cluster has one of this name.
+    possible_member: Option<String>,
+    /// The backups for each of which the operation runs.
+    backups: Vec<Value>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "invalid_input", sent = SendState::Never)]
+enum InputRefused {
+    #[error("`{operation}` cannot use the {what} from the pipeline")]
+    #[help(if let Some(accepted) = accepted, "it takes {accepted}; to discard the input, put `null |` before the command")]
+    #[help("to discard the input, put `null |` before the command")]
+    Unusable { operation: &'static str, what: &'static str, accepted: Option<&'static str> },
+    #[error("`{operation}` has the argument {argument}, so it cannot also use the {what} from the pipeline")]
+    #[info(argument = *argument)]
+    #[help("omit the argument to use the input, or put `null |` before the command to discard the input")]
+    Conflict { operation: &'static str, what: &'static str, argument: &'static str },
+    #[error("the pipeline has no bytes, as after a program that has failed")]
+    #[help("to write an empty value, pass an empty string or `--stdin`")]
+    Empty,
+    #[error("the input of `{operation}` is null, so it names no member")]
+    #[help("after a filter, use `first 1` in place of `first`; to discard the input, put `null |` before the command")]
+    NoMember { operation: &'static str },
+    #[error("cannot read the pipeline")]
+    #[help("check the command before this one")]
+    Unreadable(#[source] std::io::Error),
+    #[error("an item from the pipeline names no {what}")]
+    #[help("pass {accepted}")]
+    Item { what: &'static str, accepted: &'static str },
+    #[error("`{operation}` takes {limit} one {what}, but the pipeline has {count}")]
+    #[help("check the filter before the command")]
+    Count { operation: &'static str, limit: &'static str, what: &'static str, count: usize },
+}
+
+fn is_given(args: &Record, name: &str) -> bool {
+    args.get(name).is_some_and(|value| !matches!(value, Value::Null | Value::Bool(false)))
+}
+
+impl PipedCall {
+    /// Applies the input to the arguments and the connection settings.
+    ///
+    /// # Errors
+    /// The call cannot use a list or bytes, or they cannot be read.
+    pub fn new(
+        entry: &'static CatalogueEntry,
+        (args, settings): (Record, Record),
+        input: PipedData,
+        dirs: &CallerDirs,
+    ) -> Result<Self> {
+        let (streams, backups) = (StandardStreams::default(), Vec::new());
+        let mut call = PipedCall { entry, args, settings, streams, bytes: None, possible_member: None, backups };
+        let bytes: Box<dyn Read> = match input {
+            PipedData::NoItem if call.find_open_input() == Some(PipedInput::Members) => {
+                return Err(InputRefused::NoMember { operation: entry.spec.name }.into());
+            }
+            PipedData::NoItem => return Ok(call),
+            PipedData::Item(_) if call.has_null_target() => return Ok(call),
+            PipedData::Bytes(bytes) => {
+                let mut bytes = BufReader::new(bytes);
+                let is_value = call.find_open_input() == Some(PipedInput::Value) && !is_given(&call.args, "stdin");
+                if is_value && bytes.fill_buf().map_err(InputRefused::Unreadable)?.is_empty() {
+                    return Err(InputRefused::Empty.into());
+                }
+                Box::new(bytes)
+            }
+            PipedData::Item(Value::Text(text))
+                if call.reads_bytes() || call.find_open_input() == Some(PipedInput::Rows) =>
+            {
+                Box::new(Cursor::new(text))
+            }
+            PipedData::Item(Value::Blob(bytes)) if call.reads_bytes() || call.is_meant_as_file(&bytes) => {
+                Box::new(Cursor::new(bytes))
+            }
+            PipedData::Item(item) => return call.use_item(item).map(|()| call),
+            PipedData::List(items) => return call.use_list(items).map(|()| call),
+        };
+        call.use_bytes(bytes, dirs).map(|()| call)
+    }
+
+    fn list_targets(&self) -> Vec<&'static Param> {
+        self.entry.spec.input.map(|input| input.list_targets(self.entry)).unwrap_or_default()
+    }
+
+    fn find_given_target(&self) -> Option<&'static str> {
+        self.list_targets().iter().map(|param| param.name).find(|name| is_given(&self.args, name))
+    }
+
+    /// Returns whether the call passes null for a target that it needs, as after a failed lookup. The item of a loop is not meant then.
+    fn has_null_target(&self) -> bool {
+        // Without an optional member, the operation would choose one itself.
+        let is_needed = |param: &Param| param.required || self.entry.spec.input != Some(PipedInput::Members);
+        let is_null = |param: &&Param| is_needed(param) && self.args.get(param.name) == Some(&Value::Null);
+        !is_given(&self.args, "stdin") && self.list_targets().iter().any(is_null)
+    }
+
+    /// Returns the kind of input that the call takes, unless its arguments name a target.
+    fn find_open_input(&self) -> Option<PipedInput> {
+        self.entry.spec.input.filter(|_| self.find_given_target().is_none())
+    }
+
+    /// Returns whether the operation reads text or bytes itself.
+    fn reads_bytes(&self) -> bool {
+        let has_secret = self.entry.all_params().any(|param| {
+            (param.kind == Kind::SecretFile || param.name == "no_password") && is_given(&self.args, param.name)
+        });
+        self.find_open_input() == Some(PipedInput::Value)
+            || is_given(&self.args, "stdin")
+            || self.entry.asks_for_secret() && !has_secret
+    }
+
+    /// Returns whether a binary value is a file, also a corrupt or empty one, and not the key or value of a loop.
+    fn is_meant_as_file(&self, bytes: &[u8]) -> bool {
+        let is_argument = || self.list_named_items().iter().any(|items| items.contains(bytes));
+        match self.find_file_argument() {
+            Some(_) => has_database_header(bytes) || !(1..PAGE_SIZE).contains(&bytes.len()) && !is_argument(),
+            None => has_database_header(bytes) && self.find_given_source().is_some(),
+        }
+    }
+
+    /// Returns the argument or setting for which a copy of piped bytes can stand.
+    fn find_file_argument(&self) -> Option<&'static str> {
+        match self.find_open_input() {
+            Some(PipedInput::Rows | PipedInput::Backup) => self.list_targets().first().map(|param| param.name),
+            _ => (self.entry.spec.target == OperationTarget::ClusterOrFile && self.find_given_source().is_none())
+                .then_some("db"),
+        }
+    }
+
+    /// Returns a setting that selects the data, if the operation could also read them from a file.
+    fn find_given_source(&self) -> Option<&'static str> {
+        let names = self.entry.spec.source_params().map(|param| param.name);
+        let mut names =
+            names.filter(|name| *name != "skip_hash_check" && self.entry.spec.target == OperationTarget::ClusterOrFile);
+        names.find(|name| is_given(&self.settings, name))
+    }
+
+    fn use_bytes(&mut self, mut bytes: Box<dyn Read>, dirs: &CallerDirs) -> Result<()> {
+        if self.reads_bytes() {
+            if self.find_open_input() == Some(PipedInput::Value) && !is_given(&self.args, "stdin") {
+                self.args.insert("stdin", true);
+            }
+            self.bytes = Some(RefCell::new(bytes));
+            return Ok(());
+        }
+        let name = self.find_file_argument().ok_or_else(|| self.refuse_input("bytes"))?;
+        let copy = self.streams.copy_input(dirs, &mut bytes)?;
+        if name == "db" { &mut self.settings } else { &mut self.args }.insert(name, copy);
+        Ok(())
+    }
+
+    fn use_item(&mut self, item: Value) -> Result<()> {
+        let field = |name| item.as_record().and_then(|row| row.get(name));
+        match self.find_open_input() {
+            Some(PipedInput::Members) if field("member_id").is_some() => {
+                return self.set_members(vec![read_member(&item)?]);
+            }
+            Some(PipedInput::Members) => self.possible_member = read_member(&item).ok(),
+            Some(PipedInput::Backup) if field("path").is_some() => self.set_target(read_backup(&item)?),
+            Some(PipedInput::Value) if item != Value::Null => self.set_target(item),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn use_list(&mut self, items: impl Iterator<Item = Result<Value>>) -> Result<()> {
+        let operation = self.entry.spec.name;
+        match self.find_open_input() {
+            None | Some(PipedInput::Value) => self.check_same_items(items)?,
+            Some(PipedInput::Members) => {
+                let items: Vec<_> = items.collect::<Result<_>>()?;
+                // A loop may pass the list that selects the clusters.
+                let is_profiles = |name| self.settings.get(name) == Some(&Value::List(items.clone()));
+                if !["profiles", "label"].into_iter().any(is_profiles) {
+                    self.set_members(items.iter().map(read_member).collect::<Result<_>>()?)?;
+                }
+            }
+            Some(input @ (PipedInput::Keys | PipedInput::Rows)) => {
+                let items: Vec<_> = items.collect::<Result<_>>()?;
+                let has_rows = input == PipedInput::Rows || items.iter().any(|item| item.as_record().is_some());
+                self.args.insert(if has_rows { "rows" } else { "keys" }, Value::List(items));
+            }
+            Some(PipedInput::Backup) => {
+                let mut backups: Vec<_> = items.map(|item| read_backup(&item?)).collect::<Result<_>>()?;
+                match (self.entry.runs_for_each_backup(), backups.len()) {
+                    (true, 1..) => self.backups = backups,
+                    (false, 1) => self.set_target(backups.remove(0)),
+                    (takes_many, count) => {
+                        let limit = if takes_many { "at least" } else { "exactly" };
+                        return Err(InputRefused::Count { operation, limit, what: "backup", count }.into());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn set_target(&mut self, value: Value) {
+        if let Some(param) = self.list_targets().first() {
+            self.args.insert(param.name, value);
+        }
+    }
+
+    fn set_members(&mut self, mut members: Vec<String>) -> Result<()> {
+        let mut seen = BTreeSet::new();
+        members.retain(|member| seen.insert(member.clone()));
+        let takes_list = self.list_targets().first().is_some_and(|param| param.kind != Kind::Member);
+        match (takes_list, members.len()) {
+            (true, _) => {
+                self.args.insert("allow_empty", true);
+                self.set_target(Value::List(members.into_iter().map(Value::Text).collect()));
+            }
+            (false, 1) => self.set_target(members.remove(0).into()),
+            (false, count) => {
+                return Err(InputRefused::Count {
+                    operation: self.entry.spec.name,
+                    limit: "exactly",
+                    what: "member",
+                    count,
+                }
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Accepts a list that the call cannot use if its items, or one of its columns, are those of an argument.
+    fn check_same_items(&self, items: impl Iterator<Item = Result<Value>>) -> Result<()> {
+        let named = self.list_named_items();
+        let is_named = |item: &Vec<u8>| named.iter().any(|items| items.contains(item));
+        // The items themselves count as a column without a name.
+        let mut columns: Option<BTreeMap<Option<String>, BTreeSet<Vec<u8>>>> = None;
+        for item in items.take(if named.is_empty() { 0 } else { usize::MAX }) {
+            let item = item?;
+            let names = item.as_record().into_iter().flat_map(Record::iter).map(|(name, _)| Some(name.to_owned()));
+            let columns =
+                columns.get_or_insert_with(|| names.chain([None]).map(|name| (name, BTreeSet::new())).collect());
+            columns.retain(|name, seen| {
+                let cell = name.as_ref().map_or(Some(&item), |name| item.as_record()?.get(name));
+                cell.map(identify_item).filter(is_named).map(|cell| seen.insert(cell)).is_some()
+            });
+            if columns.is_empty() {
+                break;
+            }
+        }
+        let is_same = match columns {
+            Some(columns) => columns.values().any(|column| named.contains(column)),
+            None => named.contains(&BTreeSet::new()),
+        };
+        if is_same { Ok(()) } else { Err(self.refuse_input("list")) }
+    }
+
+    /// Returns the items of each argument that a list may repeat, and those of all positional ones together. If the call names a target,
+    /// only that counts. A prefix stands for other keys than itself.
+    fn list_named_items(&self) -> Vec<BTreeSet<Vec<u8>>> {
+        let to_items = |value: &Value| match value {
+            Value::List(items) => items.iter().map(identify_item).collect(),
+            item => BTreeSet::from([identify_item(item)]),
+        };
+        let target = self.find_given_target().or_else(|| is_given(&self.args, "prefix").then_some("prefix"));
+        let is_counted = |name: &str| name != "prefix" && target.is_none_or(|target| name == target);
+        let given = self.args.iter().chain(self.settings.iter());
+        let mut named: Vec<_> = given
+            .filter(|(name, value)| is_counted(name) && **value != Value::Null)
+            .map(|(_, value)| to_items(value))
+            .collect();
+        let positional = self.entry.positional_params().filter_map(|param| self.args.get(param.name));
+        named.extend(positional.map(to_items).reduce(|all, items| &all | &items));
+        named
+    }
+
+    fn refuse_input(&self, what: &'static str) -> Error {
+        let (operation, accepted) = (self.entry.spec.name, self.entry.spec.input.map(PipedInput::describe));
+        match self.find_given_target().or_else(|| self.find_given_source().filter(|_| what == "bytes")) {
+            Some(argument) => InputRefused::Conflict { operation, what, argument }.into(),
+            None => InputRefused::Unusable { operation, what, accepted }.into(),
+        }
+    }
+
+    /// Reads the piped text or bytes up to a limit, if the operation takes them.
+    pub fn read_bytes(&self, limit: usize) -> Option<std::io::Result<Vec<u8>>> {
+        let mut content = Vec::new();
+        let read = self.bytes.as_ref()?.borrow_mut().by_ref().take(limit as u64).read_to_end(&mut content);
+        Some(read.map(|_| content))
+    }
+
+    /// Makes a single item the target if it names a member of the cluster.
+    ///
+    /// # Errors
+    /// The members are not known, so the item may have been meant.
+    pub fn select_member(
+        &mut self,
+        runner: &OperationRunner,
+        source: Option<&DataSource>,
+        dirs: &CallerDirs,
+        cancel: &CancelToken,
+    ) -> Result<()> {
+        static FIND_MEMBER: CatalogueEntry = make_entry::<FindMember>();
+        let Some(member) = self.possible_member.take() else { return Ok(()) };
+        let args = [("member", Value::from(member.as_str()))].into_iter().collect();
+        let call = OperationCall {
+            source: source.cloned(),
+            cancel: cancel.clone(),
+            ..OperationCall::new(&FIND_MEMBER, args, dirs)
+        };
+        let is_found = |row: &Value| row.as_record().and_then(|row| row.get("found")) == Some(&Value::Bool(true));
+        match runner.run_call(call)? {
+            OperationOutput::Value(Value::List(rows)) if rows.iter().any(is_found) => self.set_members(vec![member]),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs the call: once, or once for each piped backup. A backup whose run fails gets a warning, and a row that is not `ok`.
+    ///
+    /// # Errors
+    /// All runs failed, or one was interrupted.
+    pub fn run_operation(
+        &self,
+        run: impl Fn(Record) -> Result<OperationOutput>,
+        warn: impl Fn(String),
+    ) -> Result<OperationOutput> {
+        let Some(param) = self.list_targets().first().copied().filter(|_| !self.backups.is_empty()) else {
+            return run(self.args.clone()).map(|output| match output {
+                OperationOutput::Value(value) => OperationOutput::Value(self.streams.hide_copy_in(value)),
+                stream => stream,
+            });
+        };
+        let run_for = |backup: &Value| {
+            let mut args = self.args.clone();
+            args.insert(param.name, backup.clone());
+            match run(args) {
+                Ok(OperationOutput::Value(report)) => Ok(Ok(report)),
+                Ok(OperationOutput::Stream(_)) => Err(Error::internal("an operation on a backup returned a stream")),
+                Err(error) if error.code() == CallInterrupted::CODE => Err(error),
+                Err(error) => Ok(Err(error)),
+            }
+        };
+        let results: Vec<Result<Value>> = self.backups.iter().map(run_for).collect::<Result<_>>()?;
+        let has_report = results.iter().any(Result::is_ok);
+        let to_row = |(result, backup): (Result<Value>, &Value)| match result {
+            Err(error) if has_report => {
+                warn(error.to_single_line());
+                let columns = choose_shape(self.entry, false).columns().iter();
+                let mut row: Record = columns.map(|column| (column.name, Value::Null)).collect();
+                row.insert("ok", false);
+                row.insert("path", backup.clone());
+                Ok(Value::Record(row))
+            }
+            result => result,
+        };
+        let rows = results.into_iter().zip(&self.backups).map(to_row);
+        Ok(OperationOutput::Value(Value::List(rows.collect::<Result<_>>()?)))
+    }
+}
+
+/// Returns the same bytes for a text, its bytes, and the number that it spells.
+fn identify_item(item: &Value) -> Vec<u8> {
+    match item {
+        Value::Text(text) => text.clone().into_bytes(),
+        Value::Blob(bytes) => bytes.clone(),
+        Value::Int(number) => number.to_string().into_bytes(),
+        other => format!("{other:?}").into_bytes(),
+    }
+}
+
+/// Returns the member that an item names. The ID of a row comes first, because a replacement has the name of the old member.
+fn read_member(item: &Value) -> Result<String> {
+    let in_row = |row| {
+        ["member_id", "name", "member"].iter().find_map(|name| Record::get(row, name).filter(|it| **it != Value::Null))
+    };
+    let member = item.as_record().map_or(Some(item), in_row).and_then(Value::as_text);
+    Ok(member.ok_or(InputRefused::Item { what: "member", accepted: PipedInput::Members.describe() })?.to_owned())
+}
+
+fn read_backup(item: &Value) -> Result<Value> {
+    let path = item.as_record().map_or(Some(item), |row| row.get("path")).and_then(Value::as_text);
+    Ok(path.ok_or(InputRefused::Item { what: "backup", accepted: PipedInput::Backup.describe() })?.into())
+}
+
+args! {
+    pub struct FindMemberArgs(
+        /// Name, ID or URL.
+        member: MemberRef,
+    ) {}
+}
+
+record! {
+    pub struct MemberMatch {
+        /// True if at least one member matches.
+        found: bool,
+    }
+}
+
+/// Looks for a member, also on the hosts of a cluster that is down.
+struct FindMember;
+
+impl Operation for FindMember {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "member list",
+        summary: "Look for a member.",
+        multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
+        ..READS
+    };
+    type Args = FindMemberArgs;
+    type Report = Vec<MemberMatch>;
+
+    async fn run(ctx: &CallContext<'_>, args: FindMemberArgs) -> Result<Vec<MemberMatch>> {
+        let view = observe_with_hosts(ctx, ObserveDepth::Status).await?;
+        let is_unknown = view.select_member(&args.member).is_err_and(|error| error.code() == NoSuchMember::UNKNOWN);
+        Ok(vec![MemberMatch { found: !is_unknown }])
+    }
+}

@@ -1,0 +1,137 @@
+//! `-` in place of a file. The CLI resolves it here. For every other caller, `args` refuses it.
+
+use std::fs::OpenOptions;
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use etcdsh_base::args::{BadArgument, Kind};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::Result;
+use etcdsh_base::file::{FileWriteError, INPUT_COPY, StagingDir};
+use etcdsh_base::text_file::decode_secret;
+use etcdsh_base::value::{Record, Value};
+use etcdsh_observe::call::operation::CatalogueEntry;
+
+/// The streams that a call uses as files.
+#[derive(Default)]
+pub struct StandardStreams {
+    /// True if the operation writes its file to standard output.
+    pub writes_output: bool,
+    /// A database needs random access, so standard input is copied into this directory.
+    copy: Option<StagingDir>,
+}
+
+impl StandardStreams {
+    /// Replaces `-` in the arguments and the connection settings of a call.
+    ///
+    /// # Errors
+    /// It stands for a directory or for a file that must persist, standard input is needed twice, or it cannot be
+    /// copied.
+    pub fn resolve(
+        entry: &CatalogueEntry,
+        (args, settings): (&mut Record, &mut Record),
+        dirs: &CallerDirs,
+        input: &mut dyn Read,
+    ) -> Result<Self> {
+        let mut streams = StandardStreams::default();
+        let mut is_taken = args.get("stdin").is_some();
+        let own: Vec<_> = entry.all_params().collect();
+        for (params, given) in [(own, args), (entry.spec.target.source_params().collect(), settings)] {
+            for param in params.into_iter().filter(|param| matches!(param.kind, Kind::Path | Kind::SecretFile)) {
+                let name = param.name;
+                if given.get(name).and_then(Value::as_text) != Some("-") {
+                    continue;
+                }
+                let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "pass a path").into());
+                match (entry.spec.name, name) {
+                    // A single path is the file.
+                    ("backup extract", "folder" | "file") if name == "file" || given.get("file").is_none() => {
+                        streams.writes_output = true;
+                        given.insert(name, "/dev/stdout");
+                        continue;
+                    }
+                    (_, "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
+                        return refuse("must be a directory, but - means standard input or output");
+                    }
+                    ("member replace" | "space recover", "snapshot") => {
+                        return refuse(
+                            "must be a file, not -: it is the safety snapshot that is saved before the change",
+                        );
+                    }
+                    ("report", "path") => return refuse("cannot be standard output"),
+                    ("snapshot save", "path") => {
+                        streams.writes_output = true;
+                        given.insert(name, "/dev/stdout");
+                        continue;
+                    }
+                    _ if is_taken => {
+                        return refuse(
+                            "cannot be standard input, because another argument already reads standard input",
+                        );
+                    }
+                    // Values and passwords must not be written to disk.
+                    ("put" | "delete", "file") => {
+                        given.remove(name);
+                        given.insert("stdin", true);
+                    }
+                    (_, "new_password_file") if given.get("no_password").is_some() => {
+                        return Err(BadArgument::invalid(
+                            name,
+                            "cannot be combined with `--no-password`",
+                            "pass only one of the two options",
+                        )
+                        .into());
+                    }
+                    (_, "new_password_file") => drop(given.remove(name)),
+                    (_, "password_file") => {
+                        given.remove(name);
+                        given.insert("password", read_password(input)?);
+                    }
+                    _ => given.insert(name, streams.copy_input(dirs, input)?),
+                }
+                is_taken = true;
+            }
+        }
+        Ok(streams)
+    }
+
+    pub(crate) fn copy_input(&mut self, dirs: &CallerDirs, input: &mut dyn Read) -> Result<String> {
+        let path = self.copy.insert(StagingDir::create_beside(&dirs.state.join("input"))?).path().join(INPUT_COPY);
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+        file.and_then(|mut file| io::copy(input, &mut file))
+            .map_err(|source| FileWriteError::from_io("copy standard input to", &path, source))?;
+        Ok(path.to_string_lossy().into_owned())
+    }
+
+    /// Returns a text with `-` in place of the copy, which is gone when the user reads it.
+    pub fn hide_copy(&self, text: &str) -> String {
+        match &self.copy {
+            Some(directory) => text.replace(&*directory.path().join(INPUT_COPY).to_string_lossy(), "-"),
+            None => text.to_owned(),
+        }
+    }
+
+    /// Does the same for all texts of a result.
+    pub fn hide_copy_in(&self, value: Value) -> Value {
+        match value {
+            _ if self.copy.is_none() => value,
+            Value::Text(text) => Value::Text(self.hide_copy(&text)),
+            Value::Message(text) => Value::Message(self.hide_copy(&text)),
+            Value::List(items) => Value::List(items.into_iter().map(|item| self.hide_copy_in(item)).collect()),
+            Value::Record(fields) => {
+                Value::Record(fields.into_iter().map(|(name, field)| (name, self.hide_copy_in(field))).collect())
+            }
+            other => other,
+        }
+    }
+}
+
+fn read_password(input: &mut dyn Read) -> Result<String> {
+    let mut bytes = zeroize::Zeroizing::new(Vec::new());
+    let password = input.take(1 << 16).read_to_end(&mut bytes).and_then(|_| decode_secret(&bytes));
+    Ok(password.map_err(|source| etcdsh_client::profile::ProfileError::Unreadable {
+        path: Path::new("-").to_owned(),
+        source,
+    })?)
+}

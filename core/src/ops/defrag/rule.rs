@@ -1,0 +1,737 @@
+//! Rules: conditions on the state of a member, such as `db_free > 200MB && !is_leader`. A rule is checked completely before any member is
+//! contacted.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use etcdsh_base::args::{BadArgument, Kind, Typed};
+use etcdsh_base::error::{ErrorInfo, find_similar_name};
+use etcdsh_base::units::{ByteSize, escape_word};
+use etcdsh_base::value::{Value, parse_size};
+use etcdsh_base::version::Version;
+use etcdsh_observe::view::{ClusterView, MemberRole, MemberView};
+use serde::{Deserialize, Serialize};
+
+/// A position in a rule, counted in characters from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct RulePosition(usize);
+
+/// A condition on the state of a member.
+#[derive(Clone)]
+pub struct Rule {
+    text: String,
+    condition: Arc<RuleExpression>,
+}
+
+impl Rule {
+    /// Parses a rule.
+    ///
+    /// # Errors
+    /// The rule is invalid. The error contains the position and a suggestion.
+    pub fn parse(text: &str) -> Result<Self, BadArgument> {
+        let condition = Arc::new(parse_rule(text)?);
+        Ok(Rule { text: text.to_owned(), condition })
+    }
+
+    /// Returns whether a member fulfils the rule.
+    ///
+    /// # Errors
+    /// The rule needs a value that the member does not report, or divides by zero.
+    pub(crate) fn is_fulfilled(&self, of: &MemberVariables<'_>) -> Result<bool, RuleEvaluationError> {
+        Ok(self.condition.evaluate(of)? == RuleValue::Condition(true))
+    }
+}
+
+impl RuleExpression {
+    fn evaluate(&self, of: &MemberVariables<'_>) -> Result<RuleValue, RuleEvaluationError> {
+        match self {
+            RuleExpression::Value(value) => Ok(value.clone()),
+            RuleExpression::Variable(variable) => {
+                let unknown =
+                    || RuleEvaluationError::UnknownValue { variable: variable.name, member: of.member_label() };
+                variable.read_value(of).ok_or_else(unknown)
+            }
+            RuleExpression::Negation(part) => Ok(match part.evaluate(of)? {
+                RuleValue::Condition(holds) => RuleValue::Condition(!holds),
+                RuleValue::Number(number) => RuleValue::Number(-number),
+                other => other,
+            }),
+            RuleExpression::Binary(sign, left, right, position) => {
+                let left = left.evaluate(of)?;
+                // If the left side decides the result, the right side may be unknown.
+                match (*sign, &left) {
+                    ("&&", RuleValue::Condition(false)) | ("||", RuleValue::Condition(true)) => return Ok(left),
+                    ("&&" | "||", _) => return right.evaluate(of),
+                    _ => {}
+                }
+                let zero = || RuleEvaluationError::DivisionByZero { position: position.0, member: of.member_label() };
+                apply_operator(sign, &left, &right.evaluate(of)?).ok_or_else(zero)
+            }
+        }
+    }
+}
+
+/// Applies an operator. `None` is a division by zero.
+fn apply_operator(sign: &str, left: &RuleValue, right: &RuleValue) -> Option<RuleValue> {
+    if let (RuleValue::Number(a), RuleValue::Number(b)) = (left, right) {
+        let number = match sign {
+            "+" => Some(a + b),
+            "-" => Some(a - b),
+            "*" => Some(a * b),
+            "/" if *b != 0.0 => Some(a / b),
+            "%" if *b != 0.0 => Some(a % b),
+            "/" | "%" => return None,
+            _ => None,
+        };
+        if let Some(number) = number {
+            return Some(RuleValue::Number(number));
+        }
+    }
+    let order = match (left, right) {
+        (RuleValue::Number(a), RuleValue::Number(b)) => a.partial_cmp(b),
+        (RuleValue::Version(a), RuleValue::Version(b)) => Some(a.cmp(b)),
+        _ => None,
+    };
+    let holds = match sign {
+        "==" => left == right,
+        "!=" => left != right,
+        "<" => order.is_some_and(|order| order.is_lt()),
+        ">" => order.is_some_and(|order| order.is_gt()),
+        "<=" => order.is_some_and(|order| order.is_le()),
+        _ => order.is_some_and(|order| order.is_ge()),
+    };
+    Some(RuleValue::Condition(holds))
+}
+
+/// Sizes and indexes are far below 2^53, up to which a float represents every integer.
+fn to_float(number: i64) -> f64 {
+    number as f64
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl fmt::Debug for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Rule({:?})", self.text)
+    }
+}
+
+impl PartialEq for Rule {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Typed for Rule {
+    const KIND: Kind = Kind::Text;
+}
+
+impl Serialize for Rule {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.text)
+    }
+}
+
+impl<'de> Deserialize<'de> for Rule {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Visitor;
+        impl<'de> serde::de::Visitor<'de> for Visitor {
+            type Value = Rule;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a condition such as \"db_free > 200MB\"")
+            }
+            fn visit_newtype_struct<D: serde::Deserializer<'de>>(self, inner: D) -> Result<Rule, D::Error> {
+                let text = String::deserialize(inner)?;
+                Rule::parse(&text).map_err(BadArgument::into_custom)
+            }
+        }
+        // By this name, `args` recognizes the type.
+        deserializer.deserialize_newtype_struct("$rule", Visitor)
+    }
+}
+
+/// Type of an expression in a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ExpressionType {
+    Number,
+    Text,
+    Version,
+    Role,
+    Condition,
+}
+
+impl fmt::Display for ExpressionType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ExpressionType::Number => "a number",
+            ExpressionType::Text => "a string",
+            ExpressionType::Version => "a version",
+            ExpressionType::Role => "a role",
+            ExpressionType::Condition => "a condition",
+        })
+    }
+}
+
+/// A value of an [`ExpressionType`]. A role is stored as text.
+#[derive(Debug, Clone, PartialEq)]
+enum RuleValue {
+    Number(f64),
+    Text(String),
+    Version(Version),
+    Condition(bool),
+}
+
+struct RuleVariable {
+    /// Name, which is that of the column.
+    name: &'static str,
+    /// Name in etcd-defrag.
+    alias: Option<&'static str>,
+    kind: ExpressionType,
+    read: fn(&MemberVariables<'_>) -> Option<RuleValue>,
+}
+
+const fn define_variable(
+    name: &'static str,
+    kind: ExpressionType,
+    read: fn(&MemberVariables<'_>) -> Option<RuleValue>,
+) -> RuleVariable {
+    RuleVariable { name, alias: None, kind, read }
+}
+
+impl RuleVariable {
+    const fn with_alias(self, alias: &'static str) -> Self {
+        RuleVariable { alias: Some(alias), ..self }
+    }
+
+    /// Returns the value for a member, if it is known.
+    fn read_value(&self, of: &MemberVariables<'_>) -> Option<RuleValue> {
+        (self.read)(of)
+    }
+}
+
+static VARIABLES: &[RuleVariable] = &[
+    define_variable("db_size", ExpressionType::Number, |of| number_value(of.known_status()?.db_size))
+        .with_alias("dbSize"),
+    define_variable("db_in_use", ExpressionType::Number, |of| number_value(of.known_status()?.db_in_use))
+        .with_alias("dbSizeInUse"),
+    define_variable("db_free", ExpressionType::Number, |of| {
+        number_value((of.known_status()?.db_size - of.known_status()?.db_in_use).max(0))
+    })
+    .with_alias("dbSizeFree"),
+    define_variable("db_quota", ExpressionType::Number, |of| number_value(of.effective_quota()?)).with_alias("dbQuota"),
+    define_variable("quota_usage", ExpressionType::Number, |of| {
+        Some(RuleValue::Number(
+            to_float(of.known_status()?.db_size) / to_float(of.effective_quota().filter(|quota| *quota > 0)?),
+        ))
+    })
+    .with_alias("dbQuotaUsage"),
+    define_variable("lag", ExpressionType::Number, |of| number_value(of.view.member_lag(of.member)?)),
+    define_variable("raft_term", ExpressionType::Number, |of| number_value(of.known_status()?.raft_term)),
+    define_variable("raft_index", ExpressionType::Number, |of| number_value(of.known_status()?.raft_index)),
+    define_variable("raft_applied_index", ExpressionType::Number, |of| {
+        number_value(of.known_status()?.raft_applied_index)
+    }),
+    define_variable("role", ExpressionType::Role, |of| text_value(of.view.member_role(of.member).word())),
+    define_variable("is_leader", ExpressionType::Condition, |of| {
+        condition_value(of.view.member_role(of.member) == MemberRole::Leader)
+    }),
+    define_variable("is_learner", ExpressionType::Condition, |of| condition_value(of.member.member.is_learner)),
+    define_variable("name", ExpressionType::Text, |of| text_value(&of.member.member.name)),
+    define_variable("member_id", ExpressionType::Text, |of| text_value(&of.member.member.id.to_string())),
+    define_variable("version", ExpressionType::Version, |of| of.member.etcd_version().map(RuleValue::Version)),
+    define_variable("storage_version", ExpressionType::Version, |of| {
+        of.known_status()?.storage_version.as_deref().and_then(Version::parse).map(RuleValue::Version)
+    }),
+];
+
+fn number_value(number: i64) -> Option<RuleValue> {
+    Some(RuleValue::Number(to_float(number)))
+}
+
+fn text_value(text: &str) -> Option<RuleValue> {
+    Some(RuleValue::Text(text.to_owned()))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the value of a variable may be unknown, and this is the value of one")]
+fn condition_value(holds: bool) -> Option<RuleValue> {
+    Some(RuleValue::Condition(holds))
+}
+
+/// Finds a variable by its name or alias.
+fn find_variable(name: &str) -> Option<&'static RuleVariable> {
+    VARIABLES.iter().find(|variable| variable.name == name || variable.alias == Some(name))
+}
+
+/// Returns all names and aliases.
+fn all_names() -> impl Iterator<Item = &'static str> {
+    VARIABLES.iter().flat_map(|variable| [Some(variable.name), variable.alias]).flatten()
+}
+
+/// Returns the names without aliases.
+fn main_names() -> Vec<&'static str> {
+    VARIABLES.iter().map(|variable| variable.name).collect()
+}
+
+fn needs_quota(name: &str) -> bool {
+    matches!(name, "db_quota" | "quota_usage")
+}
+
+/// The state of a member, as rules see it.
+#[derive(Debug, Clone, Copy)]
+pub struct MemberVariables<'a> {
+    view: &'a ClusterView,
+    member: &'a MemberView,
+    quota: Option<ByteSize>,
+}
+
+impl<'a> MemberVariables<'a> {
+    /// Takes the observed state of a member. The quota applies if the member does not report its own.
+    pub fn new(view: &'a ClusterView, member: &'a MemberView, quota: Option<ByteSize>) -> Self {
+        MemberVariables { view, member, quota }
+    }
+
+    /// Returns the member's name for an error message.
+    fn member_label(&self) -> String {
+        self.member.member.display_name()
+    }
+
+    fn known_status(&self) -> Option<&etcdsh_client::rpc::StatusResponse> {
+        self.member.known_status()
+    }
+
+    fn effective_quota(&self) -> Option<i64> {
+        self.known_status()?.db_quota.or_else(|| self.quota.map(|quota| quota.0))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum RuleToken {
+    /// A number, or a size in bytes.
+    Number(f64),
+    /// A quoted string.
+    Text(String),
+    /// A variable, `true` or `false`.
+    Name(String),
+    /// An operator or a parenthesis.
+    Sign(&'static str),
+}
+
+impl RuleToken {
+    /// Formats the token for an error message.
+    fn display_text(&self) -> String {
+        match self {
+            RuleToken::Number(number) => number.to_string(),
+            RuleToken::Text(text) => format!("{text:?}"),
+            RuleToken::Name(name) => name.clone(),
+            RuleToken::Sign(sign) => (*sign).to_owned(),
+        }
+    }
+}
+
+/// Longer operators precede those that they begin with.
+const OPERATORS: [&str; 15] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "!", "("];
+
+/// Splits a rule into tokens.
+fn tokenize(text: &str) -> Result<Vec<(RuleToken, RulePosition)>, RuleError> {
+    let (mut words, mut rest, mut position) = (Vec::new(), text, RulePosition(1));
+    loop {
+        let blank = rest.chars().take_while(|letter| letter.is_whitespace()).count();
+        let begin = rest.trim_start();
+        position.0 += blank;
+        if begin.is_empty() {
+            return Ok(words);
+        }
+        let (token, left) = read_token(begin).map_err(|wrong| wrong.at_position(position))?;
+        let length = begin.len() - left.len();
+        words.push((token, position));
+        position.0 += begin.get(..length).unwrap_or_default().chars().count();
+        rest = left;
+    }
+}
+
+/// Reads the first token, and returns it with the remaining text.
+fn read_token(text: &str) -> Result<(RuleToken, &str), RuleErrorKind> {
+    let first = text.chars().next().unwrap_or_default();
+    if let Some(quoted) = text.strip_prefix(['"', '\'']) {
+        let (inside, rest) = quoted.split_once(first).ok_or(RuleErrorKind::OpenQuote)?;
+        return Ok((RuleToken::Text(inside.to_owned()), rest));
+    }
+    if first.is_ascii_digit() || first == '.' {
+        let (number, rest) = split_while(text, |letter| letter.is_ascii_alphanumeric() || letter == '.');
+        return Ok((RuleToken::Number(read_number(number)?), rest));
+    }
+    if first.is_alphabetic() || first == '_' {
+        let (name, rest) = split_while(text, |letter| letter.is_alphanumeric() || letter == '_');
+        return Ok((RuleToken::Name(name.to_owned()), rest));
+    }
+    let sign = OPERATORS.into_iter().chain([")"]).find(|sign| text.starts_with(sign));
+    match sign.and_then(|sign| Some((sign, text.strip_prefix(sign)?))) {
+        Some((sign, rest)) => Ok((RuleToken::Sign(sign), rest)),
+        None if first == '=' => Err(RuleErrorKind::SingleEquals),
+        None if first == '&' || first == '|' => Err(RuleErrorKind::SingleSign(first)),
+        None => Err(RuleErrorKind::UnexpectedCharacter(first)),
+    }
+}
+
+fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|letter| !belongs(letter)).unwrap_or(text.len()))
+}
+
+/// Reads a number with an optional fraction, or a size such as `200MB`.
+fn read_number(text: &str) -> Result<f64, RuleErrorKind> {
+    let number = text.parse().ok().filter(|_| !text.contains(|letter: char| letter.is_ascii_alphabetic()));
+    let size = || parse_size(&Value::from(text)).map(to_float);
+    number.or_else(size).ok_or_else(|| RuleErrorKind::InvalidNumber(text.to_owned()))
+}
+
+// Parser of rules. It finds every error that can be found without a cluster.
+
+enum RuleExpression {
+    Value(RuleValue),
+    Variable(&'static RuleVariable),
+    /// Negation of a number or of a condition.
+    Negation(Box<RuleExpression>),
+    /// A binary operator with its position.
+    Binary(&'static str, Box<RuleExpression>, Box<RuleExpression>, RulePosition),
+}
+
+const MAX_RULE_LENGTH: usize = 2_000;
+const MAX_RULE_DEPTH: usize = 50;
+
+fn parse_rule(text: &str) -> Result<RuleExpression, RuleError> {
+    if text.chars().count() > MAX_RULE_LENGTH {
+        return Err(RuleErrorKind::TooLong(MAX_RULE_LENGTH).at_position(RulePosition(1)));
+    }
+    let words = tokenize(text)?;
+    if words.is_empty() {
+        return Err(RuleErrorKind::Empty.at_position(RulePosition(1)));
+    }
+    let end = RulePosition(text.chars().count() + 1);
+    let mut parser = RuleParser { words: words.into_iter().peekable(), end, depth: 0 };
+    let (part, kind) = parser.parse_expression(0)?;
+    if let Some((token, position)) = parser.words.next() {
+        return Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position));
+    }
+    if kind != ExpressionType::Condition {
+        return Err(RuleErrorKind::NotACondition(kind).at_position(RulePosition(1)));
+    }
+    Ok(part)
+}
+
+struct RuleParser {
+    words: std::iter::Peekable<std::vec::IntoIter<(RuleToken, RulePosition)>>,
+    end: RulePosition,
+    depth: usize,
+}
+
+fn operator_precedence(sign: &str) -> Option<u8> {
+    Some(match sign {
+        "||" => 1,
+        "&&" => 2,
+        "==" | "!=" => 3,
+        "<" | ">" | "<=" | ">=" => 4,
+        "+" | "-" => 5,
+        "*" | "/" | "%" => 6,
+        _ => return None,
+    })
+}
+
+/// Precedence of a unary operator, which is higher than that of any binary one.
+const UNARY_PRECEDENCE: u8 = 7;
+
+type TypedExpression = (RuleExpression, ExpressionType);
+
+impl RuleParser {
+    /// Parses operands and operators of at least this precedence.
+    fn parse_expression(&mut self, least: u8) -> Result<TypedExpression, RuleError> {
+        let mut left = self.parse_operand()?;
+        while let Some((sign, binds)) = self.peek_operator().filter(|(_, binds)| *binds >= least) {
+            let position = self.words.next().map_or(self.end, |(_, position)| position);
+            let right = self.parse_expression(binds + 1)?;
+            let (kind, left_part, right_part) =
+                check_operator(sign, left, right).map_err(|wrong| wrong.at_position(position))?;
+            left = (RuleExpression::Binary(sign, Box::new(left_part), Box::new(right_part), position), kind);
+        }
+        Ok(left)
+    }
+
+    /// Returns the next operator without consuming it.
+    fn peek_operator(&mut self) -> Option<(&'static str, u8)> {
+        match self.words.peek() {
+            Some((RuleToken::Sign(sign), _)) => operator_precedence(sign).map(|binds| (*sign, binds)),
+            _ => None,
+        }
+    }
+
+    fn parse_operand(&mut self) -> Result<TypedExpression, RuleError> {
+        self.depth += 1;
+        let Some((token, position)) = self.words.next() else {
+            return Err(RuleErrorKind::UnexpectedEnd.at_position(self.end));
+        };
+        if self.depth > MAX_RULE_DEPTH {
+            return Err(RuleErrorKind::TooDeep(MAX_RULE_DEPTH).at_position(position));
+        }
+        let found = match token {
+            RuleToken::Number(number) => (RuleExpression::Value(RuleValue::Number(number)), ExpressionType::Number),
+            RuleToken::Text(text) => (RuleExpression::Value(RuleValue::Text(text)), ExpressionType::Text),
+            RuleToken::Name(name) => parse_name(name).map_err(|wrong| wrong.at_position(position))?,
+            RuleToken::Sign("(") => self.parse_parentheses(position)?,
+            RuleToken::Sign(sign @ ("-" | "!")) => {
+                let (part, found) = self.parse_expression(UNARY_PRECEDENCE)?;
+                let (kind, takes) =
+                    if sign == "-" { (ExpressionType::Number, NUMBER) } else { (ExpressionType::Condition, CONDITION) };
+                if found != kind {
+                    return Err(RuleErrorKind::OperandType { sign, found, takes }.at_position(position));
+                }
+                (RuleExpression::Negation(Box::new(part)), kind)
+            }
+            sign @ RuleToken::Sign(_) => {
+                return Err(RuleErrorKind::ValueExpected(sign.display_text()).at_position(position));
+            }
+        };
+        self.depth -= 1;
+        Ok(found)
+    }
+
+    fn parse_parentheses(&mut self, open: RulePosition) -> Result<TypedExpression, RuleError> {
+        let inner = self.parse_expression(0)?;
+        match self.words.next() {
+            Some((RuleToken::Sign(")"), _)) => Ok(inner),
+            Some((token, position)) => Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position)),
+            None => Err(RuleErrorKind::OpenParenthesis.at_position(open)),
+        }
+    }
+}
+
+const NUMBER: &str = "a number";
+const NUMBERS: &str = "numbers";
+const CONDITION: &str = "a condition";
+const CONDITIONS: &str = "conditions";
+
+fn parse_name(name: String) -> Result<TypedExpression, RuleErrorKind> {
+    match name.as_str() {
+        "true" => Ok((RuleExpression::Value(RuleValue::Condition(true)), ExpressionType::Condition)),
+        "false" => Ok((RuleExpression::Value(RuleValue::Condition(false)), ExpressionType::Condition)),
+        _ => match find_variable(&name) {
+            Some(variable) => Ok((RuleExpression::Variable(variable), variable.kind)),
+            None => Err(RuleErrorKind::UnknownVariable(name)),
+        },
+    }
+}
+
+/// Checks the operand types of an operator, and returns the type of its result.
+fn check_operator(
+    sign: &'static str,
+    (left, left_kind): TypedExpression,
+    (right, right_kind): TypedExpression,
+) -> Result<(ExpressionType, RuleExpression, RuleExpression), RuleErrorKind> {
+    let both = |kind: ExpressionType, takes: &'static str| match [left_kind, right_kind]
+        .into_iter()
+        .find(|found| *found != kind)
+    {
+        Some(found) => Err(RuleErrorKind::OperandType { sign, found, takes }),
+        None => Ok(()),
+    };
+    match sign {
+        "&&" | "||" => both(ExpressionType::Condition, CONDITIONS)?,
+        "==" | "!=" | "<" | ">" | "<=" | ">=" => {
+            let (left, right) = check_comparable((left, left_kind), (right, right_kind))?;
+            let ordered = matches!(left_kind, ExpressionType::Number | ExpressionType::Version)
+                || right_kind == ExpressionType::Version;
+            if !ordered && !matches!(sign, "==" | "!=") {
+                return Err(RuleErrorKind::OperandType { sign, found: left_kind, takes: "numbers or versions" });
+            }
+            return Ok((ExpressionType::Condition, left, right));
+        }
+        _ => {
+            both(ExpressionType::Number, NUMBERS)?;
+            if matches!((sign, &right), ("/" | "%", RuleExpression::Value(RuleValue::Number(zero))) if *zero == 0.0) {
+                return Err(RuleErrorKind::DivisionByZero);
+            }
+            return Ok((ExpressionType::Number, left, right));
+        }
+    }
+    Ok((ExpressionType::Condition, left, right))
+}
+
+/// Checks that two operands can be compared. A string that is compared with a version or a role must be a valid one.
+fn check_comparable(
+    (left, left_kind): TypedExpression,
+    (right, right_kind): TypedExpression,
+) -> Result<(RuleExpression, RuleExpression), RuleErrorKind> {
+    match (left_kind, right_kind) {
+        (ExpressionType::Version, ExpressionType::Text) => Ok((left, to_version(right)?)),
+        (ExpressionType::Text, ExpressionType::Version) => Ok((to_version(left)?, right)),
+        (ExpressionType::Role, ExpressionType::Text) => Ok((left, check_role(right)?)),
+        (ExpressionType::Text, ExpressionType::Role) => Ok((check_role(left)?, right)),
+        (left_kind, right_kind) if left_kind == right_kind => Ok((left, right)),
+        (left_kind, right_kind) => Err(RuleErrorKind::IncomparableTypes(left_kind, right_kind)),
+    }
+}
+
+fn to_version(part: RuleExpression) -> Result<RuleExpression, RuleErrorKind> {
+    match part {
+        RuleExpression::Value(RuleValue::Text(text)) => match Version::parse(&text) {
+            Some(version) => Ok(RuleExpression::Value(RuleValue::Version(version))),
+            None => Err(RuleErrorKind::InvalidVersion(text)),
+        },
+        _ => Err(RuleErrorKind::IncomparableTypes(ExpressionType::Version, ExpressionType::Text)),
+    }
+}
+
+fn check_role(part: RuleExpression) -> Result<RuleExpression, RuleErrorKind> {
+    match part {
+        RuleExpression::Value(RuleValue::Text(text)) if MemberRole::ALL.iter().all(|role| role.word() != text) => {
+            Err(RuleErrorKind::InvalidRole(text))
+        }
+        part => Ok(part),
+    }
+}
+
+/// An error in a rule, with its position.
+#[derive(Debug, Clone, PartialEq)]
+struct RuleError {
+    kind: RuleErrorKind,
+    position: RulePosition,
+}
+
+/// Kind of an error in a rule.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+enum RuleErrorKind {
+    #[error("is empty")]
+    Empty,
+    #[error("is longer than {0} characters")]
+    TooLong(usize),
+    #[error("is nested more than {0} levels deep")]
+    TooDeep(usize),
+    #[error("has an unclosed quote")]
+    OpenQuote,
+    #[error("has a single `=`")]
+    SingleEquals,
+    #[error("has a single `{0}`")]
+    SingleSign(char),
+    #[error("has the unexpected character {0:?}")]
+    UnexpectedCharacter(char),
+    #[error("has the invalid number {0:?}")]
+    InvalidNumber(String),
+    #[error("uses the unknown variable {0:?}")]
+    UnknownVariable(String),
+    #[error("ends where a value is expected")]
+    UnexpectedEnd,
+    #[error("has '{0}' where a value is expected")]
+    ValueExpected(String),
+    #[error("has '{0}' where an operator is expected")]
+    OperatorExpected(String),
+    #[error("has an unclosed parenthesis")]
+    OpenParenthesis,
+    #[error("uses `{sign}` with {found}, but that operator takes {takes}")]
+    OperandType { sign: &'static str, found: ExpressionType, takes: &'static str },
+    #[error("compares {0} with {1}")]
+    IncomparableTypes(ExpressionType, ExpressionType),
+    #[error("compares a version with {0:?}, which is not a version")]
+    InvalidVersion(String),
+    #[error("compares a role with {0:?}, which is not a role")]
+    InvalidRole(String),
+    #[error("divides by zero")]
+    DivisionByZero,
+    #[error("is {0} instead of a condition")]
+    NotACondition(ExpressionType),
+}
+
+impl RuleErrorKind {
+    /// Adds the position.
+    fn at_position(self, position: RulePosition) -> RuleError {
+        RuleError { kind: self, position }
+    }
+
+    fn help(&self) -> String {
+        let help = match self {
+            RuleErrorKind::Empty => "write a condition such as db_free > 200MB, or omit the rule",
+            RuleErrorKind::TooLong(_) | RuleErrorKind::TooDeep(_) => "write a shorter condition",
+            RuleErrorKind::OpenQuote => "close the quote; variables need no quotes",
+            RuleErrorKind::SingleEquals => "use == to compare",
+            RuleErrorKind::SingleSign('&') => "use && for a logical AND",
+            RuleErrorKind::SingleSign(_) => "use || for a logical OR",
+            RuleErrorKind::UnexpectedCharacter(_) => {
+                "the operators are + - * / % == != < > <= >= && || ! and parentheses"
+            }
+            RuleErrorKind::InvalidNumber(_) => "write a number such as 200, 0.5, 200MB or 1GiB",
+            RuleErrorKind::UnknownVariable(name) => return suggest_name(name),
+            RuleErrorKind::UnexpectedEnd | RuleErrorKind::ValueExpected(_) => {
+                "add a number, a quoted string or a variable"
+            }
+            RuleErrorKind::OperatorExpected(word) if find_operator(word).is_some() => return suggest_name(word),
+            RuleErrorKind::OperatorExpected(_) => "join conditions with && or ||, and put strings in quotes",
+            RuleErrorKind::OpenParenthesis => "add the closing )",
+            RuleErrorKind::OperandType { .. } => {
+                "use arithmetic and ordering operators on numbers, and && and || on conditions"
+            }
+            RuleErrorKind::IncomparableTypes(..) => "compare numbers with numbers, and strings with strings",
+            RuleErrorKind::InvalidVersion(_) => "write a version such as \"3.5.6\"",
+            RuleErrorKind::InvalidRole(_) => "the roles are leader, follower, learner, unstarted and unknown",
+            RuleErrorKind::DivisionByZero => "use a divisor other than zero",
+            RuleErrorKind::NotACondition(_) => "compare the value, for example db_free > 200MB",
+        };
+        help.to_owned()
+    }
+}
+
+/// Returns the operator for a word that other languages use.
+fn find_operator(word: &str) -> Option<&'static str> {
+    match word.to_ascii_lowercase().as_str() {
+        "and" => Some("&&"),
+        "or" => Some("||"),
+        "not" => Some("!"),
+        _ => None,
+    }
+}
+
+/// Suggests a variable or an operator for an unknown name.
+fn suggest_name(name: &str) -> String {
+    if let Some(sign) = find_operator(name) {
+        return format!("use {sign} instead of {name}");
+    }
+    let names: Vec<_> = all_names().collect();
+    match find_similar_name(name, &names) {
+        Some(near) => format!("did you mean {near}?"),
+        None => format!("use one of the variables {}; put strings in quotes", main_names().join(", ")),
+    }
+}
+
+impl From<RuleError> for BadArgument {
+    fn from(RuleError { kind: wrong, position }: RuleError) -> Self {
+        let position = match wrong {
+            RuleErrorKind::Empty | RuleErrorKind::TooLong(_) | RuleErrorKind::NotACondition(_) => String::new(),
+            _ => format!(", at character {}", position.0),
+        };
+        let (problem, help) = (escape_word(&wrong.to_string()), wrong.help());
+        BadArgument::Invalid { name: None, problem: format!("{problem}{position}"), help: Some(help) }
+    }
+}
+
+/// Reason why a rule cannot be evaluated for a member.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
+#[info(argument = "rule")]
+pub enum RuleEvaluationError {
+    #[error("the rule needs {variable}, which is unknown for {member}")]
+    #[info(code = "rule_value_unknown", member)]
+    #[help(
+        if needs_quota(variable),
+        "members report their quota since 3.6; for older members, pass the value of their --quota-backend-bytes, for \
+         example `--quota 8GiB`"
+    )]
+    #[help(if *variable == "storage_version", "members report their storage version since 3.6; for older members, use the version variable")]
+    #[help("`status` shows the values that each member reports")]
+    UnknownValue { variable: &'static str, member: String },
+    #[error("the rule divides by zero at character {position} for {member}")]
+    #[info(code = "rule_divides_by_zero", member)]
+    #[help("check for zero first, for example db_size > 0 && …")]
+    DivisionByZero { position: usize, member: String },
+}

@@ -1,0 +1,5 @@
+//! What all front ends share in presenting a result.
+
+pub mod monitoring;
+pub mod multi_cluster;
+pub mod result_level;

@@ -1,0 +1,195 @@
+//! The result of a call on multiple clusters: one table with the rows of all, and a column `cluster`. `data_source`
+//! selects the clusters, and `blocking` runs the call on each.
+
+pub mod overview;
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use etcdsh_base::args::{Column, ColumnRole, Kind};
+use etcdsh_base::report::{ReportShape, Row};
+use etcdsh_base::value::{Record, Value};
+use etcdsh_observe::call::data_source::ClusterFailure;
+use etcdsh_observe::call::operation::CatalogueEntry;
+
+use crate::output::result_level::ResultLevel;
+
+etcdsh_base::choice! {
+    /// The state of one of multiple clusters.
+    pub enum ClusterState {
+        /// The result shows no problem.
+        Fine = "fine",
+        /// The result has a warning.
+        Warning = "warning",
+        /// The result has an error.
+        Error = "error",
+        /// No member responds.
+        Unreachable = "unreachable",
+        /// The command failed for another reason, such as an invalid profile.
+        Failed = "failed",
+        /// The command ended before it reached this cluster.
+        Skipped = "skipped",
+    }
+}
+
+etcdsh_base::record! {
+    /// The additional columns of a result for multiple clusters.
+    pub struct ClusterColumns {
+        /// Name of the profile.
+        cluster: String,
+        /// State of the whole cluster: fine, warning, error, unreachable, failed or skipped.
+        cluster_state: ClusterState,
+        /// The reason why the command failed for this cluster.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        error: Option<String>,
+        /// Code of that error; null if the cluster has a result.
+        error_code: Option<String>,
+    }
+}
+
+const CLUSTER: &str = "cluster";
+const STATE: &str = "cluster_state";
+const ERROR: &str = "error";
+const ERROR_CODE: &str = "error_code";
+
+/// The part of one cluster in a result.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ClusterResult {
+    /// Name of the profile.
+    pub name: String,
+    pub state: ClusterState,
+    /// The result in the operation's own columns; null if there is none.
+    pub value: Value,
+    /// The error of the call, if it failed.
+    pub failure: Option<ClusterFailure>,
+}
+
+impl ClusterResult {
+    /// Derives the state from the result of a call that succeeded. `is_unreachable` is that of the call's reading.
+    pub(crate) fn from_value(name: &str, columns: &[Column], value: Value, is_unreachable: bool) -> Self {
+        let has_error = |row: &Record| find_cell(row, ERROR).is_some();
+        let state = match ResultLevel::of_result(columns, &value) {
+            _ if has_only_unreachable_members(&value) => ClusterState::Unreachable,
+            Some(ResultLevel::Error) if is_unreachable => ClusterState::Unreachable,
+            Some(ResultLevel::Error) => ClusterState::Error,
+            Some(ResultLevel::Warning) => ClusterState::Warning,
+            // A result without a verdict, such as that of `status`, names its problems only in this column.
+            _ if list_rows(&value).any(has_error) => ClusterState::Warning,
+            _ => ClusterState::Fine,
+        };
+        ClusterResult { name: name.to_owned(), state, value, failure: None }
+    }
+
+    /// Returns the result of a cluster whose call did not start.
+    pub(crate) fn for_skipped(name: &str) -> Self {
+        ClusterResult { name: name.to_owned(), state: ClusterState::Skipped, value: Value::Null, failure: None }
+    }
+}
+
+fn has_only_unreachable_members(value: &Value) -> bool {
+    let is_unreachable = |row: &Record| row.get("reachable") == Some(&Value::Bool(false));
+    list_rows(value).next().is_some() && list_rows(value).all(is_unreachable)
+}
+
+/// Returns the rows of a table, or the only one of a record.
+fn list_rows(value: &Value) -> impl Iterator<Item = &Record> {
+    value.as_list().unwrap_or(std::slice::from_ref(value)).iter().filter_map(Value::as_record)
+}
+
+fn find_cell<'r>(row: &'r Record, name: &str) -> Option<&'r Value> {
+    row.get(name).filter(|cell| **cell != Value::Null)
+}
+
+/// Returns the shape of the result, for one or multiple clusters.
+pub fn choose_shape(entry: &CatalogueEntry, is_multi_cluster: bool) -> ReportShape {
+    static BUILT: Mutex<BTreeMap<&str, &[Column]>> = Mutex::new(BTreeMap::new());
+    if !is_multi_cluster || entry.spec.multi_cluster.is_none() {
+        return entry.shape;
+    }
+    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    ReportShape::Table(built.entry(entry.spec.name).or_insert_with(|| build_columns(entry.shape.columns()).leak()))
+}
+
+fn build_columns(own: &[Column]) -> Vec<Column> {
+    let (first, last): (Vec<Column>, Vec<Column>) = ClusterColumns::COLUMNS.iter().partition(|column| !column.optional);
+    let last = last.into_iter().filter(|added| own.iter().all(|column| column.name != added.name));
+    let own = own.iter().filter(|column| column.name != CLUSTER).map(|column| Column { optional: true, ..*column });
+    first.into_iter().chain(own).chain(last).collect()
+}
+
+/// Joins the results to one table. Every cluster has at least one row.
+pub(crate) fn join_clusters(entry: &CatalogueEntry, results: &[ClusterResult]) -> Value {
+    let (columns, empty) = (choose_shape(entry, true).columns(), Record::new());
+    let mut rows = Vec::new();
+    for ClusterResult { name, state, value, failure } in results {
+        for own in list_rows(value).chain(list_rows(value).next().is_none().then_some(&empty)) {
+            let fill = |column: &Column| match (column.name, failure) {
+                (CLUSTER, _) => name.as_str().into(),
+                (STATE, _) => state.word().into(),
+                (ERROR, Some(failure)) => Value::Message(failure.message.clone()),
+                (ERROR_CODE, Some(failure)) => failure.code.as_str().into(),
+                (name, _) => own.get(name).cloned().unwrap_or_default(),
+            };
+            rows.push(Value::Record(columns.iter().map(|column| (column.name, fill(column))).collect()));
+        }
+    }
+    Value::List(rows)
+}
+
+/// Splits a table into the results of its clusters, in the order of their names.
+pub fn split_clusters(entry: &CatalogueEntry, table: &Value) -> Vec<ClusterResult> {
+    let read_text = |row: &Record, name| row.get(name).and_then(Value::as_text).map(str::to_owned);
+    let mut groups: BTreeMap<String, Vec<&Record>> = BTreeMap::new();
+    for row in list_rows(table) {
+        groups.entry(read_text(row, CLUSTER).unwrap_or_default()).or_default().push(row);
+    }
+    let restore_row = |row: &&Record| {
+        let cells =
+            entry.shape.columns().iter().filter_map(|column| Some((column.name, row.get(column.name)?.clone())));
+        let own: Record = cells.collect();
+        let is_own = |name: &str| name != CLUSTER && (name != ERROR || find_cell(row, ERROR_CODE).is_none());
+        let has_content = own.iter().any(|(name, cell)| is_own(name) && *cell != Value::Null);
+        has_content.then_some(Value::Record(own))
+    };
+    let restore = |(name, rows): (String, Vec<&Record>)| {
+        let first = rows.first()?;
+        let state = *ClusterState::ALL.iter().find(|state| first.get(STATE) == Some(&state.word().into()))?;
+        let failure = read_text(first, ERROR_CODE)
+            .map(|code| ClusterFailure { code, message: read_text(first, ERROR).unwrap_or_default() });
+        let mut own = rows.iter().filter_map(restore_row);
+        let value = match entry.shape {
+            ReportShape::Table(_) if failure.is_none() && state != ClusterState::Skipped => Value::List(own.collect()),
+            _ => own.next().unwrap_or_default(),
+        };
+        Some(ClusterResult { name, state, value, failure })
+    };
+    groups.into_iter().filter_map(restore).collect()
+}
+
+/// Returns true if the call failed for one of the clusters in a table.
+pub fn has_failure(table: &Value) -> bool {
+    list_rows(table).any(|row| find_cell(row, ERROR_CODE).is_some())
+}
+
+/// Counts the clusters by their state: "41 clusters: 38 fine, 2 warnings, 1 unreachable".
+pub fn summarize_clusters(results: &[ClusterResult]) -> String {
+    let describe = |state: &ClusterState| {
+        let count = results.iter().filter(|result| result.state == *state).count();
+        let is_plural = count > 1 && matches!(state, ClusterState::Warning | ClusterState::Error);
+        (count > 0).then(|| format!("{count} {state}{}", if is_plural { "s" } else { "" }))
+    };
+    let counts: Vec<String> = ClusterState::ALL.iter().filter_map(describe).collect();
+    format!("{} cluster{}: {}", results.len(), if results.len() == 1 { "" } else { "s" }, counts.join(", "))
+}
+
+/// Returns the columns of the rows of a table inside a result.
+fn find_inner_columns(column: &Column) -> Option<&'static [Column]> {
+    match column.kind {
+        Kind::List(&Kind::Record(inner)) => Some(inner),
+        _ => None,
+    }
+}
+
+pub(crate) fn has_verdict(columns: &[Column]) -> bool {
+    columns.iter().any(|column| column.role == ColumnRole::Verdict)
+}

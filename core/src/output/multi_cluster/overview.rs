@@ -1,0 +1,205 @@
+//! The human-readable result for multiple clusters: the summary, one row for each distinct finding with its clusters,
+//! and the other results.
+
+use etcdsh_base::args::{Column, ColumnRole, Kind};
+use etcdsh_base::report::{ReportShape, Row};
+use etcdsh_base::value::{Record, Value, to_value};
+use etcdsh_observe::call::operation::CatalogueEntry;
+
+use super::{
+    CLUSTER, ClusterColumns, ClusterResult, ClusterState, find_cell, find_inner_columns, has_verdict, list_rows,
+    split_clusters, summarize_clusters,
+};
+use crate::output::result_level::ResultLevel;
+
+etcdsh_base::choice! {
+    /// The severity of a finding, the most severe first.
+    pub enum FindingState {
+        Error = "error",
+        Unreachable = "unreachable",
+        Failed = "failed",
+        Warning = "warning",
+        Skipped = "skipped",
+        Info = "info",
+        Fine = "fine",
+    }
+}
+
+etcdsh_base::record! {
+    /// A finding with all clusters that have it.
+    pub struct JoinedFinding {
+        /// The name of the cluster, or the number of clusters if there are several.
+        cluster: String,
+        #[role(Verdict)]
+        state: FindingState,
+        code: Option<String>,
+        /// The members, if there is one cluster.
+        member: Option<String>,
+        /// Several clusters, each with its members.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        clusters: Option<String>,
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        message: Option<String>,
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        remedy: Option<String>,
+    }
+}
+
+etcdsh_base::record! {
+    /// The parts of an overview that all operations have.
+    pub struct OverviewHead {
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        summary: String,
+        #[role(Verdict)]
+        findings: Vec<JoinedFinding>,
+    }
+}
+
+/// A finding in one cluster.
+struct SingleFinding<'r> {
+    cluster: &'r str,
+    state: FindingState,
+    code: Option<String>,
+    member: Option<&'r str>,
+    message: Option<&'r str>,
+    remedy: Option<&'r str>,
+}
+
+impl SingleFinding<'_> {
+    /// Returns what equal findings share. Their messages may differ in numbers, addresses, and the name of the cluster.
+    fn build_key(&self) -> (FindingState, Option<String>, String) {
+        let words = self.message.unwrap_or_default().split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
+        let is_fixed = |word: &&str| *word != self.cluster && !word.contains(|c: char| c.is_ascii_digit());
+        let words: Vec<&str> = words.map(|word| word.trim_end_matches('.')).filter(is_fixed).collect();
+        (self.state, self.code.clone(), words.join(" "))
+    }
+}
+
+/// Returns the overview of a table of multiple clusters, and its columns.
+pub fn build_overview(entry: &CatalogueEntry, table: &Value) -> (Value, &'static [Column]) {
+    let condense = |result: ClusterResult| ClusterResult { value: (entry.condense)(result.value), ..result };
+    let results: Vec<_> = split_clusters(entry, table).into_iter().map(condense).collect();
+    // The rows of `health` and `doctor` are their findings.
+    let has_only_findings = matches!(entry.shape, ReportShape::Table(columns) if has_verdict(columns));
+    let findings = results.iter().flat_map(|result| list_findings(entry, result, has_only_findings));
+    let head = OverviewHead { summary: summarize_clusters(&results), findings: join_findings(findings) };
+    let mut overview = to_value(&head).unwrap_or_default();
+    let Some(record) = overview.as_record_mut().filter(|_| !has_only_findings) else {
+        return (overview, OverviewHead::COLUMNS);
+    };
+    record.insert("results", Value::List(results.iter().flat_map(list_results).collect()));
+    let is_flat = |column: &&Column| find_inner_columns(column).is_none() && !matches!(column.kind, Kind::Record(_));
+    let own = entry.shape.columns().iter().filter(is_flat).filter(|column| column.name != CLUSTER);
+    // Columns are static. An overview leaks a few, once.
+    let inner: Vec<Column> = ClusterColumns::COLUMNS.iter().take(1).chain(own).copied().collect();
+    let kind = Kind::List(Box::leak(Box::new(Kind::Record(inner.leak()))));
+    let column = Column { name: "results", doc: "", kind, optional: false, role: ColumnRole::Verdict };
+    (overview, [OverviewHead::COLUMNS, &[column]].concat().leak())
+}
+
+/// Returns the rows of a cluster for the human-readable table. A cluster without any has an empty one.
+fn list_results(result: &ClusterResult) -> Vec<Value> {
+    if result.value == Value::Null {
+        return Vec::new();
+    }
+    let mut rows: Vec<Record> = list_rows(&result.value).cloned().collect();
+    rows.resize_with(rows.len().max(1), Record::new);
+    for row in &mut rows {
+        row.insert(CLUSTER, result.name.as_str());
+        if let Some(Value::Message(summary)) = row.get_mut("summary") {
+            *summary = summary.replace('\n', "; ");
+        }
+    }
+    rows.into_iter().map(Value::Record).collect()
+}
+
+fn list_findings<'r>(entry: &CatalogueEntry, result: &'r ClusterResult, is_table: bool) -> Vec<SingleFinding<'r>> {
+    let cluster = result.name.as_str();
+    let about_cluster = |state| SingleFinding { cluster, state, code: None, member: None, message: None, remedy: None };
+    let mut tables = Vec::from_iter(is_table.then_some((entry.shape.columns(), &result.value)));
+    if let Some(record) = result.value.as_record() {
+        let inner = entry.shape.columns().iter().filter_map(|it| Some((find_inner_columns(it)?, record.get(it.name)?)));
+        tables.extend(inner.filter(|(columns, _)| has_verdict(columns)));
+    }
+    let rows = tables.into_iter().flat_map(|(columns, table)| list_rows(table).map(move |row| (columns, row)));
+    let mut findings: Vec<_> = rows.filter_map(|(columns, row)| read_finding(result, columns, row)).collect();
+    findings.extend(match (&result.failure, result.state) {
+        (Some(failure), state) => Some(SingleFinding {
+            code: Some(failure.code.clone()),
+            message: Some(&failure.message),
+            ..about_cluster(if state == ClusterState::Unreachable {
+                FindingState::Unreachable
+            } else {
+                FindingState::Failed
+            })
+        }),
+        (None, ClusterState::Skipped) => Some(about_cluster(FindingState::Skipped)),
+        (None, ClusterState::Fine) if is_table => Some(about_cluster(FindingState::Fine)),
+        (None, _) => None,
+    });
+    findings
+}
+
+/// Reads a row as a finding, unless its verdict is good.
+fn read_finding<'r>(result: &'r ClusterResult, columns: &[Column], row: &'r Record) -> Option<SingleFinding<'r>> {
+    let find_text = |names: &[&str]| names.iter().find_map(|name| find_cell(row, name)?.as_text());
+    let state = match ResultLevel::of_record(columns, row) {
+        Some(ResultLevel::Good) => return None,
+        Some(ResultLevel::Error) if result.state == ClusterState::Unreachable => FindingState::Unreachable,
+        Some(ResultLevel::Error) => FindingState::Error,
+        Some(ResultLevel::Warning) => FindingState::Warning,
+        None => FindingState::Info,
+    };
+    // A problem of `maintain` is new, worse or ended.
+    let change = find_text(&["state"]).map(|change| format!(" ({change})")).unwrap_or_default();
+    Some(SingleFinding {
+        cluster: &result.name,
+        state,
+        code: find_text(&["code", "verdict"]).map(|code| format!("{code}{change}")),
+        member: find_text(&["member", "name"]),
+        message: find_text(&["message", "error"]),
+        remedy: find_text(&["remedy"]).filter(|remedy| !remedy.is_empty()),
+    })
+}
+
+fn join_findings<'r>(findings: impl Iterator<Item = SingleFinding<'r>>) -> Vec<JoinedFinding> {
+    let mut groups: Vec<(_, Vec<SingleFinding<'_>>)> = Vec::new();
+    for finding in findings {
+        let key = finding.build_key();
+        match groups.iter_mut().find(|(known, _)| *known == key) {
+            Some((_, equal)) => equal.push(finding),
+            None => groups.push((key, vec![finding])),
+        }
+    }
+    groups.sort_by_key(|((state, ..), _)| *state);
+    groups.iter().filter_map(|(_, equal)| join_equal(equal)).collect()
+}
+
+fn join_equal(equal: &[SingleFinding<'_>]) -> Option<JoinedFinding> {
+    let first = equal.first()?;
+    let by_cluster: Vec<_> = equal.chunk_by(|a, b| a.cluster == b.cluster).collect();
+    let list_members = |findings: &[SingleFinding<'_>]| {
+        let members: Vec<&str> = findings.iter().filter_map(|finding| finding.member).collect();
+        (!members.is_empty()).then(|| members.join(", "))
+    };
+    let name_cluster = |findings: &[SingleFinding<'_>]| {
+        let members = list_members(findings).map(|members| format!(" ({members})")).unwrap_or_default();
+        Some(format!("{}{members}", findings.first()?.cluster))
+    };
+    let is_alone = by_cluster.len() == 1;
+    let example = name_cluster(std::slice::from_ref(first))?;
+    // The message of one cluster must not be mistaken for that of all.
+    let mark_example = |read: for<'f> fn(&'f SingleFinding<'_>) -> Option<&'f str>| {
+        let is_same = equal.iter().all(|finding| read(finding) == read(first));
+        read(first).map(|text| if is_same { text.to_owned() } else { format!("for example, {example}: {text}") })
+    };
+    Some(JoinedFinding {
+        cluster: if is_alone { first.cluster.to_owned() } else { format!("{} clusters", by_cluster.len()) },
+        state: first.state,
+        code: first.code.clone(),
+        member: list_members(equal).filter(|_| is_alone),
+        clusters: (!is_alone).then(|| by_cluster.into_iter().filter_map(name_cluster).collect::<Vec<_>>().join(", ")),
+        message: mark_example(|finding| finding.message),
+        remedy: mark_example(|finding| finding.remedy),
+    })
+}
