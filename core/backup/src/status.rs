@@ -1,5 +1,6 @@
 //! What `doctor` knows of the backups of a running cluster.
 
+use etcdsh_client::profile::Profile;
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
 use futures_util::future::{join, join_all};
@@ -57,14 +58,7 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
     let is_newest =
         |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
     let newest = own.iter().find(is_newest).copied();
-    // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the old one.
-    let logs =
-        || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
-    let was_followed = logs().next().is_some() && !logs().any(|other| other.summarize(now).is_current());
-    let is_expected =
-        profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|it| it == Some(true)));
-    let none = RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: now };
-    let restorable = log.map(|log| log.summarize(now)).or((was_followed || is_expected).then_some(none));
+    let restorable = find_recovery_window(&catalog, log, view, profile, now);
     let is_encrypted = |backup: &BackupFile| backup.metadata.is_encrypted();
     let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
     let mut unencrypted: Vec<_> = newest
@@ -263,4 +257,22 @@ fn find_missing_copy(
         has_copy(newest) || is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
     let missing = if has_log(newest) { newest.path.display().to_string() } else { "the recent change log".to_owned() };
     (!is_fine).then(|| (location.to_string(), format!("it has no copy of {missing}")))
+}
+
+/// Returns the recovery window of the cluster's change log. It is empty if there should be a log, and none otherwise.
+fn find_recovery_window(
+    catalog: &BackupCatalog,
+    log: Option<&ChangeLog>,
+    view: &ClusterView,
+    profile: Option<&Profile>,
+    now: UtcTimestamp,
+) -> Option<RecoveryWindow> {
+    // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the old one.
+    let logs =
+        || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
+    let was_followed = logs().next().is_some() && !logs().any(|other| other.summarize(now).is_current());
+    let is_expected =
+        profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|it| it == Some(true)));
+    let none = RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: now };
+    log.map(|log| log.summarize(now)).or((was_followed || is_expected).then_some(none))
 }

@@ -93,6 +93,22 @@ async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) 
     etcdsh_backup::point_in_time::run_at_point_in_time(entry, ctx, args).await
 }
 
+/// Runs an operation, drops one that only reads at Ctrl-C, and turns a panic into an error.
+async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
+    let work = AssertUnwindSafe(run_entry(entry, ctx, args)).catch_unwind();
+    let done = if entry.spec.effect == OperationEffect::Reads {
+        tokio::select! {
+            biased;
+            () = ctx.cancel.cancelled() => return Err(CallInterrupted.into()),
+            done = work => done,
+        }
+    } else {
+        work.await
+    };
+    let done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
+    done.map_err(|error| advise_start(ctx, error))
+}
+
 /// The lifetime of the connections of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConnectionUse {
@@ -236,22 +252,7 @@ impl OperationRunner {
     }
 
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
-        let OperationCall {
-            entry,
-            mut args,
-            source,
-            dirs,
-            closures,
-            events,
-            input,
-            output,
-            secrets,
-            cancel,
-            predicts_result,
-            follows_dry_run,
-            simulated_runs,
-            stop_closure,
-        } = call;
+        let OperationCall { entry, mut args, source, dirs, events, cancel, .. } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
         // Below this path nothing can be read or written, so a replay neither reads nor writes local state.
         let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..dirs.clone() });
@@ -282,28 +283,17 @@ impl OperationRunner {
                 settings,
                 file,
                 replay: replay.as_ref(),
-                closures,
-                input,
-                output,
-                secrets,
-                predicts_result,
-                follows_dry_run,
-                simulated_runs,
-                stop_closure,
+                closures: call.closures,
+                input: call.input,
+                output: call.output,
+                secrets: call.secrets,
+                predicts_result: call.predicts_result,
+                follows_dry_run: call.follows_dry_run,
+                simulated_runs: call.simulated_runs,
+                stop_closure: call.stop_closure,
                 ..CallContext::without_cluster(dirs, events, &cancel)
             };
-            let work = AssertUnwindSafe(run_entry(entry, &ctx, args)).catch_unwind();
-            let done = if entry.spec.effect == OperationEffect::Reads {
-                tokio::select! {
-                    biased;
-                    () = ctx.cancel.cancelled() => return Err(CallInterrupted.into()),
-                    done = work => done,
-                }
-            } else {
-                work.await
-            };
-            let done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
-            done.map_err(|error| advise_start(&ctx, error))
+            run_guarded(entry, &ctx, args).await
         });
         let response = match response {
             Ok(OperationOutput::Value(report))

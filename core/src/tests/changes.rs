@@ -43,6 +43,7 @@ fn update(id: u64, url: &str) -> ChangeAction {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn guards_refuse_dangerous_actions() {
     use TestMemberState::{Cut, Down, Healthy};
     let three = || voters(&[Healthy, Healthy, Healthy]);

@@ -79,6 +79,7 @@ fn wal_dir_inside_the_data_dir_is_ignored() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn invalid_host_settings() {
     let errors = [
         hosts_error("hosts = 'a'\n"),
@@ -217,6 +218,7 @@ fn invalid_commands() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn errors_of_hosts_have_codes() {
     let (place, command) = ("root@10.0.0.1".to_owned(), "systemctl stop etcd.service".to_owned());
     let (member, by) = ("infra1".to_owned(), "the systemd unit etcd.service on 10.0.0.1".to_owned());

@@ -48,6 +48,7 @@ fn stopped_member_is_removed_before_its_replacement_is_added() {
 /// All states in which a replacement can be interrupted. It is resumed by name from another host, and with the
 /// arguments in the journal.
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn remaining_steps_follow_from_member_list_and_data() {
     let journalled = || Args {
         member: MemberRef("2".to_owned()),
@@ -281,6 +282,7 @@ fn followers_are_restarted_before_the_leader() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn guards_refuse_to_take_members_down() {
     let healthy = || build_voters(3);
     let hosts = |data: DataOwner, process: HostProcessState| vec![host(2, process, data)];

@@ -12,6 +12,7 @@ fn permission_denied() -> io::Error {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn errors_of_sandboxes_have_codes() {
     let (name, member, path) = ("dev".to_owned(), "infra2".to_owned(), PathBuf::from("/s/dev"));
     let unknown = |known: &str| SandboxError::NotFound { name: "dve".to_owned(), known: known.to_owned() };

@@ -254,6 +254,7 @@ pub(super) fn refuse_later_writes(
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
 }
 
+#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
 pub(super) fn refuse_unknown(
     diagnosis: &ClusterDiagnosis<'_>,
     unknown: &[&DiagnosedMember<'_>],

@@ -178,6 +178,7 @@ fn is_unknown_member(member: &DiagnosedMember<'_>) -> bool {
 }
 
 /// Plans the recovery of a cluster. A healthy one gets an empty plan.
+#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
 pub fn plan_recovery(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> RecoveryPlan {
     let planner = Planner { diagnosis, request, quorum: diagnosis.evidence.view.quorum_size() };
     if let Some(lone) = &request.lone {

@@ -24,6 +24,7 @@ use super::endpoints::find_lone_member;
 use super::planner::{LoneMember, RecoveryRequest, plan_recovery};
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
+#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
 fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Option<LoneMember>) -> ClusterAdvice {
     let successor = rebuilds::find_successor(ctx.caller_dirs(), evidence.view.cluster_id);
     let (diagnosis, request) = (

@@ -188,6 +188,7 @@ fn judge_data(all: &ClusterEvidence, member: &MemberEvidence, is_source: bool) -
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
 fn judge_copy(
     all: &ClusterEvidence,
     member: &MemberEvidence,

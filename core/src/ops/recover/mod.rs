@@ -144,6 +144,7 @@ struct RecoveryRun {
 
 impl RecoveryRun {
     /// Diagnoses the cluster, and carries out the plan. Returns the report if no other round follows.
+    #[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
         let (source, lost) = (self.args.source.as_deref(), &self.args.lost[..]);

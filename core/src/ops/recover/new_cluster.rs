@@ -17,6 +17,7 @@ use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
 
 /// Adds the steps that build a new cluster, if the recovery has one. `etcd` is the binary that the operator has named.
+#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
 pub(super) async fn add_steps(
     ctx: &CallContext<'_>,
     plan: &mut ChangePlan,

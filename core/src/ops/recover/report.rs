@@ -43,6 +43,7 @@ impl RecoveryRun {
     }
 
     /// Frees the space of a full database, and reports the members that are still unhealthy.
+    #[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
     pub(super) async fn finish(
         &mut self,
         ctx: &CallContext<'_>,

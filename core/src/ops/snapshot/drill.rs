@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::wait::{MAX_PAUSE, WaitTimedOut, sleep};
@@ -142,11 +143,7 @@ impl Operation for SnapshotDrill {
             flags: vec!["--quota-backend-bytes=-1".to_owned()],
             ..SandboxOptions::default()
         };
-        let (ephemeral, leftovers) = EphemeralSandbox::new(&dirs).await?;
-        for name in leftovers {
-            let message = format!("removed the temporary cluster {name}, which a killed drill had left behind");
-            ctx.send_event(&OperationEvent::Warning { message });
-        }
+        let ephemeral = reserve_sandbox(ctx, &dirs).await?;
         let result = run_on_sandbox(&ctx.with_dirs(&dirs), ephemeral.name(), async |sandbox| {
             let started_at = Instant::now();
             let start_result = seeding.report_progress(ctx, stats.size, sandbox.start_cluster(&options)).await;
@@ -186,6 +183,15 @@ impl Operation for SnapshotDrill {
             took: start.elapsed().into(),
         })
     }
+}
+
+async fn reserve_sandbox(ctx: &CallContext<'_>, dirs: &CallerDirs) -> Result<EphemeralSandbox> {
+    let (ephemeral, leftovers) = EphemeralSandbox::new(dirs).await?;
+    for name in leftovers {
+        let message = format!("removed the temporary cluster {name}, which a killed drill had left behind");
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
+    Ok(ephemeral)
 }
 
 /// Warns that a restore of this file needs `--skip-hash-check`.

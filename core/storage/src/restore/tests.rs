@@ -162,6 +162,7 @@ fn target_version_and_alarms_are_applied() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn refused_restore_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
     let (data, wal) = (home.path().join("data"), home.path().join("wal"));

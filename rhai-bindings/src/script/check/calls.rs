@@ -264,7 +264,14 @@ impl<'a> FlowChecker<'a> {
             };
             return (result, None);
         }
-        let refined = match (site.name, types.as_slice()) {
+        let refined = self.refine_result(site, &result);
+        let is_changed = matches!(result, ScriptType::Nothing(_)) && self.functions.changes_in_place(site.name);
+        refined.unwrap_or_else(|| (result, (is_changed || site.name == "pop").then(|| first.without_value())))
+    }
+
+    /// Returns a more exact result than the declared one, for the functions whose result depends on their arguments.
+    fn refine_result(&mut self, site: &CallSite<'a>, result: &ScriptType) -> Option<StepResult> {
+        match (site.name, site.types().as_slice()) {
             ("connect", [ScriptType::Map(settings)]) if settings.fields.keys().any(|name| is_selection(name)) => {
                 Some((ScriptType::Clusters, None))
             }
@@ -301,7 +308,7 @@ impl<'a> FlowChecker<'a> {
                 Some((self.choose_columns(site, rows, columns).unwrap_or(result.clone()), None))
             }
             (_, [ScriptType::List(item) | ScriptType::Rows(item), args @ ..]) => {
-                self.call_on_items(site, item, args, &result)
+                self.call_on_items(site, item, args, result)
             }
             (_, [ScriptType::Map(map), args @ ..]) if !map.is_caught => self.call_on_map(site, map, args),
             // The result may depend on a type that is not known yet.
@@ -311,9 +318,7 @@ impl<'a> FlowChecker<'a> {
                 Some((ScriptType::Never, None))
             }
             _ => None,
-        };
-        let is_changed = matches!(result, ScriptType::Nothing(_)) && self.functions.changes_in_place(site.name);
-        refined.unwrap_or_else(|| (result, (is_changed || site.name == "pop").then(|| first.without_value())))
+        }
     }
 
     /// Returns what a function of arrays or streams makes of the type of their items.

@@ -101,21 +101,7 @@ fn users_can_do_what_their_roles_permit(#[values("3.4", "3.5", "3.6", "3.7")] ve
     assert_eq!(keys, cluster.call("keys", json!({ "prefix": "app/" })).unwrap());
     let usage = read("usage", json!({ "prefix": "app/" }));
     assert_eq!(usage[0]["keys"].as_u64(), keys.as_array().map(|keys| keys.len() as u64), "{usage}");
-    // These are rejected before a member is stopped.
-    let member = cluster.list_followers().remove(0);
-    for (name, args) in [
-        ("rolling-restart", json!({ "members": [member], "wait": "2s" })),
-        ("member replace", json!({ "member": member, "wait": "2s", "allow": ["member_healthy", "no_snapshot"] })),
-    ] {
-        let pids = crate::changes::procedure_faults::list_process_ids(cluster);
-        let error = expect_error_without_password(cluster, &plain, name, &args);
-        assert_eq!(error.code(), "permission_denied", "{name}: {error:?}");
-        assert!(
-            error.help().unwrap().contains("root") && error.send_state().map(SendState::as_str) == Some("never"),
-            "{error:?}"
-        );
-        assert_eq!(crate::changes::procedure_faults::list_process_ids(cluster), pids, "{name}");
-    }
+    check_no_member_is_stopped(cluster, &plain);
     for (name, args) in calls_that_need_permission(cluster) {
         // etcd 3.4 needs no permission to transfer leadership.
         if (version, name) != ("3.4", "leader move") {
@@ -150,6 +136,24 @@ fn users_can_do_what_their_roles_permit(#[values("3.4", "3.5", "3.6", "3.7")] ve
     let renewed = profile_with_user(cluster, "plain", "newer-canary");
     assert_eq!(cluster.call_with_profile(&renewed, "get", json!({ "key": "app/a" })).unwrap()["value"], "1");
     check_changes_as_root(cluster);
+}
+
+/// Checks that changes which a user may not finish are rejected before they stop a member.
+fn check_no_member_is_stopped(cluster: &TestCluster, user: &Profile) {
+    let member = cluster.list_followers().remove(0);
+    for (name, args) in [
+        ("rolling-restart", json!({ "members": [member], "wait": "2s" })),
+        ("member replace", json!({ "member": member, "wait": "2s", "allow": ["member_healthy", "no_snapshot"] })),
+    ] {
+        let pids = crate::changes::procedure_faults::list_process_ids(cluster);
+        let error = expect_error_without_password(cluster, user, name, &args);
+        assert_eq!(error.code(), "permission_denied", "{name}: {error:?}");
+        assert!(
+            error.help().unwrap().contains("root") && error.send_state().map(SendState::as_str) == Some("never"),
+            "{error:?}"
+        );
+        assert_eq!(crate::changes::procedure_faults::list_process_ids(cluster), pids, "{name}");
+    }
 }
 
 fn check_changes_as_root(cluster: &TestCluster) {

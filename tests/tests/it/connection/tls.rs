@@ -24,6 +24,7 @@ fn path_text(path: &Path) -> &str {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn invalid_tls_files_are_refused_without_a_connection() {
     let caller = TestCaller::new();
     let home = caller.home();
@@ -207,6 +208,7 @@ impl TlsServer {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn rejected_certificates_have_their_own_codes() {
     let server = TlsServer::start();
     let TlsServer { cluster, authority } = &server;

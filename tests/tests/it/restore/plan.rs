@@ -302,17 +302,12 @@ fn restored_data_dirs_start_a_cluster() {
     let started = RestoredCluster::start(&configs, &tools);
     let got = started.run_etcdctl(&["get", "/k/07/x", "--print-value-only"]).unwrap();
     assert_eq!(got.trim(), "value 2");
-    check_commands_and_refusals(&cluster, &file, &configs, &list, &shown);
+    check_commands(&cluster, &configs, &shown);
+    check_refusals(&cluster, &file, &configs, &list);
 }
 
-/// Checks the shown commands and the refusals while the new members run.
-fn check_commands_and_refusals(
-    cluster: &TestCluster,
-    file: &std::path::Path,
-    configs: &[MemberConfig],
-    list: &[String],
-    shown: &Json,
-) {
+/// Checks the shown commands while the new members run.
+fn check_commands(cluster: &TestCluster, configs: &[MemberConfig], shown: &Json) {
     let hidden = |text: String| {
         let home = cluster.home().display().to_string();
         configs
@@ -343,6 +338,10 @@ fn check_commands_and_refusals(
     let (theirs, ours) = (log(cluster.home().join("m1.etcd")), log(made));
     let begin = theirs.iter().rposition(|byte| *byte != 0).unwrap();
     assert!(begin > 100 && theirs[..=begin] == ours[..=begin]);
+}
+
+/// Checks the refusals while the new members run.
+fn check_refusals(cluster: &TestCluster, file: &std::path::Path, configs: &[MemberConfig], list: &[String]) {
     let with = |more: Json| {
         let mut args = json!({ "file": file, "initial_cluster": list, "data_dirs": cluster.home().join("other") });
         args.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());

@@ -31,6 +31,7 @@ const ROWS: [RecordRow; 17] = [
 ];
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn records_are_read() {
     let mut records = ClusterRecords::default();
     for (bucket, key, value) in ROWS {
