@@ -332,4 +332,13 @@ mod tests {
     fn similar_words_suggest_an_operation(#[case] words: &str, #[case] expected: Option<&str>) {
         assert_eq!(suggest_operation(words).map(|spec| spec.name), expected);
     }
+
+    #[test]
+    fn value_names_belong_to_parameters() {
+        for entry in CATALOGUE {
+            for (name, _) in entry.spec.value_names {
+                assert!(entry.all_params().any(|param| param.name == *name), "{}: {name}", entry.spec.name);
+            }
+        }
+    }
 }

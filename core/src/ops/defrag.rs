@@ -63,6 +63,7 @@ impl ClusterChange for DefragOperation {
             example!("Defragment during a restart, so that clients fail over instead of blocking", restart = true),
             example!("Defragment one member", members = &["infra2"]),
         ],
+        value_names: &[("rule", "EXPRESSION")],
         ..changes(Capability::Maintain)
     };
     type Args = Args;

@@ -174,6 +174,7 @@ impl ClusterChange for LeaseRevoke {
             example!("Show which keys would be deleted", lease = "694d5765fc71500b", dry_run = true),
             example!("Revoke a lease", lease = "694d5765fc71500b"),
         ],
+        value_names: &[("lease", "LEASE-ID")],
         ..destroys(Capability::Write)
     };
     type Args = Args;

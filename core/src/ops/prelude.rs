@@ -52,6 +52,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     multi_cluster: None,
     examples: &[],
     listed_by: &[],
+    value_names: &[],
     input: None,
 };
 

@@ -57,6 +57,7 @@ impl ClusterChange for PutOperation {
             example!("Write the content of a file", key = "/config/ca", file = "ca.pem"),
             example!("Show what would be overwritten", key = "/config/limit", value = "10", dry_run = true),
         ],
+        value_names: &[("lease", "ID")],
         ..changes(Capability::Write)
     };
     type Args = Args;

@@ -54,6 +54,7 @@ impl ClusterChange for RollingRestart {
                 settle = "30s"
             ),
         ],
+        value_names: &[("expect_version", "VERSION")],
         ..changes(Capability::Maintain)
     };
     type Args = Args;

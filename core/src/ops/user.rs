@@ -104,6 +104,7 @@ impl ClusterChange for UserAdd {
             example!("Add a user, and enter the password", name = "ann"),
             example!("Add a user, and read the password from a file", name = "ann", new_password_file = "ann.password"),
         ],
+        value_names: &[("name", "USER")],
         ..changes(Capability::Auth)
     };
     type Args = UserAddArgs;
@@ -170,6 +171,7 @@ impl ClusterChange for UserPassword {
             example!("Read the new password from a file", name = "ann", new_password_file = "ann.password"),
         ],
         listed_by: &[("name", "user list")],
+        value_names: &[("name", "USER")],
         ..changes(Capability::Auth)
     };
     type Args = UserPasswordArgs;
@@ -227,6 +229,7 @@ impl ClusterChange for UserDelete {
         search: &["etcdctl", "auth", "account", "remove", "rbac"],
         examples: &[example!("Delete a user", name = "ann")],
         listed_by: &[("name", "user list")],
+        value_names: &[("name", "USER")],
         ..destroys(Capability::Auth)
     };
     type Args = UserDeleteArgs;
@@ -267,6 +270,7 @@ impl ClusterChange for UserGrant {
         search: &["etcdctl", "grant-role", "auth", "permission", "rbac", "add"],
         examples: &[example!("Grant a role to a user", name = "ann", role = "reader")],
         listed_by: &[("name", "user list"), ("role", "role list")],
+        value_names: &[("name", "USER")],
         ..changes(Capability::Auth)
     };
     type Args = UserGrantArgs;
@@ -305,6 +309,7 @@ impl ClusterChange for UserRevoke {
         search: &["etcdctl", "revoke-role", "auth", "permission", "rbac", "remove"],
         examples: &[example!("Revoke a role from a user", name = "ann", role = "reader")],
         listed_by: &[("name", "user list"), ("role", "role list")],
+        value_names: &[("name", "USER")],
         ..changes(Capability::Auth)
     };
     type Args = UserRevokeArgs;

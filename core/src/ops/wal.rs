@@ -112,6 +112,7 @@ impl Operation for WalList {
         search: &["etcd-dump-logs", "raft", "entries", "log", "etcdutl"],
         target: OperationTarget::Nothing,
         examples: &[example!("Show the WAL of a member", folder = "/var/lib/etcd")],
+        value_names: &[("folder", "DIR")],
         ..READS
     };
     type Args = Args;

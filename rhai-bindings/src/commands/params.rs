@@ -10,7 +10,7 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathComplete
 use etcdsh_core::args::{BadArgument, Kind, Param};
 use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::frontend::text_commands::parse_value;
-use etcdsh_core::spec::{OperationSpec, OperationTarget};
+use etcdsh_core::spec::OperationSpec;
 use etcdsh_core::value::{Record, Value};
 
 use super::help::CONNECTION_HEADING;
@@ -163,53 +163,35 @@ fn read_value(param: &Param, text: &OsStr, templates: &mut Vec<String>) -> Resul
     }
 }
 
-/// Value names that say more than the type or the name of a parameter.
+/// The value names of options that several commands share. A spec names the values of its own parameters.
 const VALUE_NAMES: &[(&str, &[&str])] = &[
     ("CODE,…", &["allow", "ignore"]),
-    ("DIR", &["data_dir", "data_dirs", "wal_dir", "units"]),
+    ("DIR", &["wal_dir"]),
     ("DOMAIN", &["discovery_srv"]),
-    ("EXPRESSION", &["rule"]),
-    ("ID", &["cluster_id", "lease"]),
+    ("ID", &["cluster_id"]),
     ("LOCATION", &["backups"]),
-    ("LOCATION,…", &["also"]),
     ("NAME", &["server_name", "discovery_srv_name"]),
     ("NAME=URL,…", &["initial_cluster"]),
     ("NAME=VALUE,…", &["label"]),
-    ("PATH", &["db", "snapshot", "against"]),
+    ("PATH", &["db", "snapshot"]),
     ("RECIPIENT,…", &["encrypt_to"]),
-    ("REVISION", &["revision", "revision_a", "revision_b", "from_revision", "to_revision"]),
+    ("REVISION", &["revision"]),
     ("SHA256", &["tls_pin"]),
     ("TOKEN", &["initial_cluster_token"]),
-    ("URL,…", &["endpoints", "peer_urls", "initial_advertise_peer_urls"]),
-    ("USER", &["run_as", "ssh_user"]),
-    ("USER@HOST,…", &["ssh"]),
-    ("VERSION", &["target_version", "expect_version"]),
+    ("URL,…", &["endpoints", "peer_urls"]),
+    ("VERSION", &["target_version"]),
     ("VERSION|PATH", &["etcd"]),
 ];
 
-/// Value names of positional parameters whose own name is not clear, by the beginning of the operation's name.
-const POSITIONAL_NAMES: &[(&str, &str, &str)] = &[
-    ("snapshot diff", "a", "FILE-A"),
-    ("snapshot diff", "b", "FILE-B"),
-    ("backup copy", "from", "SOURCE"),
-    ("backup copy", "to", "DESTINATION"),
-    ("change", "id", "RUN-ID"),
-    ("lease", "lease", "LEASE-ID"),
-    ("user", "name", "USER"),
-];
-
 fn choose_value_name(group: ParamGroup, spec: Option<&OperationSpec>, param: &Param) -> String {
+    if let Some((_, name)) = spec.and_then(|spec| spec.value_names.iter().find(|(name, _)| *name == param.name)) {
+        return (*name).to_owned();
+    }
     let own_name = param.name.replace('_', "-").to_uppercase();
-    let listed = VALUE_NAMES.iter().find(|(_, params)| params.contains(&param.name) && !param.positional);
-    let operation = spec.map_or("", |spec| spec.name);
-    let positional =
-        POSITIONAL_NAMES.iter().find(|(prefix, name, _)| operation.starts_with(prefix) && *name == param.name);
+    let listed = VALUE_NAMES.iter().find(|(_, params)| params.contains(&param.name));
     let name = match (param.kind, listed) {
         (Kind::Closure, _) => "COMMAND",
-        // Only the backup commands, which all have a default in the profile, accept a bucket too.
-        _ if param.name == "folder" && spec.is_some_and(|spec| spec.target != OperationTarget::Nothing) => "LOCATION",
-        _ if param.name == "folder" => "DIR",
-        _ if param.positional => positional.map_or(own_name.as_str(), |(.., value_name)| value_name),
+        _ if param.positional => &own_name,
         _ if param.name == "user" && group == ParamGroup::Connection => "USER[:PASSWORD]",
         (_, Some((name, _))) => name,
         (Kind::Path | Kind::SecretFile, _) => "FILE",

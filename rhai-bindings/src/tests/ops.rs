@@ -40,6 +40,7 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         multi_cluster: None,
         examples: &[],
         listed_by: &[],
+        value_names: &[],
         input: None,
     }
 }

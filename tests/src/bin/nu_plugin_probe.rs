@@ -44,6 +44,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         multi_cluster: None,
         examples: &[],
         listed_by: &[],
+        value_names: &[],
         input: None,
     }
 }

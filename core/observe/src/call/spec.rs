@@ -32,6 +32,8 @@ pub struct OperationSpec {
     pub examples: &'static [OperationExample],
     /// For completion: parameters, each with the operation whose first column lists its values.
     pub listed_by: &'static [(&'static str, &'static str)],
+    /// For help: parameters, each with a name for its value that says more than its type or its own name.
+    pub value_names: &'static [(&'static str, &'static str)],
     /// What it takes from a pipeline. A target with a file also takes the bytes of one.
     pub input: Option<PipedInput>,
 }

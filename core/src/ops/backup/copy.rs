@@ -68,6 +68,7 @@ impl Operation for BackupCopy {
             example!("Copy the backups of a directory to a bucket", from = "/backup/etcd", to = "s3://bucket/prod"),
             example!("Show what a directory lacks", from = "s3://bucket/prod", to = "/backup/etcd", dry_run = true),
         ],
+        value_names: &[("from", "SOURCE"), ("to", "DESTINATION")],
         ..changes(Capability::Snapshot)
     };
     type Args = Args;

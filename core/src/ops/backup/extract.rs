@@ -93,6 +93,7 @@ impl Operation for BackupExtract {
                 compact = true
             ),
         ],
+        value_names: &[("folder", "LOCATION")],
         ..READS
     };
     type Args = Args;

@@ -110,6 +110,7 @@ impl Operation for BackupFollow {
             ),
         ],
         runs_until_stopped: true,
+        value_names: &[("folder", "LOCATION")],
         ..changes(Capability::Snapshot)
     };
     type Args = Args;

@@ -128,6 +128,7 @@ impl Operation for BackupList {
             ),
             example!("Check all backups for corruption", folder = "/backup/etcd", check = true),
         ],
+        value_names: &[("folder", "LOCATION")],
         ..READS
     };
     type Args = Args;

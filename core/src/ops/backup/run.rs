@@ -126,6 +126,7 @@ impl Operation for BackupRun {
                 encrypt_to = &["/etc/etcdsh/recipients.txt"]
             ),
         ],
+        value_names: &[("folder", "LOCATION"), ("also", "LOCATION,…")],
         ..changes(Capability::Snapshot)
     };
     type Args = Args;

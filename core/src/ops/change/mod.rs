@@ -153,6 +153,7 @@ impl Operation for ChangeShow {
         search: &["audit", "history", "journal", "log"],
         target: OperationTarget::Nothing,
         examples: &[example!("Show a change by a prefix of its run ID", id = "20261126T031500Z-member-replace")],
+        value_names: &[("id", "RUN-ID")],
         ..READS
     };
     type Args = ChangeShowArgs;
@@ -215,6 +216,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
             example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
             example!("Resume a change", id = "20261126T031500Z-member-replace"),
         ],
+        value_names: &[("id", "RUN-ID")],
         ..destroys(Capability::Membership)
     };
     type Args = ChangeArgs<ChangeResumeArgs>;

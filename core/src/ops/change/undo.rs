@@ -41,6 +41,7 @@ impl ClusterChange for ChangeUndo {
             example!("Show what would be restored", id = "20261126T031500Z-delete", dry_run = true),
             example!("Restore the deleted keys", id = "20261126T031500Z-delete"),
         ],
+        value_names: &[("id", "RUN-ID")],
         ..changes(Capability::Write)
     };
     type Args = Args;

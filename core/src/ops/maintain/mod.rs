@@ -164,6 +164,7 @@ impl Operation for MaintainOperation {
             ),
             example!("Print a CronJob for a kubeadm cluster", install = true, cronjob = true),
         ],
+        value_names: &[("units", "DIR"), ("run_as", "USER")],
         ..changes(Capability::Maintain)
     };
     const CONDENSE: fn(Value) -> Value = condense_report;

@@ -81,6 +81,7 @@ impl Operation for ProfileInit {
             example!("Show the profile without writing it", dry_run = true),
             example!("Write a profile on a workstation", name = "prod", ssh = &["root@node1"], copy_key = true),
         ],
+        value_names: &[("ssh", "USER@HOST,…"), ("ssh_user", "USER")],
         ..changes(Capability::Files)
     };
     type Args = Args;

@@ -111,6 +111,7 @@ impl Operation for SnapshotDiff {
             example!("Compare two snapshots", a = "monday.db", b = "tuesday.db"),
             example!("Count the changes in the cluster since a snapshot", a = "backup.db", live = true),
         ],
+        value_names: &[("a", "FILE-A"), ("b", "FILE-B"), ("revision_a", "REVISION"), ("revision_b", "REVISION")],
         ..READS
     };
     type Args = Args;
@@ -443,6 +444,7 @@ impl Operation for SnapshotDiffKeys {
                 prefix = "/config/"
             ),
         ],
+        value_names: &[("a", "FILE-A"), ("b", "FILE-B"), ("revision_a", "REVISION"), ("revision_b", "REVISION")],
         ..READS
     };
     type Args = Args;

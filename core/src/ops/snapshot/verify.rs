@@ -146,6 +146,7 @@ impl Operation for SnapshotVerify {
             example!("Verify a snapshot", file = "backup.db"),
             example!("Check a snapshot, and compare its history with the cluster", file = "backup.db", live = true),
         ],
+        value_names: &[("against", "PATH")],
         ..READS
     };
     type Args = Args;

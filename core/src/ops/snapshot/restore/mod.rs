@@ -145,6 +145,7 @@ impl Operation for SnapshotRestore {
                 mark_compacted = true
             ),
         ],
+        value_names: &[("data_dir", "DIR"), ("initial_advertise_peer_urls", "URL,…")],
         ..changes(Capability::Restore)
     };
     type Args = Args;

@@ -186,6 +186,7 @@ impl Operation for SnapshotRestorePlan {
             ),
             example!("Restore a cluster that has lost quorum, on all its hosts", file = "backup.db", hosts = true),
         ],
+        value_names: &[("data_dirs", "DIR")],
         ..changes(Capability::Restore)
     };
     const CONDENSE: fn(Value) -> Value = condense_plan;
@@ -234,6 +235,7 @@ impl Operation for RestoreCluster {
             example!("Run all checks, and show the plan", file = "backup.db", dry_run = true),
             example!("Restore a cluster that has lost quorum", file = "backup.db"),
         ],
+        value_names: &[],
         ..SnapshotRestorePlan::SPEC
     };
     const CONDENSE: fn(Value) -> Value = condense_plan;
