@@ -86,7 +86,6 @@ fn list_whole_backups(setup: &BucketSetup, address: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     let setup = BucketSetup::start();
     let (server, key) = (&setup.server, setup.create_key("key.txt"));

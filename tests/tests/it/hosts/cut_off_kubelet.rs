@@ -33,7 +33,6 @@ fn changed_manifests_start() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_cluster_without_a_quorum_is_restored() {
     let fleet = start_cut_off();
     let file = fleet.cluster.home().join("backup.db");

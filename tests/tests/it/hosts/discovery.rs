@@ -112,14 +112,22 @@ impl EtcdNodes {
 }
 
 #[test]
-#[ignore = "slow"]
-fn machine_with_units_needs_no_configuration() {
+fn machine_is_discovered_and_gets_a_profile() {
     let Some(nodes) = EtcdNodes::boot() else { return };
     check_workstation(&nodes.0);
 
     nodes.set_up(["kubespray"; 3]);
     nodes.expect_discovery(1, &["etcd1", "etcd.service", "/etc/ssl/etcd/ssl/admin-infra1.pem"]);
     check_limits(&nodes);
+    assert_eq!(nodes.init_profile(1, "", &["verified"; 3])["ok"], true);
+    assert!(!nodes.wait_for(1, "etcdsh put key v").stderr.contains("local etcd"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn machine_with_units_needs_no_configuration() {
+    let Some(nodes) = EtcdNodes::boot() else { return };
+    nodes.set_up(["kubespray"; 3]);
     nodes.check_first_commands();
     nodes.check_recovery(1, "etcd", false);
 

@@ -101,7 +101,6 @@ fn commands_are_tried_before_anything_is_stopped() {
     carry_out(&machines, "defrag --restart --members infra2");
     machines.run_shell(2, "journalctl -u etcd | grep -i 'Skipping defragmentation'");
     assert_eq!(machines.run_shell(2, "cat /etc/etcd/etcd.yaml"), config);
-    super::standins::compare_with_real(&machines);
 }
 
 const CUSTOM_COMMANDS: &str = r#"driver = "command"

@@ -158,22 +158,32 @@ fn remove_old_data(machines: &RealMachines, machine: usize) {
     machines.run_shell(machine, "rm -rf /var/lib/etcd/member.aside-*");
 }
 
+fn interrupt_replacement(machines: &RealMachines, case @ (_, machine, ..): FaultCase<'_>) {
+    let old = machines.wait_for_one_cluster()[machine - 1];
+    if case.2 == "acted move_leader" {
+        machines.run_etcdsh(&format!("leader move infra{machine}")).parse_json();
+    }
+    let args = json!({ "member": format!("infra{machine}"), "allow": ["member_healthy"], "wait": "30s" });
+    interrupt_and_resume(machines, case, "member replace", &args);
+    assert!(!machines.wait_for_one_cluster().contains(&old));
+    assert_eq!(machines.run_etcdctl(machine, "member list").stdout.lines().count(), 3);
+}
+
+#[test]
+fn power_cut_of_a_member_without_data_bootstraps_no_cluster() {
+    let Some(machines) = boot_machines("3.6") else { return };
+    interrupt_replacement(&machines, (PowerCut, 3, "acted set_data_aside", 1));
+}
+
 #[test]
 #[ignore = "slow"]
 fn interrupted_replacements_finish() {
     let Some(machines) = boot_machines("3.6") else { return };
-    let chosen = [(PowerCut, 3, "acted set_data_aside", 1), (Reboot, 2, "acted add_member", 1)];
+    let chosen = [(Reboot, 2, "acted add_member", 1)];
     let steps = "save_snapshot move_leader stop_member remove_member set_data_aside add_member start_member promote_member compare_hashes await_healthy";
     let kinds: Vec<_> = steps.split(' ').map(|step| format!("acted {step}")).collect();
     run_cases(&kinds.iter().map(|kind| (kind.as_str(), 1)).collect::<Vec<_>>(), &chosen, |case @ (_, machine, ..)| {
-        let old = machines.wait_for_one_cluster()[machine - 1];
-        if case.2 == "acted move_leader" {
-            machines.run_etcdsh(&format!("leader move infra{machine}")).parse_json();
-        }
-        let args = json!({ "member": format!("infra{machine}"), "allow": ["member_healthy"], "wait": "30s" });
-        interrupt_and_resume(&machines, case, "member replace", &args);
-        assert!(!machines.wait_for_one_cluster().contains(&old));
-        assert_eq!(machines.run_etcdctl(machine, "member list").stdout.lines().count(), 3);
+        interrupt_replacement(&machines, case);
         remove_old_data(&machines, machine);
         // The settings of this replacement must not protect the next one.
         machines.run_shell(machine, "rm -rf /etc/systemd/system/etcd.service.d /run/systemd/system/etcd.service.d");

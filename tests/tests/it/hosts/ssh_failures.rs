@@ -22,8 +22,8 @@ fn start_cluster(kind: HostKind) -> HostedCluster {
 
 #[rstest]
 #[case(HostKind::RemoteUnit, "before")]
-#[case(HostKind::RemotePod, "after")]
 #[ignore = "slow"]
+#[case(HostKind::RemotePod, "after")]
 fn a_replacement_succeeds_after_a_failed_ssh_call(#[case] kind: HostKind, #[case] when: &str) {
     // The old member is removed then, and the new one must start without data.
     assert!(replace_with_failed_call(&start_cluster(kind), 1, when, "add_member"), "no call has failed");

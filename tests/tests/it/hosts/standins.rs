@@ -36,7 +36,9 @@ const STEPS: [(&str, &str, &str); 12] = [
     ("job stop", SHOW, "=inactive"),
 ];
 
-pub(super) fn compare_with_real(machines: &RealMachines) {
+#[test]
+fn machine_responds_like_the_standins() {
+    let Some(machines) = RealMachines::boot("3.6") else { return };
     let home = TestHome::new();
     let place = home.path().display().to_string();
     write_programs(home.path());

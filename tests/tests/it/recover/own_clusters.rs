@@ -68,9 +68,9 @@ fn rebuild_warns_of_a_missing_wal_and_of_a_cluster_on_an_empty_mount_point() {
 
 /// The key is in the WAL, or only in a Raft snapshot.
 #[rstest]
+#[ignore = "slow"]
 #[case("3.4", 100_000)]
 #[case("3.5", 1)]
-#[ignore = "slow"]
 fn keys_of_the_v2_api_are_not_dropped_without_an_override(#[case] version: &str, #[case] count: u32) {
     let flags = vec!["--enable-v2".to_owned(), format!("--snapshot-count={count}")];
     let options = SandboxOptions { flags, tls: false, ..SandboxOptions::default() };

@@ -102,10 +102,10 @@ fn health_script_prints_a_line_for_each_member(#[values("health.nu", "health.rha
 }
 
 #[rstest]
+#[case::nushell("recover-member.nu")]
 #[ignore = "slow"]
-fn recover_member_script_replaces_a_member_with_stale_data(
-    #[values("recover-member.nu", "recover-member.rhai")] name: &str,
-) {
+#[case::rhai("recover-member.rhai")]
+fn recover_member_script_replaces_a_member_with_stale_data(#[case] name: &str) {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| check_recover_member_script(setup.version, name));
 }
 
