@@ -262,8 +262,9 @@ fn find_misspelled(words: &str) -> Option<&'static OperationSpec> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     /// Commands of etcdctl and etcdutl 3.7 that have another name here or do not exist.
     #[rstest]

@@ -49,7 +49,7 @@ pub fn read_product_sources() -> Vec<(PathBuf, String)> {
 
 /// Checks whether a source file has only tests.
 pub fn is_test_file(path: &Path) -> bool {
-    path.iter().any(|part| ["tests", "tests.rs", "exhaustive.rs", "fixtures.rs", "model"].iter().any(|it| part == *it))
+    path.iter().any(|part| ["tests", "tests.rs", "fixtures", "fixtures.rs"].iter().any(|it| part == *it))
 }
 
 /// Compares a page with the committed one; with `ETCDSH_UPDATE` set it writes the page instead.

@@ -1,6 +1,6 @@
 // Prints the schema of all stored Kubernetes kinds: for each type its fields with their protobuf numbers, JSON names and kinds, and
 // when the API server shows them. The struct tags of the Go types are the only source that has all of these.
-// The format is described in core/src/kube/schema.rs.
+// The format is described in core/storage/src/kube/schema.rs.
 package main
 
 import (

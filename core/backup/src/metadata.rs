@@ -19,7 +19,7 @@ pub(crate) const MAX_METADATA_SIZE: u64 = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMetadata {
-    pub(crate) form: u32,
+    pub form: u32,
     /// The time at which the snapshot was received. It has no newer data.
     #[serde(serialize_with = "write_time", deserialize_with = "read_time")]
     pub time: DateTime<Utc>,
@@ -44,19 +44,19 @@ pub struct BackupMetadata {
     pub verified: bool,
     /// For an encrypted file, the SHA-256 of the snapshot in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) plain_sha256: Option<String>,
+    pub plain_sha256: Option<String>,
     /// Shows whether a later snapshot continues this one, without reading it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) history: Option<HistoryDigest>,
+    pub history: Option<HistoryDigest>,
     /// The time at which the snapshot was requested. It has all older data of its member.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "crate::log::optional_time_text")]
-    pub(crate) started: Option<UtcTimestamp>,
+    pub started: Option<UtcTimestamp>,
     /// Missing in backups of earlier versions, and in corrupt ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<BackupLineage>,
     /// True if `backup follow` saved it as a base snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_base: bool,
+    pub is_base: bool,
     /// True if it was valid, but had a gap in its revisions: its member had lost writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_revisions: bool,
@@ -175,7 +175,7 @@ pub struct InvalidBackup {
     pub is_archived: bool,
     /// True if the snapshot and its metadata file both exist. One of them alone is what an interrupted run or deletion leaves.
     #[serde(skip)]
-    pub(crate) has_both_files: bool,
+    pub has_both_files: bool,
 }
 
 /// The snapshots of a location, the newest first.

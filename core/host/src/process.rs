@@ -126,8 +126,9 @@ impl MemberDriver {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     #[rstest]
     #[case("panic: tocommit(155) is out of range [lastIndex(31)]. Was it lost?", Some(ExitCause::LostEntries(31)))]

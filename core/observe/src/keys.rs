@@ -277,7 +277,7 @@ pub struct MissingKeys {
     pub count: i64,
     pub first: Vec<Vec<u8>>,
     /// The number of keys in the source that exist.
-    pub(crate) existing: i64,
+    pub existing: i64,
 }
 
 /// Counts the selected keys of a source that do not exist now. `check` gets every key of the source.

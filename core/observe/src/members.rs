@@ -515,9 +515,10 @@ pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) 
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
+
     use super::*;
     use crate::fixtures::{build_view, build_voters};
-    use rstest::rstest;
 
     #[test]
     fn member_without_a_client_url_is_starting() {

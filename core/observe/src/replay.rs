@@ -13,7 +13,7 @@ use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::call::context::{CoreLayers, NotRecorded, UpperLayers};
+use crate::call::context::NotRecorded;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts};
 use crate::inputs::PlanInputs;
 use crate::view::{ClusterView, HostAccess, MemberFailure, MemberResponse, MemberView};
@@ -105,10 +105,6 @@ fn read_limited(path: &Path) -> io::Result<String> {
 /// A recording in use. Changes apply to it and to its clones, never to the file.
 #[derive(Debug, Clone)]
 pub struct Replay(Arc<Mutex<Recording>>);
-
-impl UpperLayers for CoreLayers {
-    type Replay = Replay;
-}
 
 impl Replay {
     /// Reads a recording.

@@ -41,8 +41,9 @@ fn select_own_crates(level: LevelFilter) -> Targets {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tracing::Level;
+
+    use super::*;
 
     #[test]
     fn libraries_are_not_logged() {

@@ -160,8 +160,9 @@ fn convert_sample(sample: ExampleValue) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     /// Writes the parsed parts of a command, each in brackets.
     fn mark_parts(command: &TextCommand<'_>) -> Option<String> {

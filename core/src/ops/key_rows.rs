@@ -138,8 +138,9 @@ enum RowsUnreadable {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     fn read(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
         let (file, mut keys) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());

@@ -74,8 +74,10 @@ mod tests {
     /// Checks the string literals of core's operations and changes, and so their errors, refusals and findings.
     #[test]
     fn messages_have_no_words_of_other_languages() {
-        let core = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src");
-        let mut paths = ["ops", "change", "host", "../client/src"].map(|directory| core.join(directory)).to_vec();
+        let core = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../core");
+        let mut paths = ["src/ops", "change/src", "host/src", "observe/src", "client/src"]
+            .map(|directory| core.join(directory))
+            .to_vec();
         let mut reworded = 0;
         while let Some(path) = paths.pop() {
             if path.is_dir() {

@@ -40,20 +40,20 @@ fn only_a_running_step_sends_changing_requests() {
     // The writer needs a `WritePermit`, which no other file can create.
     assert_eq!(
         find_lines_outside_rpc(&[".cluster_writer()"]),
-        ["core/src/change/engine/step.rs: node.cluster_writer()"]
+        ["core/change/src/engine/step.rs: node.cluster_writer()"]
     );
     let permits = find_lines_outside_rpc(&["WritePermit("]);
     assert_eq!(permits.len(), 2, "it is declared, and created in one place: {permits:?}");
     // Only `lock.rs` and `named_lock.rs` write locks.
     let is_outside = |line: &String| {
-        !["lock", "named_lock"].iter().any(|file| line.starts_with(&format!("core/src/change/engine/{file}.rs: ")))
+        !["lock", "named_lock"].iter().any(|file| line.starts_with(&format!("core/change/src/engine/{file}.rs: ")))
     };
     let locks = find_lines_outside_rpc(&[".lease_lock()", "LeaseLock<"]);
     assert!(!locks.is_empty());
     assert_eq!(locks.into_iter().filter(is_outside).collect::<Vec<_>>(), [""; 0]);
     // The requests of sandboxes have no guards, so they must not be used for other clusters.
     let sandboxes = find_lines_outside_rpc(&[".sandbox_client()", "SandboxClient<"]).into_iter();
-    assert_eq!(sandboxes.filter(|line| !line.starts_with("core/src/sandbox/")).collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(sandboxes.filter(|line| !line.starts_with("core/host/src/sandbox/")).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
@@ -68,7 +68,9 @@ fn only_one_front_end_depends_on_each_language() {
     };
     let (nu, rhai, grpc) = (["nu-plugin", "nu-protocol"], ["rhai", "reedline"], ["etcd-client", "tonic", "prost"]);
     assert_eq!((count("nu-plugin", &nu), count("rhai-bindings", &rhai), count("core/client", &grpc)), (2, 2, 3));
-    for directory in ["core", "core/base", "core/storage", "core/client"] {
+    for directory in
+        ["core", "core/base", "core/storage", "core/client", "core/host", "core/observe", "core/change", "core/backup"]
+    {
         assert_eq!((count(directory, &nu), count(directory, &rhai)), (0, 0), "in {directory}");
     }
     assert_eq!((count("nu-plugin", &rhai), count("nu-plugin", &grpc)), (0, 0));

@@ -7,10 +7,6 @@ use proc_macro2::{TokenStream, TokenTree};
 
 use etcdsh_tests::pages::{is_test_file, read_sources};
 
-/// What `crate::` offers besides modules, and the module that declares it.
-const DECLARED_IN: [(&str, &str); 4] =
-    [("Error", "error"), ("Result", "error"), ("choice", "args"), ("record", "report")];
-
 /// The modules that each module imports, with the files that do so.
 type Imports = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
@@ -56,9 +52,7 @@ fn read_imports(sources: &str) -> Imports {
         let module = path.iter().nth(2).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned();
         let mut names = BTreeSet::new();
         add_names(text.parse().unwrap(), &mut names);
-        for name in names {
-            let declared = DECLARED_IN.iter().find(|(known, _)| *known == name);
-            let imported = declared.map_or(name, |(_, module)| (*module).to_owned());
+        for imported in names {
             if imported != module {
                 let files = imports.entry(module.clone()).or_default().entry(imported).or_default();
                 files.insert(path.display().to_string());
@@ -85,7 +79,7 @@ fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
 #[test]
 fn modules_of_core_form_no_import_cycle() {
     let imports = read_imports("core/src");
-    assert!(reaches(&imports, "catalogue", "error"), "the imports were not found");
+    assert!(reaches(&imports, "frontend", "ops"), "the imports were not found");
     let mut cycle = Vec::new();
     for (module, imported) in &imports {
         for (other, files) in imported.iter().filter(|(other, _)| reaches(&imports, other, module)) {

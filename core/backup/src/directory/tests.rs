@@ -362,7 +362,7 @@ fn note_is_read_after_an_editor_on_windows_saved_it() {
     let path = directory.path().join("abc.db");
     let clean = std::fs::read(concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../tests/stored/b44ff70/backups/b6dbc574437b4ec6-20261220T232146Z.json"
+        "/../../tests/stored/b44ff70/backups/b6dbc574437b4ec6-20261220T232146Z.json"
     ));
     let clean = String::from_utf8(clean.unwrap()).unwrap();
     std::fs::write(metadata_path(&path), &clean).unwrap();

@@ -100,7 +100,7 @@ pub fn refuse_if_needed(lease: &LeaseView) -> Option<StepRefusal> {
 #[error("there is no lease {0}; it may have expired")]
 #[info(code = "lease_not_found", argument = "lease", sent = SendState::Never)]
 #[help("`lease list` shows the leases and their IDs")]
-pub struct LeaseNotFound(pub(crate) LeaseId);
+pub struct LeaseNotFound(pub LeaseId);
 
 #[cfg(test)]
 mod tests {

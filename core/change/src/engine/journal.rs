@@ -138,16 +138,18 @@ struct JournalFailed {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::actions::save_snapshot::may_have_saved;
-    use crate::resume::find_completed_plan;
     use etcdsh_base::id::ClusterId;
     use etcdsh_base::test_errors::summarize_errors;
+    use etcdsh_observe::call::context::ResumeState;
     use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
     use etcdsh_observe::local_history::runs::{RunState, find_last_resume, find_run, list_runs, list_unreadable};
+    use etcdsh_observe::view::ClusterView;
 
+    use super::*;
+    use crate::ChangeAction;
+    use crate::actions::save_snapshot::may_have_saved;
     use crate::actions::{DefragmentMember, ProveWrite, RemoveMember};
-    use crate::resume::has_done;
+    use crate::resume::{find_completed_plan, has_done};
 
     /// Writes a journal: the line of its plan, then these lines.
     fn journal(state: &Path, id: &str, resumes: &str, lines: &[&str]) {

@@ -101,8 +101,9 @@ fn map_mounts(process: &str, node: &str) -> Vec<(PathBuf, Option<PathBuf>)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     #[rstest]
     #[case("0::/system.slice/etcd.service", Some("etcd.service"))]

@@ -150,8 +150,9 @@ fn build_view(state: &UnitState, words: &[&str]) -> FileView {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rstest::rstest;
+
+    use super::*;
 
     #[rstest]
     #[case("/opt/etcd/etcd --data-dir /var/lib/etcd", Some("--data-dir /var/lib/etcd"))]

@@ -23,6 +23,7 @@ use etcdsh_storage::format::encryption::Identities;
 use tokio_util::sync::CancellationToken;
 
 use crate::call::data_source::DbFile;
+use crate::replay::Replay;
 
 /// Token that Ctrl-C cancels; each call has its own.
 pub type CancelToken = CancellationToken;
@@ -126,16 +127,6 @@ pub fn refuse_secret(_: &str) -> Result<SecretText> {
     Err(SecretUnavailable.into())
 }
 
-/// Names the types in a context that are defined above this module: a replay holds views and applies actions, which need a context.
-pub trait UpperLayers {
-    type Replay;
-}
-
-/// The type for which `change` implements [`UpperLayers`].
-pub enum CoreLayers {}
-
-type ContextReplay = <CoreLayers as UpperLayers>::Replay;
-
 pub struct CallContext<'a> {
     pub caller: CallerContext<'a>,
     pub cluster: Option<Arc<Cluster>>,
@@ -144,7 +135,7 @@ pub struct CallContext<'a> {
     /// File to read instead of a cluster.
     pub file: Option<DbFile>,
     /// Recording in place of a cluster.
-    pub replay: Option<&'a ContextReplay>,
+    pub replay: Option<&'a Replay>,
     pub closures: &'a [ClosureFn<'a>],
     /// Standard input, if the caller has one for this call.
     pub input: Option<InputFn<'a>>,
@@ -215,7 +206,7 @@ impl<'a> std::ops::Deref for CallContext<'a> {
 
 impl CallContext<'_> {
     /// Returns the recording, if the call runs on one.
-    pub fn replay(&self) -> Option<&ContextReplay> {
+    pub fn replay(&self) -> Option<&Replay> {
         self.replay
     }
 
@@ -326,7 +317,7 @@ impl CallContext<'_> {
     }
 
     /// Returns a context with a recording, and without a cluster.
-    pub fn with_replay<'r>(&'r self, replay: &'r ContextReplay) -> CallContext<'r> {
+    pub fn with_replay<'r>(&'r self, replay: &'r Replay) -> CallContext<'r> {
         CallContext { cluster: None, replay: Some(replay), ..self.derive() }
     }
 
@@ -444,7 +435,7 @@ impl WaitingCall for CallContext<'_> {
 #[error("{0}")]
 #[info(code = "not_recorded", sent = SendState::Never)]
 #[help("to try something that a recording does not support, start a test cluster with `sandbox start`")]
-pub struct NotRecorded(pub(crate) String);
+pub struct NotRecorded(pub String);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("a password is needed, and there is no terminal or standard input to read it from")]

@@ -41,7 +41,7 @@ pub struct ClusterFacts {
     /// The second sample; none if it took too long.
     pub later: Option<ClusterView>,
     /// The time between them; zero if only one sample was wanted.
-    pub(crate) window: Duration,
+    pub window: Duration,
     /// The members of the first sample, in its order.
     pub members: Vec<MemberFacts>,
     pub now: UtcTimestamp,
@@ -50,26 +50,26 @@ pub struct ClusterFacts {
     /// The CAs that the caller trusts.
     pub authorities: Vec<CertificateFacts>,
     /// True if the caller expects another name than the host of an endpoint.
-    pub(crate) has_server_name: bool,
+    pub has_server_name: bool,
     /// True if the profile configures the members' hosts.
-    pub(crate) has_hosts: bool,
+    pub has_hosts: bool,
     /// Whether authentication is enabled; none if no member reported it.
-    pub(crate) is_auth_enabled: Option<bool>,
+    pub is_auth_enabled: Option<bool>,
     /// The samples of earlier runs on this host, the oldest first.
     #[serde(rename = "visits")]
     pub earlier_runs: Vec<DoctorSample>,
     /// The times of the leader changes that were caused from this host.
     pub own_elections: Vec<i64>,
     /// Raft terms that this host has seen, with their times, the oldest first.
-    pub(crate) terms: Vec<(i64, i64)>,
+    pub terms: Vec<(i64, i64)>,
     pub backups: BackupFacts,
     /// What prevents the upgrade to the next minor version.
     pub upgrade_obstacles: Vec<String>,
     /// The endpoints in the settings, each with its failure.
-    pub(crate) endpoints: Vec<(Endpoint, Option<MemberFailure>)>,
+    pub endpoints: Vec<(Endpoint, Option<MemberFailure>)>,
     /// The last revision in the local history, with its time.
     #[serde(rename = "noted_revision")]
-    pub(crate) last_seen_revision: Option<(UtcTimestamp, Revision)>,
+    pub last_seen_revision: Option<(UtcTimestamp, Revision)>,
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -249,9 +249,9 @@ pub struct MemberFacts {
     /// Its peer port; none if it was not tried.
     pub peer_port: Option<PeerPort>,
     /// True if the profile names the address of its metrics.
-    pub(crate) has_metrics_address: bool,
+    pub has_metrics_address: bool,
     /// The range of its clock's offset from this host's, in seconds.
-    pub(crate) clock_offset: Option<(f64, f64)>,
+    pub clock_offset: Option<(f64, f64)>,
     /// Its member list in both samples.
     pub lists: [Option<Vec<MemberId>>; 2],
     /// Its host; none without `hosts`.
@@ -259,7 +259,7 @@ pub struct MemberFacts {
     /// The reason in its log why it is unhealthy.
     pub outage: Option<String>,
     /// The path of its manifest, if that is parked.
-    pub(crate) parked_manifest: Option<String>,
+    pub parked_manifest: Option<String>,
 }
 
 impl MemberFacts {

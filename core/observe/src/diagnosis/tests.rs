@@ -337,7 +337,7 @@ fn no_remedy_names_a_backup_that_lacks_revisions() {
 /// The reference page explains every code.
 #[test]
 fn every_code_is_documented() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/doctor.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/doctor.md")).unwrap();
     let missing: Vec<_> =
         FindingCode::list_all().filter(|code| !page.contains(&format!("| `{}` |", code.word()))).collect();
     assert!(missing.is_empty(), "{missing:?}");
@@ -346,7 +346,7 @@ fn every_code_is_documented() {
 #[test]
 fn samples_of_10ea7a7_are_read() {
     let mut dirs = etcdsh_base::caller_dirs::CallerDirs::from_env("/".into(), |_| None);
-    dirs.state = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/10ea7a7/state").into();
+    dirs.state = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/stored/10ea7a7/state").into();
     let earlier_runs =
         super::samples::read_doctor_samples(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));
     let member = &earlier_runs[0].members["299c956c570afa7"];

@@ -283,8 +283,9 @@ impl StateFile {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ReleaseSeverity::{Error as Severe, Warning};
+
+    use super::*;
 
     /// Returns the news of a run that finds these problems of infra1.
     fn run_once(

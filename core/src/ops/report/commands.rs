@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn all_commands_in_findings_are_completed() {
-        let checks = concat!(env!("CARGO_MANIFEST_DIR"), "/src/observe/diagnosis/checks");
+        let checks = concat!(env!("CARGO_MANIFEST_DIR"), "/observe/src/diagnosis/checks");
         for file in std::fs::read_dir(checks).unwrap() {
             let source = std::fs::read_to_string(file.unwrap().path()).unwrap_or_default();
             for text in source.split('`').skip(1).step_by(2) {
