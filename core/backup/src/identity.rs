@@ -34,7 +34,7 @@ const MAX_RESTORE_SOURCES: usize = 8;
 /// The ID of a history. Backups of earlier versions have none, and count for the history with the ID of their cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct HistoryId(pub(crate) ClusterId);
+pub struct HistoryId(pub ClusterId);
 
 impl HistoryId {
     pub(crate) fn derive(text: &str) -> Self {

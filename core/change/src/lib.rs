@@ -281,7 +281,8 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
 const MISSING_INPUT_CODES: [&str; 4] =
     [codes::LEASE_NOT_FOUND, codes::MEMBER_NOT_FOUND, codes::ROLE_NOT_FOUND, codes::USER_NOT_FOUND];
 
-/// Observes the cluster, plans the change, and carries it out unless it is a dry run.
+/// Observes the cluster, plans the change, and carries it out. This is compiled for each change, so what does not depend on
+/// `C` is in other functions.
 async fn run_change<C: ClusterChange>(
     ctx: &CallContext<'_>,
     ChangeArgs { args, given, options }: ChangeArgs<C::Args>,
@@ -291,31 +292,52 @@ async fn run_change<C: ClusterChange>(
         Ok(view) => view,
         Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
     };
-    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
-        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
-    }
-    etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), &view);
     let requirements = C::host_requirements(&args);
-    if let Some(HostRequirements { closures, extra_members: names }) = &requirements {
-        view.hosting = observe_member_hosts(ctx, &view, *closures, names).await?;
-    }
-    wait_until_members_healthy(ctx, &mut view, requirements.as_ref()).await?;
-    add_resume_inputs(&mut view, ctx.resume_state());
-    let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, &view).await) }).await;
-    // Without a majority, no member is known to be worse than another.
-    view.inputs.comparison =
-        comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
+    complete_view(ctx, &mut view, requirements.as_ref()).await?;
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let password = C::password_request(&args);
-    let mut plan = match plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs()) {
+    let plan = match plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs()) {
         Err(error) if options.dry_run && error.code() == RefusalCode::NoHost.word() => {
             return report_without_hosts::<C>(ctx, view, given, &options, &error).await;
         }
         plan => plan?,
     };
+    carry_out(ctx, plan, view, options, requirements.unwrap_or_default().closures, password).await
+}
+
+/// Adds what every plan needs to the view: the hosts, the interrupted run, and the comparison of the members.
+async fn complete_view(
+    ctx: &CallContext<'_>,
+    view: &mut ClusterView,
+    requirements: Option<&HostRequirements>,
+) -> Result<()> {
+    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
+        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
+    }
+    etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), view);
+    if let Some(HostRequirements { closures, extra_members: names }) = requirements {
+        view.hosting = observe_member_hosts(ctx, view, *closures, names).await?;
+    }
+    wait_until_members_healthy(ctx, view, requirements).await?;
+    add_resume_inputs(view, ctx.resume_state());
+    let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, view).await) }).await;
+    // Without a majority, no member is known to be worse than another.
+    view.inputs.comparison =
+        comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
+    Ok(())
+}
+
+/// Checks a plan, and executes it unless it is a dry run.
+async fn carry_out(
+    ctx: &CallContext<'_>,
+    mut plan: ChangePlan,
+    view: ClusterView,
+    options: ChangeOptions,
+    closures: HostClosures,
+    password: Option<PasswordRequest>,
+) -> Result<ChangeReport> {
     let diagnosed = refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
-    let closures = requirements.map(|on| on.closures).unwrap_or_default();
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     if options.dry_run {
         let predict_start = |action: &ChangeAction| match action {
