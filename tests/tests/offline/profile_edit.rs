@@ -24,6 +24,14 @@ fn build_draft() -> ProfileDraft {
     "[profiles]\na = { endpoints = 'old:1', backups = 'b' }\nb.user = 'u'\n",
     format!("[profiles]\nb.user = 'u'\n\n{NEW}backups = \"b\"\n{HOSTS}")
 )]
+#[case::comments_of_replaced_lines(
+    "[profiles.a]\n# above\nendpoints = 'old:1' # beside\nhosts.unit = 'x'\nuser = 'u'\nhosts.sudo = true\n",
+    format!("{NEW}# above\nuser = 'u'\n{HOSTS}")
+)]
+#[case::dotted(
+    "profiles.a.user = 'u'\nprofiles.b.user = 'v'\nprofiles.a.endpoints = 'old:1'\n",
+    format!("profiles.b.user = 'v'\n\n{NEW}user = \"u\"\n{HOSTS}")
+)]
 #[case::heading_in_string("password = '''\n[profiles.a]\n'''\n", format!("password = '''\n[profiles.a]\n'''\n\n{NEW}{HOSTS}"))]
 fn rest_of_the_file_stays(#[case] old: &str, #[case] expected: String) {
     let directory = tempfile::tempdir().unwrap();

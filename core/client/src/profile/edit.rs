@@ -2,10 +2,12 @@
 
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value as Toml};
+use toml_edit::{Document, Item};
 
 use super::layers::{parse_file, resolve_with_files};
 use super::{Profile, ProfileError, SettingLayers, normalize_name};
@@ -76,33 +78,39 @@ impl ProfileDraft {
         Some((name, settings.as_table().cloned().unwrap_or_default()))
     }
 
+    /// Returns the offsets of the profile's headings in a text, and the spans of the headings and values to remove.
+    fn locate_own(&self, text: &str) -> Option<(Vec<usize>, Vec<Range<usize>>)> {
+        let document = Document::parse(text).ok()?;
+        // An inline table of all profiles must not be lost. It cannot be extended, which the caller reports.
+        let profiles = document.get("profiles")?.as_table()?;
+        let own = || profiles.iter().filter(|(name, _)| normalize_name(name) == self.name).map(|(_, item)| item);
+        let headings: Vec<_> = own().flat_map(list_tables).filter_map(find_heading).collect();
+        let removed = if headings.is_empty() {
+            own().flat_map(list_spans).collect()
+        } else {
+            let settings = own().filter_map(Item::as_table_like).flat_map(|table| table.iter());
+            settings.filter(|(key, _)| self.replaces(key)).flat_map(|(_, item)| list_spans(item)).collect()
+        };
+        Some((headings, removed))
+    }
+
+    /// Removes and inserts whole lines. Editing the parsed document would drop the comments above a removed setting.
     fn insert_into(&self, old: &str) -> String {
         let (name, mut kept) = self.find_own(old).unwrap_or_else(|| (self.name.clone(), Table::new()));
-        let (table, statements) = (format!("profiles.{}", format_key(&name)), split_statements(old));
-        let is_heading = |statement: &str| statement.trim_start().starts_with('[');
-        let is_own_heading = |it: &str| is_heading(it) && self.find_own(it).is_some_and(|(_, own)| own.is_empty());
-        let has_heading = statements.iter().any(|statement| is_own_heading(statement));
+        let (headings, removed) = self.locate_own(old).unwrap_or_default();
+        let table = format!("profiles.{}", format_key(&name));
         let mut text = if self.is_default { format!("profile = {}\n", Toml::from(name)) } else { String::new() };
-        let mut heading = "";
-        for statement in &statements {
-            let own = if is_heading(statement) {
-                heading = statement;
-                self.find_own(statement)
-            } else if statement.trim().is_empty() || statement.trim_start().starts_with('#') {
-                None
-            } else {
-                self.find_own(&format!("{heading}{statement}"))
-            };
-            // An inline table of all profiles must not be lost. It cannot be extended, which the caller reports.
-            let has_all = heading.is_empty() && statement.split('=').next().is_some_and(|key| !key.contains('.'));
-            if has_all || own.is_none_or(|(_, own)| has_heading && !own.keys().any(|key| self.replaces(key))) {
-                text += statement;
+        let mut span = 0..0;
+        for (line, with_ending) in old.lines().zip(old.split_inclusive('\n')) {
+            span = span.end..span.end + with_ending.len();
+            if !removed.iter().any(|it| it.start < span.end && span.start < it.end) {
+                text.extend([line, "\n"]);
             }
-            if is_own_heading(statement) {
+            if headings.iter().any(|offset| span.contains(offset)) {
                 text += &format_settings(&self.settings);
             }
         }
-        if !has_heading {
+        if headings.is_empty() {
             kept.retain(|key, _| !self.replaces(key));
             let settings = format_settings(&self.settings) + &format_settings(&Vec::from_iter(kept));
             append_table(&mut text, &format!("[{table}]\n{settings}"));
@@ -116,16 +124,23 @@ impl ProfileDraft {
     }
 }
 
-/// Splits valid TOML into headings, settings, comments and blank lines. A setting may have several lines.
-fn split_statements(text: &str) -> Vec<String> {
-    let (mut statements, mut open) = (Vec::new(), String::new());
-    for line in text.lines() {
-        open.extend([line, "\n"]);
-        if open.parse::<Table>().is_ok() {
-            statements.push(std::mem::take(&mut open));
-        }
+fn list_tables(item: &Item) -> impl Iterator<Item = &toml_edit::Table> {
+    item.as_table().into_iter().chain(item.as_array_of_tables().into_iter().flatten())
+}
+
+/// Returns the offset of a table's heading. A table that is only part of a longer key has none.
+fn find_heading(table: &toml_edit::Table) -> Option<usize> {
+    if table.is_implicit() || table.is_dotted() { None } else { Some(table.span()?.start) }
+}
+
+/// Returns spans that touch each line of an item and of all items in it. A value begins on the line of its key.
+fn list_spans(item: &Item) -> Vec<Range<usize>> {
+    let mut spans = Vec::from_iter(item.as_value().and_then(toml_edit::Value::span));
+    for table in list_tables(item) {
+        spans.extend(find_heading(table).map(|offset| offset..offset + 1));
+        spans.extend(table.iter().flat_map(|(_, inner)| list_spans(inner)));
     }
-    statements
+    spans
 }
 
 fn append_table(text: &mut String, table: &str) {
