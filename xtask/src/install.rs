@@ -1,5 +1,4 @@
-//! `cargo xtask install`: both binaries from one build. Two runs of `cargo install` choose different features for
-//! shared dependencies, and so compile those and core twice.
+//! `cargo xtask install`: both binaries from one build.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -53,6 +52,7 @@ fn install_program(root: &Path, name: &str, program: &Path, package: &str) -> Re
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::process::Command;
 
     use super::*;
@@ -75,5 +75,19 @@ mod tests {
         assert_eq!(cargo(&["install", "--list"]), listed);
         cargo(&["uninstall", "etcdsh"]);
         assert!(!root.path().join("bin/etcdsh").exists() && root.path().join("bin/other").exists());
+    }
+
+    #[test]
+    fn core_is_built_alike_for_each_binary() {
+        let list_crates = |package: &str| -> BTreeSet<String> {
+            let mut tree = Command::new(env!("CARGO"));
+            tree.args(["tree", "--frozen", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}|{f}"]);
+            let lines = process::read_output(tree.args(["--package", package])).unwrap();
+            lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+        };
+        let [core, cli, plugin] = ["etcdsh-core", "etcdsh", "nu_plugin_etcd"].map(list_crates);
+        let shared: BTreeSet<_> = core.iter().map(|line| line.split('|').next()).collect();
+        let differing: Vec<_> = cli.symmetric_difference(&plugin).filter(|line| shared.contains(&line.split('|').next())).collect();
+        assert!(shared.len() > 100 && differing.is_empty(), "add these features to packaging/features: {differing:#?}");
     }
 }
