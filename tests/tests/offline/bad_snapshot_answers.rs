@@ -44,9 +44,9 @@ fn invalid_snapshots_are_rejected_and_leave_no_file() {
     };
     let empty = SnapshotMessage { remaining: 5, ..Default::default() };
     let cases = [
-        ("a piece is missing", changed_snapshot(|pieces| drop(pieces.remove(1))), "1024"),
-        ("two pieces are swapped", changed_snapshot(|pieces| pieces.swap(1, 2)), "1024"),
-        ("a piece is longer than announced", changed_snapshot(|pieces| pieces[1].blob.push(0)), "1025"),
+        ("a piece is missing", changed_snapshot(|pieces| drop(pieces.remove(1))), " 1024"),
+        ("two pieces are swapped", changed_snapshot(|pieces| pieces.swap(1, 2)), " 1024"),
+        ("a piece is longer than announced", changed_snapshot(|pieces| pieces[1].blob.push(0)), " 1025"),
         ("the remaining size grows", changed_snapshot(|pieces| pieces[1].remaining = 1 << 20), "1048576"),
         (
             "the remaining size is negative",
@@ -61,7 +61,7 @@ fn invalid_snapshots_are_rejected_and_leave_no_file() {
         ("it continues after the SHA-256", changed_snapshot(|pieces| pieces.push(pieces[4].clone())), "SHA-256"),
         ("it is not a database", odd(vec![1; 100]), "132 bytes"),
         ("it is empty", vec![], ""),
-        ("it ends early", two_pieces_and(AnswerStep::Hold(met_condition())), "2048"),
+        ("it ends early", two_pieces_and(AnswerStep::Hold(met_condition())), " 2048"),
         (
             "endless empty pieces",
             vec![AnswerStep::Forever(match send_step(&empty) {
@@ -80,7 +80,7 @@ fn invalid_snapshots_are_rejected_and_leave_no_file() {
             two_pieces_and(AnswerStep::Reset(Reason::INTERNAL_ERROR)),
             "unexpected internal error encountered",
         ),
-        ("the stream stalls", two_pieces_and(AnswerStep::Silence), "2048"),
+        ("the stream stalls", two_pieces_and(AnswerStep::Silence), " 2048"),
         ("it never begins", vec![AnswerStep::Silence], "Snapshot"),
         ("the connection is closed", vec![AnswerStep::GoAway(Reason::ENHANCE_YOUR_CALM)], ""),
     ];

@@ -89,7 +89,7 @@ async fn remote_command_has_ended_when_it_times_out() {
     let there = HostMachine { programs: vec![home.path().to_owned()], timeout: Duration::from_secs(6), ..there };
     let deaf = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.1; done", pid.display());
     let error = there.run_action(&["sh", "-c", &deaf]).await.map(|done| done.stdout_text()).unwrap_err();
-    assert!(matches!(error, HostError::CommandTimedOut { .. }) && error.to_string().contains("4s"), "{error}");
+    assert!(matches!(error, HostError::CommandTimedOut { .. }) && error.to_string().contains(" 4s"), "{error}");
     let pid = std::fs::read_to_string(pid).unwrap();
     // A killed process stays in the process table as a zombie until its parent has waited for it.
     let runs = || {

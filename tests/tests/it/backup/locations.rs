@@ -167,7 +167,7 @@ fn objects_are_deleted_in_bulk_or_else_one_at_a_time() {
         _ => None,
     });
     let error = run(location.delete_all(&names[..3])).unwrap_err();
-    assert!(error.code() == "store_denied" && error.to_string().contains("0001"), "{error:?}");
+    assert!(error.code() == "store_denied" && error.to_string().contains("prod/0001"), "{error:?}");
 
     setup.fail_if(NOT_IMPLEMENTED, |request| request.method == "POST");
     for _ in 0..2 {

@@ -209,7 +209,8 @@ fn corrupt_backups_are_listed_with_an_error_and_kept() {
     std::fs::write(&path, &good[..good.len() / 2]).unwrap();
     let error = errors(json!({})).remove(0);
     let text = error.as_str().unwrap();
-    assert!([good.len() / 2, good.len()].iter().all(|size| text.contains(&size.to_string())), "{text}");
+    let sizes = format!("has {} bytes, but the metadata file says {}", good.len() / 2, good.len());
+    assert!(text.contains(&sizes), "{text}");
     let report = run_backup(&cluster, &directory, json!({ "keep_last": 1 }));
     assert_eq!((&report["removed"], owned_column(&report["kept"], "error")), (&json!([]), vec![Json::Null, error]));
     // A valid backup with the metadata file of another one.

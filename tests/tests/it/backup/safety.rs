@@ -33,7 +33,11 @@ fn call_with_warnings(cluster: &TestCluster, name: &str, args: Json) -> (Json, V
 /// Checks that the only warning names this backup, its revision, and the lower revision of the newest one.
 fn check_warning(warnings: &[String], old: &Json, newest: &Json) {
     let [warning] = warnings else { panic!("{warnings:?}") };
-    let data = [old["path"].as_str().unwrap().to_owned(), old["revision"].to_string(), newest["revision"].to_string()];
+    let data = [
+        old["path"].as_str().unwrap().to_owned(),
+        format!("has revision {},", old["revision"]),
+        format!("has only {}:", newest["revision"]),
+    ];
     assert!(data.iter().all(|part| warning.contains(part)), "{data:?}: {warning}");
 }
 

@@ -265,7 +265,7 @@ fn promote_waits_for_lagging_learner(#[values("3.4", "3.5", "3.6", "3.7")] versi
     assert_eq!(list_refusal_codes(&can), ["learner_lagging", "server_would_refuse"], "{can}");
     let dry_run_report = call(&cluster, "member promote", json!({ "member": "infra4", "dry_run": true }));
     assert_eq!((&dry_run_report["ok"], list_refusal_codes(&dry_run_report)), (&json!(false), list_refusal_codes(&can)));
-    let limit = MAX_LAG.to_string();
+    let limit = format!("at most {MAX_LAG} ");
     assert!(dry_run_report["refusals"][0]["message"].as_str().unwrap().contains(&limit), "{dry_run_report}");
     let error = expect_error(&cluster, "member promote", json!({ "member": "infra4", "wait": "1s" }));
     assert_eq!(error.code(), "wait_timeout", "{error:?}");

@@ -42,7 +42,7 @@ fn calls_and_steps_are_logged(#[values("nu", "rhai")] front_end: &str) {
         &nu,
         &format!("etcd.leader_move({target:?}).ok"),
     ));
-    assert!(output.status.success() && !output.stdout.contains("rpc"), "{output:?}");
+    assert!(output.status.success() && !output.stdout.contains("rpc took="), "{output:?}");
 
     let calls: Vec<_> = output.stderr.lines().filter(|line| line.contains(": rpc took=")).collect();
     assert!(calls.len() > 5, "{output:?}");

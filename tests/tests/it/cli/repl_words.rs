@@ -51,7 +51,11 @@ fn use_switches_the_cluster() {
     shell.terminal.type_in(&format!(".use other{ENTER}"));
     shell.terminal.wait_for_text("other>");
     shell.terminal.type_in(&format!("health{ENTER}"));
-    shell.terminal.wait_for_text("127.0.0.1:1");
+    // The port of the sandbox can begin with the same digit.
+    let is_whole_port = |rest: &str| rest.starts_with(|next: char| !next.is_ascii_digit());
+    shell.terminal.wait_until_screen("the other endpoint is shown", |screen| {
+        screen.split("127.0.0.1:1").skip(1).any(is_whole_port)
+    });
     shell.terminal.type_in(&format!(".use nonsense{ENTER}"));
     shell.terminal.wait_for_text("nonsense");
     shell.terminal.type_in(&format!(".use sandbox{ENTER}"));

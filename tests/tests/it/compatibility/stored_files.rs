@@ -104,7 +104,7 @@ fn backups_are_found_and_a_restore_begins_above_what_clients_saw() {
     assert_eq!((&row["verified"], &row["error"]), (&json!(true), &json!(null)), "{listed}");
     let plan = user.call(&nowhere, "snapshot restore plan", json!({ "file": row["path"], "dry_run": true })).unwrap();
     // A cluster that was restored from this backup began with revision 1000004.
-    assert!(plan["reason"].as_str().unwrap().contains("1000004"), "{plan}");
+    assert!(plan["reason"].as_str().unwrap().contains("revision 1000004 "), "{plan}");
     assert!(plan["revision"].as_i64().unwrap() > 1_000_004, "{plan}");
 }
 

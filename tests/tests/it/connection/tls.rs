@@ -108,17 +108,16 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     }
     // An empty file and garbage are the same mistake. Every other one has its own explanation.
     assert_eq!(explanations.len(), cases.len() - 1, "{explanations:#?}");
-    for (case, endpoint) in [
-        ("a pin for a plain endpoint", format!("http://127.0.0.1:{}", port.port)),
+    let pin = "00".repeat(32);
+    for (case, endpoint, flag) in [
+        ("a pin for a plain endpoint", format!("http://127.0.0.1:{}", port.port), Some(("tls_pin", pin.as_str()))),
         // This address counts as another machine and leads to this one, so the server would notice a connection.
-        ("a password for a plain endpoint", format!("http://0.0.0.0:{}", port.port)),
+        ("a password for a plain endpoint", format!("http://0.0.0.0:{}", port.port), None),
     ] {
-        let pin = "00".repeat(32);
-        let flags: &[(&str, &str)] = if endpoint.contains("127") { &[("tls_pin", &pin)] } else { &[] };
-        let profile = test_profile(&caller, &endpoint, flags);
+        let profile = test_profile(&caller, &endpoint, flag.as_slice());
         let error = expect_error(&caller, &profile, "status", json!({}));
         let names_tls_endpoint = error.help().unwrap().contains(&endpoint.replacen("http", "https", 1));
-        assert!(flags.is_empty() || names_tls_endpoint, "{}", error_text(&error));
+        assert!(flag.is_none() || names_tls_endpoint, "{}", error_text(&error));
         table.add_text(case, &error_fields(&error));
     }
     assert_eq!(port.accepted_count(), 0, "there was a connection");

@@ -276,7 +276,8 @@ fn verify_recognizes_a_snapshot_of_another_cluster() {
         assert_eq!(report["ok"], true, "{report}");
         let finding =
             report["findings"].as_array().unwrap().iter().find(|finding| finding["code"] == "not_comparable").unwrap();
-        assert!(finding["message"].as_str().unwrap().contains(&report["revision"].to_string()), "{report}");
+        let common = format!("revision is {},", report["revision"]);
+        assert!(finding["message"].as_str().unwrap().contains(&common), "{report}");
         assert_eq!(finding["severity"], "info", "{report}");
         // A snapshot of another cluster is recognized without comparable hashes too.
         for args in [json!({ "file": theirs, "live": true }), json!({ "file": theirs, "against": edge })] {

@@ -213,7 +213,8 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
     let error = fleet.call("snapshot restore plan", args).unwrap_err();
     std::fs::write(&known, &pid).unwrap();
     assert_eq!(error.code(), "host_state", "{error:?}");
-    assert!(["infra2", pid.trim()].iter().all(|data| error.to_string().contains(data)), "{error}");
+    let process = format!("process {} ", pid.trim());
+    assert!(["infra2", process.as_str()].iter().all(|data| error.to_string().contains(data)), "{error}");
 }
 
 /// `10min` means another second at each call, so a resumed restore takes its second from the journal.

@@ -324,7 +324,7 @@ fn check_commands(cluster: &TestCluster, configs: &[MemberConfig], shown: &Json)
     {"ETCD_INITIAL_ADVERTISE_PEER_URLS":"http://10.0.0.0:2380","ETCD_INITIAL_CLUSTER":"m1=http://10.0.0.0:2380,m2=http://10.0.0.1:2380,m3=http://10.0.0.2:2380","ETCD_INITIAL_CLUSTER_STATE":"existing","ETCD_INITIAL_CLUSTER_TOKEN":"again","ETCD_NAME":"m1"}
     "#);
     let reason = shown["reason"].as_str().unwrap();
-    assert!(["66", "1000000000", "1500"].iter().all(|number| reason.contains(number)), "{reason}");
+    assert!(["revision 66,", " 1000000000 ", " 1500 "].iter().all(|number| reason.contains(number)), "{reason}");
     // With the command, etcdutl makes the same WAL, so the same member of the same cluster.
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", first["command"].as_str().unwrap()]).env("PATH", &cluster.tools.directory);

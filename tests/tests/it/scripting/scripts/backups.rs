@@ -144,7 +144,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     let left = ["infra1", "infra2"].map(|name| format!("{name}={}", cluster.member(name).peer_url())).join(",");
     let (code, fewer) = run_and_read(true, &[directory, "--initial-cluster", &left, "--bump-revision", "77"]);
     let has_third = fewer.lines().any(|line| line.starts_with("infra3"));
-    assert!(code == Some(0) && fewer.contains(" 77") && !has_third, "{fewer}");
+    assert!(code == Some(0) && fewer.contains("bumped by 77\n") && !has_third, "{fewer}");
     assert_eq!(list_members(), before, "a dry run changes no member");
     let (code, done) = run_and_read(false, &[directory]);
     // etcd 3.4 has no comparable hash right after a restore.
@@ -159,7 +159,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
     let get = |key: &str| cluster.run_etcdctl(&["get", key, "--print-value-only"]);
     assert_eq!((get("kept").trim(), get("lost").trim()), ("1", ""));
     let (code, none) = run_and_read(false, &[directory, "--at", "2020-01-01T00:00:00Z"]);
-    assert!(code == Some(1) && none.contains("2020"), "{none}");
+    assert!(code == Some(1) && none.contains(" 2020-"), "{none}");
     // The new cluster has another ID, so the directory has backups of two clusters, and `--cluster` is needed.
     let old = cluster.call("backup list", json!({ "folder": directory })).unwrap()[0].clone();
     let new = cluster.call("backup run", json!({ "folder": directory })).unwrap()["saved"].clone();
