@@ -159,6 +159,8 @@ impl SurfaceList {
 
 /// Returns the quoted positional arguments and the names in the map in a call of `options`.
 fn rhai_arguments(script: &str) -> Vec<String> {
+    // The comments that describe the options contain commas and colons too.
+    let script: String = script.lines().map(|line| line.split_once("// ").map_or(line, |(code, _)| code)).collect();
     let Some((before, rest)) = script.split_once("options(") else { return Vec::new() };
     let call = rest.split_once(");").unwrap().0;
     let map = format!("{before}{call}");
