@@ -40,6 +40,11 @@ impl HistoryId {
     pub(crate) fn derive(text: &str) -> Self {
         HistoryId(compute_short_hash(text).parse().unwrap_or(ClusterId(0)))
     }
+
+    /// Jobs of different releases must choose the same ID, so the `Debug` output of these types must not change.
+    fn derive_next(cluster_id: ClusterId, origin: &ClusterOrigin, known: &[HistoryId]) -> Self {
+        HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"))
+    }
 }
 
 impl std::fmt::Display for HistoryId {
@@ -321,7 +326,7 @@ impl HistoryFinder<'_> {
         let restored_from = find_restore_sources(ctx, &all, (cluster_id, &origin), (snapshot, (time, revision))).await;
         // Two jobs that meet a new history at the same time choose the same ID.
         let known: Vec<_> = same_id.iter().filter(|it| origin.is_same(&it.find_origin())).map(|it| it.id).collect();
-        let mut history_id = HistoryId::derive(&format!("{cluster_id} {origin:?} {known:?}"));
+        let mut history_id = HistoryId::derive_next(cluster_id, &origin, &known);
         // A history that began at these URLs may have moved to others.
         while histories.iter().any(|history| history.id == history_id) {
             history_id = HistoryId::derive(&history_id.to_string());
@@ -415,4 +420,21 @@ async fn is_restore_of(
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_ids_are_derived_as_in_c63ae7b() {
+        let cluster = ClusterId(0x8bbd_f345_13fa_9481);
+        let local =
+            ClusterOrigin { urls: vec!["7c8c3552c26625bd".to_owned()], host: Some(compute_short_hash("node1")) };
+        let first = HistoryId::derive_next(cluster, &local, &[]);
+        assert_eq!(first.to_string(), "1cdd7a078157489f");
+        assert_eq!(HistoryId::derive_next(cluster, &local, &[first]).to_string(), "8b66cc8c6ffc5b03");
+        let remote = ClusterOrigin { host: None, ..local };
+        assert_eq!(HistoryId::derive_next(cluster, &remote, &[]).to_string(), "3f4451bd14ac8324");
+    }
 }

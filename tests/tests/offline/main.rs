@@ -12,3 +12,4 @@ mod layers;
 mod manual;
 mod messages;
 mod profile_edit;
+mod stored_hashes;
