@@ -165,6 +165,31 @@ pub fn find_successor(dirs: &CallerDirs, cluster: ClusterId) -> Option<(Successo
 mod tests {
     use super::*;
 
+    /// A record that cannot be read counts as missing, and an unknown field is ignored. Neither causes an error.
+    #[test]
+    fn records_of_c63ae7b_are_read_whole() {
+        let parents = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+        let stored = parents.map(|it| it.join("tests/stored/c63ae7b")).find(|it| it.is_dir()).unwrap();
+        let mut dirs = CallerDirs::from_env("/".into(), |_| None);
+        for (name, cluster) in [
+            ("recovery", "9092b93d34737771"),
+            ("recovery", "b1df6761101ff0d1"),
+            ("recovery", "5b84f93eb28ffe8f"),
+            ("recovery", "8663e0aa469ef3a0"),
+            ("outside-source", "6d79f00dda15d287"),
+            ("outside-source", "3cb1a88d212c059a"),
+        ] {
+            dirs.state = stored.join(name).join("state");
+            let cluster: ClusterId = cluster.parse().unwrap();
+            let text = std::fs::read_to_string(record_file(&dirs, cluster).path).unwrap();
+            let last: serde_json::Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+            let read = serde_json::to_value(read_record(&dirs, cluster)).unwrap();
+            for (field, value) in last.as_object().unwrap() {
+                assert_eq!(read.get(field), Some(value), "{field} of {cluster}");
+            }
+        }
+    }
+
     #[test]
     fn revision_tells_two_clusters_apart_only_if_it_was_raised_further() {
         let home = tempfile::tempdir().unwrap();

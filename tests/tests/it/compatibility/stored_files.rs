@@ -2,6 +2,7 @@
 //! wrote on a cluster of etcd 3.6. `tests/stored/10ea7a7/` has the same of that commit, with the files of `doctor` and `usage`.
 //! `tests/stored/d5d7a3e/` has two change logs with merged segments, a pause, a takeover and a gap: one from a directory, and an encrypted
 //! one from a bucket. Each line of their `expected.jsonl` is a time, with the keys that etcdctl read then.
+//! `tests/stored/c63ae7b/` has two such change logs with manifests, each with merged segments and a gap.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use etcdsh_core::profile::{HostsConfig, MemberHost, ProcessManager};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::S3Server;
 use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_program, get_column};
+use rstest::rstest;
 use serde_json::{Value as Json, json};
 
 use etcdsh_tests::pages::work_tree_root;
@@ -22,7 +24,7 @@ fn stored_path(name: &str) -> PathBuf {
     work_tree_root().join("tests/stored/b44ff70").join(name)
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().flatten() {
         let target = to.join(entry.file_name());
@@ -152,13 +154,28 @@ fn files_of_10ea7a7_are_read() {
     assert_eq!(cluster.call("usage", json!({})).unwrap()[0]["growth"], -35);
 }
 
-pub(crate) fn find_d5d7a3e(name: &str) -> PathBuf {
-    work_tree_root().join("tests/stored/d5d7a3e").join(name)
+pub(crate) fn find_stored(release: &str, name: &str) -> PathBuf {
+    work_tree_root().join("tests/stored").join(release).join(name)
+}
+
+/// Checks that a value that was read and written again has all of its stored fields. It may have new ones.
+pub(crate) fn check_fields_kept(stored: &Json, written: &Json) {
+    match (stored, written) {
+        (Json::Object(old), Json::Object(new)) => {
+            for (name, field) in old {
+                check_fields_kept(field, new.get(name).unwrap_or_else(|| panic!("{name} is missing in {written}")));
+            }
+        }
+        (Json::Array(old), Json::Array(new)) if old.len() == new.len() => {
+            old.iter().zip(new).for_each(|(old, new)| check_fields_kept(old, new));
+        }
+        _ => assert_eq!(stored, written),
+    }
 }
 
 /// Reads every time of `expected.jsonl` from a location. A time within a pause has the state before it, and a warning.
-pub(crate) fn check_expected_times(name: &str, run: impl Fn(&[&str]) -> ProgramOutput) {
-    let lines = std::fs::read_to_string(find_d5d7a3e(name).join("expected.jsonl")).unwrap();
+pub(crate) fn check_expected_times(release: &str, name: &str, run: impl Fn(&[&str]) -> ProgramOutput) {
+    let lines = std::fs::read_to_string(find_stored(release, name).join("expected.jsonl")).unwrap();
     assert!(lines.lines().count() > 20);
     for line in lines.lines() {
         let expected: Json = serde_json::from_str(line).unwrap();
@@ -177,32 +194,34 @@ pub(crate) fn check_expected_times(name: &str, run: impl Fn(&[&str]) -> ProgramO
     }
 }
 
-#[test]
-fn change_log_of_d5d7a3e_opens_at_every_time() {
+#[rstest]
+fn change_log_opens_at_every_time(#[values("d5d7a3e", "c63ae7b")] release: &str) {
     let home = TestHome::new();
     let location = home.path().join("backups");
-    copy_dir(&find_d5d7a3e("plain/backups"), &location);
-    check_expected_times("plain", |words| {
+    copy_dir(&find_stored(release, "plain/backups"), &location);
+    check_expected_times(release, "plain", |words| {
         ProgramOutput::run(home.command(find_program("etcdsh")).args(words).arg("--db").arg(&location))
     });
 }
 
-#[test]
-fn encrypted_change_log_of_d5d7a3e_opens_with_its_unsent_events() {
+#[rstest]
+#[case::d5d7a3e("d5d7a3e", 6)]
+#[case::c63ae7b("c63ae7b", 2)]
+fn encrypted_change_log_opens_with_its_unsent_events(#[case] release: &str, #[case] snapshots: usize) {
     let (home, server, location) = (TestHome::new(), S3Server::start(), "s3://bucket/prod");
-    copy_dir(&find_d5d7a3e("encrypted/backups"), &server.path_of(location));
+    copy_dir(&find_stored(release, "encrypted/backups"), &server.path_of(location));
     let run = |words: &[&str]| {
         let mut command = home.command(find_program("etcdsh"));
-        command.envs(server.variables()).env("ETCDSH_IDENTITY", find_d5d7a3e("encrypted/key.txt"));
+        command.envs(server.variables()).env("ETCDSH_IDENTITY", find_stored(release, "encrypted/key.txt"));
         ProgramOutput::run(command.args(words))
     };
-    check_expected_times("encrypted", |words| run(&[words, &["--db", location]].concat()));
+    check_expected_times(release, "encrypted", |words| run(&[words, &["--db", location]].concat()));
     let backups = run(&["backup", "list", location, "--check", "-o", "json"]).parse_json();
-    assert_eq!(get_column(&backups, "error"), [&Json::Null; 6], "{backups}");
+    assert_eq!(get_column(&backups, "error"), vec![&Json::Null; snapshots], "{backups}");
 
     // The last revision is only in the state directory of the process that was killed.
-    copy_dir(&find_d5d7a3e("encrypted/state"), &home.caller_dirs().state);
-    let lines = std::fs::read_to_string(find_d5d7a3e("encrypted/expected.jsonl")).unwrap();
+    copy_dir(&find_stored(release, "encrypted/state"), &home.caller_dirs().state);
+    let lines = std::fs::read_to_string(find_stored(release, "encrypted/expected.jsonl")).unwrap();
     let last: Json = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
     let file = home.path().join("newest.db");
     let newest = run(&["backup", "extract", location, file.to_str().unwrap(), "-o", "json"]).parse_json();
@@ -216,18 +235,18 @@ fn encrypted_change_log_of_d5d7a3e_opens_with_its_unsent_events() {
 fn recording_member_list_and_maintenance_state_of_d5d7a3e_are_read() {
     let home = TestHome::new();
     let dirs = home.caller_dirs();
-    copy_dir(&find_d5d7a3e("plain/state"), &dirs.state);
-    copy_dir(&find_d5d7a3e("plain/config"), &dirs.config);
+    copy_dir(&find_stored("d5d7a3e", "plain/state"), &dirs.state);
+    copy_dir(&find_stored("d5d7a3e", "plain/config"), &dirs.config);
     let run =
         |words: &[&str]| ProgramOutput::run(home.command(find_program("etcdsh")).args(words).args(["-o", "json"]));
-    let recording = find_d5d7a3e("plain/recording.json");
+    let recording = find_stored("d5d7a3e", "plain/recording.json");
     let findings = run(&["doctor", "--replay", recording.to_str().unwrap(), "--fail-on", "never"]).parse_json();
     assert!(get_column(&findings, "code").contains(&&json!("changes_gap")), "{findings}");
     let backups = run(&["backup", "list", "--replay", recording.to_str().unwrap()]).parse_json();
     assert_eq!(backups.as_array().unwrap().len(), 6, "{backups}");
 
     let user = TestCaller::new();
-    copy_dir(&find_d5d7a3e("plain/config"), &user.dirs.config);
+    copy_dir(&find_stored("d5d7a3e", "plain/config"), &user.dirs.config);
     let members = etcdsh_core::rpc::read_remembered_members(&dirs.state, &user.profile(&[]).unwrap()).unwrap();
     assert_eq!((members.cluster_id.to_string(), members.members.len()), ("f5db40a752155b19".to_owned(), 1));
 
