@@ -9,13 +9,14 @@
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny
 //! tools/{versitygw,age,age-keygen,promtool}
+//! go/, strace/, bin/{go,strace}         only if the host lacks them; `bin` has the scripts that start them
 //! packagers/, image-base/, python/      the tools that make packages, and the libraries of the image
 //! debian-11/                            the system in which packages are tested
 //! lintian/                              Debian 12 with lintian
 //! ```
 
 use std::fs::{self, File, TryLockError};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
@@ -35,6 +36,11 @@ pub(crate) fn etcd_dir(cache: &Path, version: ProgramVersion) -> PathBuf {
 /// Returns the path of the file that says why an etcd version cannot be installed.
 pub(crate) fn unavailable_reason_path(cache: &Path, version: ProgramVersion) -> PathBuf {
     etcd_dir(cache, version).with_added_extension("missing")
+}
+
+/// Returns the directory with the scripts that start programs which tests expect on `PATH`.
+pub(crate) fn wrapper_dir(cache: &Path) -> PathBuf {
+    cache.join("bin")
 }
 
 /// The cache, locked for writing until it is dropped.
@@ -80,6 +86,15 @@ impl LockedCache {
         }
         remove_if_exists(destination)?;
         fs::rename(made, destination).map_err(Error::io_error("create", destination))
+    }
+
+    /// Puts a shell script into [`wrapper_dir`]. In `line`, `$cache` is the cache directory.
+    pub(crate) fn publish_wrapper(&self, name: &str, line: &str) -> Result<()> {
+        let script = self.create_staging_dir(&format!("wrapper-{name}"))?.join(name);
+        fs::write(&script, format!("#!/bin/sh\ncache=${{0%/bin/*}}\n{line}\n"))
+            .and_then(|()| fs::set_permissions(&script, PermissionsExt::from_mode(0o755)))
+            .map_err(Error::io_error("write", &script))?;
+        self.publish_entry(&script, &wrapper_dir(&self.root).join(name))
     }
 
     /// Deletes all temporary directories.

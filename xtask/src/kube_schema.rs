@@ -11,7 +11,7 @@ use crate::cache::LockedCache;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
-use crate::setup::print_progress;
+use crate::setup::{go, print_progress};
 use crate::version::ProgramVersion;
 
 /// Table in core.
@@ -41,10 +41,8 @@ pub(crate) fn run(settings: &TaskSettings, release: &str) -> Result<()> {
 
 /// Runs the generator with the Go types of a release.
 fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<String> {
-    let go = settings
-        .find_on_path("go")
-        .ok_or_else(|| Error::new("Go is not on PATH; it is needed to read the Kubernetes types"))?;
     let cache = LockedCache::open(&settings.cache)?;
+    let go = go::install(settings, &cache)?;
     let directory = cache.create_staging_dir("kube-schema")?;
     let (source, copy, module) =
         (settings.root.join(GENERATOR_PATH), directory.join("main.go"), directory.join("go.mod"));

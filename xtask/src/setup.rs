@@ -3,12 +3,13 @@
 pub(crate) mod cargo_deny;
 mod debian;
 pub(crate) mod etcd;
-mod go;
+pub(crate) mod go;
 pub(crate) mod machines;
 pub(crate) mod nu;
 pub(crate) mod packagers;
 mod tools;
 
+use std::path::Path;
 use std::time::Instant;
 
 use crate::cache::LockedCache;
@@ -33,7 +34,9 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     let cache = LockedCache::open(&settings.cache)?;
     let steps = match scope {
         SetupScope::Try => vec![nu::install(settings, &cache), etcd::install_any(settings, &cache)],
-        SetupScope::Test | SetupScope::Full => install_for_tests(settings, &cache, scope == SetupScope::Full),
+        SetupScope::Test | SetupScope::Full => {
+            install_for_tests(settings, &cache, &go::install(settings, &cache)?, scope == SetupScope::Full)
+        }
     };
     cache.delete_staging_dirs()?;
     combine_errors(steps)?;
@@ -43,11 +46,11 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
 }
 
 /// Downloads in a second thread, while Go keeps the CPUs busy.
-fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, is_full: bool) -> Vec<Result<()>> {
+fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, go: &Path, is_full: bool) -> Vec<Result<()>> {
     std::thread::scope(|scope| {
         let downloads = scope.spawn(|| {
             combine_errors([
-                tools::download(settings, cache),
+                tools::download(settings, cache, go),
                 nu::install(settings, cache),
                 nu::install_others(settings, cache, is_full),
                 packagers::install_for_tests(settings, cache),
@@ -55,21 +58,10 @@ fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, is_full: bool
                 cargo_deny::install(settings, cache).map(drop),
             ])
         });
-        let mut steps =
-            vec![check_strace(settings), etcd::install_matrix(settings, cache), tools::build(settings, cache)];
+        let mut steps = vec![etcd::install_matrix(settings, cache), tools::build(cache, go)];
         steps.push(downloads.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         steps
     })
-}
-
-/// Checks that strace is installed, which only Linux has.
-fn check_strace(settings: &TaskSettings) -> Result<()> {
-    if cfg!(not(target_os = "linux")) || settings.find_on_path("strace").is_some() {
-        return Ok(());
-    }
-    Err(Error::new(
-        "strace is not on PATH; the tests use it to simulate slow disks. Install it with `sudo apt install strace`",
-    ))
 }
 
 /// Combines the errors of all steps in one error.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::cache;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -47,6 +48,12 @@ impl BuiltPrograms {
 pub(crate) fn cargo_command(settings: &TaskSettings, args: &[&str]) -> Command {
     let mut cargo = Command::new(&settings.cargo);
     cargo.args(args).current_dir(&settings.root).env("ETCDSH_CACHE", &settings.cache);
+    let wrappers = cache::wrapper_dir(&settings.cache);
+    if wrappers.is_dir()
+        && let Ok(path) = std::env::join_paths([&wrappers].into_iter().chain(&settings.path))
+    {
+        cargo.env("PATH", path);
+    }
     cargo
 }
 

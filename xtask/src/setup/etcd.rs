@@ -92,8 +92,7 @@ fn build_missing(settings: &TaskSettings, cache: &LockedCache, missing: &[EtcdRe
     if missing.is_empty() {
         return Ok(());
     }
-    let versions: Vec<_> = missing.iter().map(|release| release.version).collect();
-    let go = go::find_go(settings, &versions)?;
+    let go = go::install(settings, cache)?;
     for EtcdRelease { minor, version } in missing {
         let started = Instant::now();
         let label = format!("etcd {version}");
