@@ -5,6 +5,7 @@
 //! nu/0.115.1/nu
 //! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one directory per version
 //! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
+//! packaged-etcd/etcd                    the etcd of this distribution, for `try`; the tests must not find it
 //! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny

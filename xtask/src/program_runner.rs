@@ -58,7 +58,12 @@ impl ProgramRunner {
 
     /// Returns the command for nu with the plugin.
     pub(crate) fn nu_command(&self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
-        let mut command = self.program_command(&self.nu);
+        self.other_nu_command(&self.nu, args)
+    }
+
+    /// Like [`Self::nu_command`], for a nu that need not be in the cache.
+    pub(crate) fn other_nu_command(&self, nu: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
+        let mut command = self.program_command(nu);
         let plugins = format!("[{:?}]", self.programs.plugin);
         command.args(["--no-config-file", "--plugins", &plugins]).args(args);
         command

@@ -1,4 +1,4 @@
-//! `cargo xtask setup`: installs the programs that the tour and the tests need into the cache.
+//! `cargo xtask setup`: installs the programs that the tests need into the cache.
 
 pub(crate) mod cargo_deny;
 mod debian;
@@ -19,8 +19,6 @@ use crate::settings::TaskSettings;
 /// The programs that a task needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SetupScope {
-    /// Nushell and any one etcd.
-    Try,
     /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the root
     /// file system of the test hosts.
     Test,
@@ -32,12 +30,8 @@ pub(crate) enum SetupScope {
 pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     let started = Instant::now();
     let cache = LockedCache::open(&settings.cache)?;
-    let steps = match scope {
-        SetupScope::Try => vec![nu::install(settings, &cache), etcd::install_any(settings, &cache)],
-        SetupScope::Test | SetupScope::Full => {
-            install_for_tests(settings, &cache, &go::install(settings, &cache)?, scope == SetupScope::Full)
-        }
-    };
+    let go = go::install(settings, &cache)?;
+    let steps = install_for_tests(settings, &cache, &go, scope == SetupScope::Full);
     cache.delete_staging_dirs()?;
     combine_errors(steps)?;
     let directory = settings.cache.display();

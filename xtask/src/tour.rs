@@ -1,145 +1,152 @@
-//! `cargo xtask try`: starts a three-member cluster, runs a tour of it in nu, and opens a shell on it.
+//! `cargo xtask try`: starts three members, runs `tour.sh` on them, and opens a shell.
 
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use crate::cache::{LockedCache, remove_if_exists};
 use crate::error::{Error, Result};
 use crate::interrupts::ReceivedSignal;
 use crate::process;
 use crate::program_runner::ProgramRunner;
 use crate::settings::TaskSettings;
-use crate::setup::{self, SetupScope, print_progress};
+use crate::setup::{etcd, nu, print_progress};
 use crate::workspace::{self, BuildProfile};
 
-/// The name of the sandbox and of its profile. It is the default of every sandbox command.
-const SANDBOX: &str = "sandbox";
-
-/// The command that starts the sandbox, as printed and run.
-const START: &str = "etcd sandbox start | select name state version client_url";
-
-const HINT: &str = "
-You are in Nushell, with the etcd plugin and the profile `sandbox`. Try:
-
-  etcd status                             show version, database size and raft state
-  etcd keys --prefix etcdsh-sandbox/      list keys written while infra2 was down
-  etcd sandbox kill infra1; etcd health   kill a member, and check the others
-  etcd can remove infra2 | get refusals   show why infra2 cannot be removed now
-  etcd sandbox restart infra1             start the killed member again
-  etcd snapshot save /tmp/backup.db       save a snapshot
-  etcd --help                             list all commands; Tab completes members too
-  etcdsh eval 'etcd.health()'             run Rhai; `etcdsh` opens a Rhai shell
-
-In another terminal, `--profile sandbox` selects this cluster.
-Ctrl-D or `exit` leaves the shell";
+/// Commands that both shells have, and what they do.
+const SUGGESTIONS: [(&str, &str); 5] = [
+    ("status", "show versions, sizes and the raft state"),
+    ("sandbox kill infra1", "kill a member"),
+    ("doctor", "find out what is wrong, and what to do"),
+    ("cluster recover --dry-run", "show the plan of the repair"),
+    ("cluster recover", "repair the cluster"),
+];
 
 /// Hides the banner, and shows in the prompt that this nu uses the sandbox.
 const NU_CONFIG: &str = "$env.config.show_banner = false; $env.PROMPT_COMMAND = {|| $'(pwd) (ansi yellow)sandbox' }";
 
-/// Installs what is missing, runs the tour and, on a terminal, opens a shell.
-pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
-    setup::run(settings, SetupScope::Try)?;
-    print_progress("build", "building the workspace; the first build takes a few minutes");
-    let programs = workspace::build_programs(settings, BuildProfile::Debug)?;
-    let home = settings.cache.join("try");
-    fs::create_dir_all(&home).map_err(Error::io_error("create", &home))?;
-    let mut runner = ProgramRunner::new(settings, programs, &home)?;
-    runner.set_env("ETCDSH_PROFILE", SANDBOX);
-    let tour = SandboxTour { runner, home, script: settings.root.join("xtask/tour.nu") };
-    let terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-    if tour.has_sandbox()? {
-        return tour.ask_about_existing_sandbox(terminal);
-    }
-    tour.run_on_new_sandbox(terminal)
+/// The shell in which the tour ends.
+#[derive(Debug, PartialEq, Eq)]
+enum TourShell {
+    Nushell(PathBuf),
+    Etcdsh,
 }
 
-struct SandboxTour {
-    runner: ProgramRunner,
-    home: PathBuf,
-    script: PathBuf,
-}
-
-impl SandboxTour {
-    /// Returns whether a sandbox with that name exists.
-    fn has_sandbox(&self) -> Result<bool> {
-        let count = format!("etcd sandbox list | where sandbox == {SANDBOX} | length");
-        Ok(process::read_output(&mut self.runner.nu_command(["-c", &count]))?.trim() != "0")
+impl TourShell {
+    fn choose(has_terminal: bool, install_nu: impl FnOnce() -> Result<PathBuf>) -> Option<Self> {
+        let report = |reason: &Error| print_progress("nu", &format!("using the shell of etcdsh instead: {reason}"));
+        has_terminal.then(|| install_nu().inspect_err(report).map_or(Self::Etcdsh, Self::Nushell))
     }
 
-    /// Asks what to do with an existing sandbox, because the user may still need it.
-    fn ask_about_existing_sandbox(&self, terminal: bool) -> Result<()> {
-        if !terminal {
-            return Err(Error::new(format!(
-                "a sandbox named `{SANDBOX}` already exists, and the tour needs that name: remove it with `etcd sandbox stop` \
-                 in nu, or with `etcdsh eval 'etcd.sandbox_stop()'`"
-            )));
-        }
-        println!("\nA sandbox named `{SANDBOX}` already exists:");
-        self.run_nu(&format!("etcd sandbox list --name {SANDBOX} | select name state version client_url"))?;
-        match ask_user(
-            "Remove it and start the tour [s], open a shell on it without the tour [u], or quit [any other key]? ",
-        )?
-        .as_str()
-        {
-            "s" => {
-                self.run_nu("etcd sandbox stop | ignore")?;
-                self.run_on_new_sandbox(terminal)
-            }
-            "u" => {
-                println!("{HINT}; the sandbox keeps running.\n");
-                self.open_shell()
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Starts the sandbox, runs the tour and stops the sandbox. Only a failed tour keeps its files.
-    fn run_on_new_sandbox(&self, terminal: bool) -> Result<()> {
-        let interrupts = ReceivedSignal::record_signals()?;
-        println!("\n# Start three members on this host: real etcd processes with TLS.\n> {START}");
-        self.run_nu(START)?;
-        let toured = process::run(self.runner.nu_command([&self.script]).current_dir(&self.home));
-        if let Err(error) = interrupts.check_not_interrupted().and(toured) {
-            return Err(self.keep_after_failure(error));
-        }
-        if terminal {
-            println!("{HINT}, and removes the sandbox.\n");
-            // The exit code of the shell says nothing about the tour.
-            let _ = self.open_shell();
-        }
-        self.run_nu("etcd sandbox stop | ignore")?;
-        println!("\nThe sandbox is removed. Run `cargo xtask try` to repeat the tour.");
-        Ok(())
-    }
-
-    /// Stops the members after a failed tour, and adds the paths of their logs to the error.
-    fn keep_after_failure(&self, error: Error) -> Error {
-        let logs = process::read_output(&mut self.runner.nu_command(["-c", "etcd sandbox list | get log | to text"]));
-        let stopped = match self.run_nu("etcd sandbox stop --keep | ignore") {
-            Ok(()) => "its members are stopped; remove the sandbox with `etcd sandbox stop`",
-            Err(_) => "its members may still be running; stop and remove the sandbox with `etcd sandbox stop`",
+    fn format_greeting(&self) -> String {
+        let (name, prefix, help) = match self {
+            Self::Nushell(_) => ("Nushell, with the etcd plugin", "etcd ", "--help"),
+            Self::Etcdsh => ("the shell of etcdsh", "", "help"),
         };
-        let logs = logs.unwrap_or_else(|error| error.message);
-        let message =
-            format!("the tour failed: {error}\nthe sandbox `{SANDBOX}` is kept, and {stopped}; logs:\n{logs}");
-        Error { message, ..error }
+        let commands = SUGGESTIONS.into_iter().chain([(help, "list all commands")]);
+        let lines: String = commands.map(|(command, effect)| format!("  {prefix}{command:<28}{effect}\n")).collect();
+        format!("\nYou are in {name}. Try:\n\n{lines}\nCtrl-D leaves the shell, and removes the cluster.\n")
     }
 
-    fn open_shell(&self) -> Result<()> {
-        process::run(&mut self.runner.nu_command(["--execute", NU_CONFIG]))
-    }
-
-    fn run_nu(&self, commands: &str) -> Result<()> {
-        process::run(&mut self.runner.nu_command(["-c", commands]))
+    fn open(&self, runner: &ProgramRunner) -> Result<()> {
+        println!("{}", self.format_greeting());
+        let mut shell = match self {
+            Self::Nushell(nu) => runner.other_nu_command(nu, ["--execute", NU_CONFIG]),
+            Self::Etcdsh => runner.etcdsh_command([""; 0]),
+        };
+        // The exit code of the shell says nothing about the tour.
+        shell.status().map(drop).map_err(|error| process::start_error(&shell, &error))
     }
 }
 
-/// Asks the user a question on the terminal.
-fn ask_user(question: &str) -> Result<String> {
-    print!("{question}");
-    let failed = |error: io::Error| Error::new(format!("cannot read the answer: {error}"));
-    io::stdout().flush().map_err(failed)?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(failed)?;
-    Ok(answer.trim().to_lowercase())
+/// Installs what is missing, runs the tour and, on a terminal, opens a shell. Only a failed tour keeps its files.
+pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
+    let home = settings.cache.join("try");
+    let _lock = lock_home(&home)?;
+    let (mut runner, shell) = prepare_programs(settings, &home)?;
+    // With its own state directory, the tour cannot break a sandbox of the user.
+    let state = home.join("state");
+    runner.set_env("XDG_STATE_HOME", &state);
+    runner.set_env("ETCDSH_SYSTEM_CONFIG", home.join("system.toml"));
+    runner.set_env("ETCDSH_DISCOVERY", "off");
+    runner.set_env("ETCDSH_PROFILE", "sandbox");
+    let stop = |options: &[&str]| process::read_output(runner.etcdsh_command(["sandbox", "stop"]).args(options));
+    // A killed tour leaves its members, and an interrupted one the journal of its change.
+    stop(&[])?;
+    remove_if_exists(&state.join("etcdsh/changes"))?;
+
+    let interrupts = ReceivedSignal::record_signals()?;
+    let toured = process::run(runner.program_command(Path::new("sh")).arg(settings.root.join("xtask/tour.sh")));
+    let result = match (interrupts.check_not_interrupted(), toured) {
+        (Err(interrupted), _) => Err(interrupted),
+        (Ok(()), Ok(())) => shell.map_or(Ok(()), |shell| shell.open(&runner)),
+        (Ok(()), Err(error)) => {
+            stop(&["--keep"])?;
+            let message = format!("{error}; the members are stopped, and their logs are below {}", state.display());
+            return Err(Error { message, ..error });
+        }
+    };
+    stop(&[])?;
+    // The terminal may be closed.
+    let _ = writeln!(io::stdout(), "\nThe cluster is removed. Next: docs/getting-started/tutorial.md");
+    result
+}
+
+fn prepare_programs(settings: &TaskSettings, home: &Path) -> Result<(ProgramRunner, Option<TourShell>)> {
+    let cache = LockedCache::open(&settings.cache)?;
+    let etcd = etcd::install_any(settings, &cache)?;
+    let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+    let shell = TourShell::choose(has_terminal, || nu::install_quickly(settings, &cache));
+    cache.delete_staging_dirs()?;
+    drop(cache);
+
+    print_progress("build", "building etcdsh; the first build takes several minutes");
+    let programs = match shell {
+        Some(TourShell::Nushell(_)) => workspace::build_programs(settings, BuildProfile::Debug)?,
+        _ => workspace::build_without_plugin(settings)?,
+    };
+    let mut runner = ProgramRunner::new(settings, programs, home)?;
+    runner.set_env("ETCDSH_ETCD_DIR", etcd);
+    Ok((runner, shell))
+}
+
+/// Keeps a second tour from removing the cluster of the first one.
+fn lock_home(home: &Path) -> Result<File> {
+    fs::create_dir_all(home).map_err(Error::io_error("create", home))?;
+    let path = home.join("lock");
+    let file = File::create(&path).map_err(Error::io_error("create", &path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(Error::new("another `cargo xtask try` is running; leave its shell first")),
+        Err(TryLockError::Error(error)) => Err(Error::io_error("lock", &path)(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shell_is_nushell_if_available_and_none_without_a_terminal() {
+        assert_eq!(TourShell::choose(true, || Ok("nu".into())), Some(TourShell::Nushell("nu".into())));
+        assert_eq!(TourShell::choose(true, || Err(Error::new("no npm"))), Some(TourShell::Etcdsh));
+        assert_eq!(TourShell::choose(false, || panic!("nothing needs Nushell")), None);
+    }
+
+    #[test]
+    fn greeting_has_the_syntax_of_its_shell_and_fits_80_columns() {
+        for (shell, command) in
+            [(TourShell::Etcdsh, "\n  doctor"), (TourShell::Nushell("nu".into()), "\n  etcd doctor")]
+        {
+            let greeting = shell.format_greeting();
+            assert!(greeting.contains(command) && greeting.lines().all(|line| line.len() < 80), "{greeting}");
+        }
+    }
+
+    #[test]
+    fn second_tour_is_refused() {
+        let home = tempfile::tempdir().unwrap();
+        let _first = lock_home(home.path()).unwrap();
+        assert!(lock_home(home.path()).unwrap_err().message.contains("is running"));
+    }
 }

@@ -67,6 +67,13 @@ pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Re
     BuiltPrograms::find_in(&find_target_dir()?.join(name))
 }
 
+/// Makes a debug build of etcdsh alone, which saves compiling Nushell's crates. The plugin may not exist.
+pub(crate) fn build_without_plugin(settings: &TaskSettings) -> Result<BuiltPrograms> {
+    process::run(&mut cargo_command(settings, &["build", "--workspace", "--locked", "--bin", "etcdsh"]))?;
+    let directory = find_target_dir()?.join("debug");
+    Ok(BuiltPrograms { etcdsh: directory.join("etcdsh"), plugin: directory.join("nu_plugin_etcd"), directory })
+}
+
 /// Returns cargo's target directory, which also contains the xtask binary.
 pub(crate) fn find_target_dir() -> Result<PathBuf> {
     let own = std::env::current_exe()

@@ -89,3 +89,15 @@ fn tutorial_runs_with_one_etcd_binary() {
         assert!(printed.any(|found| found.trim_end() == line), "{line:?} is missing:\n{output}");
     }
 }
+
+/// The tour of `cargo xtask try`, with the etcd that it gets on Debian 12. The script checks the exit codes.
+#[test]
+fn tour_recovers_from_lost_quorum() {
+    let Some(etcd) = find_etcd("3.4") else { return };
+    let home = TestHome::new();
+    add_etcdsh_to_path(&home);
+    symlink(etcd.program("etcd"), home.bin().join("etcd")).unwrap();
+    let script = format!("trap 'etcdsh sandbox stop' EXIT\n{}", read_page("xtask/tour.sh"));
+    let output = read_stdout(home.command("sh".into()).args(["-c", &script]));
+    assert!(output.contains("$ etcdsh cluster recover\n") && output.contains("\nhello\n"), "{output}");
+}

@@ -21,7 +21,7 @@ const BUILT_MINORS: [(&str, &str); 3] = [
     ("3.7", include_str!("../../etcd/3.7/go.mod")),
 ];
 
-/// The minor version to build for `try` if the host has no etcd.
+/// The minor version to build for `try` if neither the host nor its distribution has a recent etcd.
 const TRY_MINOR: &str = "3.6";
 
 /// The time until setup tries again to install a version that was unavailable.
@@ -41,22 +41,37 @@ struct ExistingEtcd {
     directory: PathBuf,
 }
 
-/// Ensures that there is one etcd: one on the host, or else a built one.
-pub(super) fn install_any(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
-    let on_path = || {
-        let program = settings.find_on_path("etcd")?;
-        inspect_dir(program.parent()?)
-    };
-    let newest = find_existing(settings)?.into_iter().max_by_key(|etcd| etcd.version);
-    let usable = |etcd: &ExistingEtcd| etcd.version >= FROM_DEBIAN;
-    if let Some(etcd) = newest.or_else(on_path).filter(usable) {
-        report_existing(&etcd);
-        return Ok(());
+/// Returns the directory of the etcd that is quickest to get: one on the host or in the cache, else the package of the
+/// distribution, else a built one.
+pub(crate) fn install_any(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
+    let packaged = cache.root.join("packaged-etcd");
+    let cached = fs::read_dir(cache.root.join("etcd")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let on_path = settings.path.iter().filter(|directory| directory.is_absolute()).cloned();
+    let mut existing = find_existing(settings)?;
+    existing.extend(on_path.chain(cached).chain([packaged.clone()]).filter_map(|directory| inspect_dir(&directory)));
+    if let Some(etcd) = choose_for_tour(existing) {
+        return Ok(etcd.directory);
     }
-    let mut releases = read_releases()?;
-    releases.retain(|release| release.minor == TRY_MINOR);
-    releases.retain(|release| !is_cached(cache, release.version));
-    build_missing(settings, cache, &releases)
+    match unpack_any_version(settings, cache) {
+        Ok(etcd) => return cache.publish_entry(&etcd.directory, &packaged).map(|()| packaged),
+        Err(reason) => print_progress("etcd", &format!("has to be built: {reason}")),
+    }
+    let version = built_version(TRY_MINOR)?;
+    build_missing(settings, cache, &[EtcdRelease { minor: TRY_MINOR, version }])
+        .map_err(|error| Error::new(format!("{error}\nwith etcd {FROM_DEBIAN} or later on PATH, Go is not needed")))?;
+    Ok(cache::etcd_dir(&cache.root, version))
+}
+
+/// Takes the first etcd that is no older than the tested ones. Ubuntu 22.04 has 3.3, which lacks learners.
+fn choose_for_tour(found: impl IntoIterator<Item = ExistingEtcd>) -> Option<ExistingEtcd> {
+    found.into_iter().find(|etcd| etcd.version >= FROM_DEBIAN)
+}
+
+fn unpack_any_version(settings: &TaskSettings, cache: &LockedCache) -> Result<ExistingEtcd> {
+    print_progress("etcd", "downloading the distribution's package, about 10 MB");
+    let root = debian::unpack_packages(settings, &["etcd-server".to_owned()], &cache.create_staging_dir("etcd")?)?;
+    choose_for_tour(inspect_dir(&root.join("usr/bin")))
+        .ok_or_else(|| Error::new(format!("the package has no etcd {FROM_DEBIAN} or later")))
 }
 
 /// Ensures that every version of the matrix is in the cache.
@@ -269,6 +284,18 @@ mod tests {
             }
         }
         assert!(BUILT_MINORS.iter().any(|(minor, _)| *minor == TRY_MINOR));
+    }
+
+    #[test]
+    fn tour_passes_over_an_etcd_that_is_too_old() {
+        let choose = |versions: &[&str]| {
+            let found =
+                versions.iter().map(|text| ExistingEtcd { version: text.parse().unwrap(), directory: text.into() });
+            choose_for_tour(found).map(|etcd| etcd.directory)
+        };
+        assert_eq!(choose(&["3.2.26", "3.3.25"]), None);
+        assert_eq!(choose(&["3.3.25", "3.4.23"]), Some("3.4.23".into()));
+        assert_eq!(choose(&["3.5.16"]), Some("3.5.16".into()));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Installs nu, which runs the plugin in tests and in the tour.
+//! Installs nu, which runs the plugin in tests and after the tour.
 
 use std::fs;
 use std::io::Read;
@@ -33,9 +33,25 @@ pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()
         return cache.link_entry(&program, &destination.join("nu"));
     }
     install_version(cache, VERSION, |stage| {
-        install_from_npm(settings, VERSION, stage)
+        install_from_npm(settings, (VERSION, &[]), stage)
             .or_else(|reason| build_from_source(settings, (VERSION, &[]), stage, &reason.message))
     })
+}
+
+/// Returns a nu that needs no build: from `PATH`, from the cache, or from npm.
+pub(crate) fn install_quickly(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
+    let is_usable = |program: &PathBuf| process::read_version(program).is_ok_and(is_in_tested_range);
+    if let Some(program) = settings.find_on_path("nu").filter(is_usable) {
+        return Ok(program);
+    }
+    let impatient = ["--fetch-retries=0", "--fetch-timeout=30000"];
+    install_version(cache, VERSION, |stage| install_from_npm(settings, (VERSION, &impatient), stage))?;
+    Ok(program_path(settings))
+}
+
+fn is_in_tested_range(version: ProgramVersion) -> bool {
+    let tested = || TESTED.lines().filter_map(ProgramVersion::find_in);
+    tested().any(|older| older <= version) && tested().any(|newer| newer >= ProgramVersion { patch: 0, ..version })
 }
 
 /// Installs the other tested releases. Those that have to be built are installed only for the full test.
@@ -46,7 +62,7 @@ pub(super) fn install_others(settings: &TaskSettings, cache: &LockedCache, is_fu
         let version = ProgramVersion::find_in(line).ok_or_else(|| Error::new(format!("{line:?} names no nu")))?;
         match line.ends_with("npm") {
             _ if version == VERSION => {}
-            true => install_version(cache, version, |stage| install_from_npm(settings, version, stage))?,
+            true => install_version(cache, version, |stage| install_from_npm(settings, (version, &[]), stage))?,
             false if is_full => install_version(cache, version, |stage| {
                 build_from_source(settings, (version, &quick), stage, "npm lacks this release")
             })?,
@@ -94,14 +110,18 @@ fn is_wrapper_script(program: &Path) -> bool {
 }
 
 /// Installs nu from npm. The package `nushell` depends on one package per platform, which has only the program.
-fn install_from_npm(settings: &TaskSettings, version: ProgramVersion, stage: &Path) -> Result<PathBuf> {
+fn install_from_npm(
+    settings: &TaskSettings,
+    (version, options): (ProgramVersion, &[&str]),
+    stage: &Path,
+) -> Result<PathBuf> {
     let npm = settings.find_on_path("npm").ok_or_else(|| Error::new("npm is not on PATH"))?;
     print_progress("nu", &format!("downloading {version} from npm, about 25 MB"));
-    let options = ["--no-save", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"];
     process::run(
         Command::new(npm)
             .args(["install", "--prefix"])
             .arg(stage)
+            .args(["--no-save", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"])
             .args(options)
             .arg(format!("nushell@{version}"))
             .stdout(Stdio::null()),
@@ -147,4 +167,16 @@ fn build_from_source(
         ))
     })?;
     Ok(stage.join("bin"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nu_of_the_host_is_used_between_the_oldest_and_the_newest_tested_release() {
+        for (version, is_used) in [("0.100.0", false), ("0.101.0", true), ("0.111.0", true), ("9.0.0", false)] {
+            assert_eq!(is_in_tested_range(version.parse().unwrap()), is_used, "{version}");
+        }
+    }
 }

@@ -259,15 +259,3 @@ fn check_nospace_script(version: &str, name: &str) {
     assert!(before.len() > 1 << 20 && newest() == before, "{} bytes were {}", newest().len(), before.len());
     assert_eq!((10..15).filter(|round| put(*round).is_ok()).count(), 5);
 }
-
-#[test]
-fn tour_ends_with_a_healthy_cluster() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
-    let output = run_script(&cluster, "../xtask/tour.nu", false, &[]);
-    let printed = output_text(&output);
-    assert!(output.status.success(), "{printed}");
-    assert!(printed.contains("> etcd health | select name role verdict error"), "commands are shown: {printed}");
-    assert!(printed.contains("is out of range"), "the member was broken: {printed}");
-    assert!(!printed.contains("│ ... │"), "every table fits a terminal: {printed}");
-    assert_eq!(cluster.call("quorum", json!({})).unwrap()["verdict"], "healthy");
-}
