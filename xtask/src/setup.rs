@@ -7,6 +7,7 @@ pub(crate) mod go;
 pub(crate) mod machines;
 pub(crate) mod nu;
 pub(crate) mod packagers;
+mod prerequisites;
 mod tools;
 
 use std::path::Path;
@@ -26,9 +27,10 @@ pub(crate) enum SetupScope {
     Full,
 }
 
-/// Installs missing programs. Continues after a failure, so that one run reports all problems.
+/// Checks the host, and installs missing programs. Continues after most failures, so that one run reports them all.
 pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     let started = Instant::now();
+    prerequisites::check(settings)?;
     let cache = LockedCache::open(&settings.cache)?;
     let go = go::install(settings, &cache)?;
     let steps = install_for_tests(settings, &cache, &go, scope == SetupScope::Full);

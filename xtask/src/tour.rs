@@ -88,7 +88,7 @@ pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
     };
     stop(&[])?;
     // The terminal may be closed.
-    let _ = writeln!(io::stdout(), "\nThe cluster is removed. Next: docs/getting-started/tutorial.md");
+    let _ = writeln!(io::stdout(), "\nThe cluster is removed. Run `cargo xtask try` to repeat the tour.");
     result
 }
 

@@ -12,14 +12,13 @@ use crate::process;
 use crate::settings::TaskSettings;
 
 const PACKAGES: &str = "systemd,systemd-sysv,systemd-container,dbus,openssh-server,sudo,procps";
-/// The programs that build and run the test hosts.
-const PROGRAMS: [&str; 7] = ["apt-get", "unshare", "nsenter", "ip", "mkfs.ext4", "pgrep", "ssh"];
 
 /// Builds the root file system, or records for the tests why test hosts cannot run here.
 pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
     let (destination, reason_file) = (cache.root.join("debian-12"), cache.root.join("debian-12.missing"));
-    if let Some(reason) = find_missing_prerequisite(settings) {
-        report_unavailable(settings);
+    if !can_boot(settings) {
+        let reason = "the test hosts require Debian or Ubuntu, root and loop devices";
+        print_progress("test hosts", &format!("NOT TESTED: {reason}"));
         return fs::write(&reason_file, reason).map_err(Error::io_error("write", &reason_file));
     }
     remove_if_exists(&reason_file)?;
@@ -52,18 +51,8 @@ pub(crate) fn build_debian(
     cache.publish_entry(&made, destination)
 }
 
-/// Prints a message if the tests that need test hosts cannot run.
-fn report_unavailable(settings: &TaskSettings) {
-    if let Some(reason) = find_missing_prerequisite(settings) {
-        print_progress("test hosts", &format!("NOT TESTED: {reason}"));
-    }
-}
-
-fn find_missing_prerequisite(settings: &TaskSettings) -> Option<String> {
+/// Returns whether this host can run test hosts, once it has their packages.
+pub(super) fn can_boot(settings: &TaskSettings) -> bool {
     let has_namespaces = process::read_output(Command::new("unshare").args(["--mount", "--net", "true"])).is_ok();
-    if !has_namespaces || !Path::new("/dev/loop-control").exists() {
-        return Some("the test hosts require Linux, root and loop devices".to_owned());
-    }
-    let missing = PROGRAMS.into_iter().find(|name| settings.find_on_path(name).is_none())?;
-    Some(format!("the test hosts require {missing}, which is not on PATH"))
+    has_namespaces && Path::new("/dev/loop-control").exists() && settings.find_on_path("apt-get").is_some()
 }

@@ -54,6 +54,12 @@ fn is_in_tested_range(version: ProgramVersion) -> bool {
     tested().any(|older| older <= version) && tested().any(|newer| newer >= ProgramVersion { patch: 0, ..version })
 }
 
+/// Returns whether the cache has the releases for which [`install_others`] needs npm.
+pub(super) fn has_other_releases(settings: &TaskSettings) -> bool {
+    let mut releases = TESTED.lines().filter(|line| line.ends_with("npm")).filter_map(ProgramVersion::find_in);
+    releases.all(|version| version == VERSION || cache::nu_dir(&settings.cache, version).join("nu").is_file())
+}
+
 /// Installs the other tested releases. Those that have to be built are installed only for the full test.
 pub(super) fn install_others(settings: &TaskSettings, cache: &LockedCache, is_full: bool) -> Result<()> {
     // Without optimization and most features, the build is much shorter.
