@@ -1,4 +1,4 @@
-//! Runs the README and the tutorial as they are written.
+//! Runs the README, the tutorial and the tour as they are written.
 
 mod etcdctl;
 mod picture;
@@ -11,7 +11,11 @@ use etcdsh_tests::pages::{list_blocks, read_page};
 use etcdsh_tests::{ProgramOutput, TestHome, find_etcd, find_nu, find_program, wait_until};
 
 /// These lines cannot run inside a test. `cargo xtask package --test` builds and installs the packages.
-const BUILD_LINES: [&str; 3] = ["cargo xtask package ", "sudo dpkg -i ", "cargo xtask test "];
+const BUILD_LINES: [&str; 4] = ["cargo xtask try ", "cargo xtask test ", "cargo xtask package ", "sudo dpkg -i "];
+
+fn is_build_line(line: &str) -> bool {
+    BUILD_LINES.iter().any(|start| line.starts_with(start))
+}
 
 fn add_etcdsh_to_path(home: &TestHome) {
     std::fs::create_dir_all(home.bin()).unwrap();
@@ -44,10 +48,8 @@ fn machine_runs_the_readme() {
     let mut languages = Vec::new();
     for (language, text) in list_blocks(&read_page("README.md")) {
         let output: String = match language {
-            "sh" => {
-                let lines = text.lines().filter(|line| !BUILD_LINES.iter().any(|start| line.starts_with(start)));
-                lines.map(run_line).collect()
-            }
+            "sh" if text.lines().all(is_build_line) => continue,
+            "sh" => text.lines().filter(|line| !is_build_line(line)).map(run_line).collect(),
             "nushell" => {
                 let plugins = format!("[{}]", find_program("nu_plugin_etcd").display());
                 read_stdout(machines.command(find_nu()).args(["-n", "--plugins", &plugins, "-c", text]))
