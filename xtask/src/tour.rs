@@ -71,9 +71,9 @@ pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
     runner.set_env("ETCDSH_DISCOVERY", "off");
     runner.set_env("ETCDSH_PROFILE", "sandbox");
     let stop = |options: &[&str]| process::read_output(runner.etcdsh_command(["sandbox", "stop"]).args(options));
-    // A killed tour leaves its members, and an interrupted one the journal of its change.
+    // A killed tour leaves its members, and each tour leaves journals and a snapshot.
     stop(&[])?;
-    remove_if_exists(&state.join("etcdsh/changes"))?;
+    remove_if_exists(&state)?;
 
     let interrupts = ReceivedSignal::record_signals()?;
     let toured = process::run(runner.program_command(Path::new("sh")).arg(settings.root.join("xtask/tour.sh")));
