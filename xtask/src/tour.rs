@@ -13,14 +13,23 @@ use crate::settings::TaskSettings;
 use crate::setup::{etcd, nu, print_progress};
 use crate::workspace::{self, BuildProfile};
 
-/// Commands that both shells have, and what they do.
-const SUGGESTIONS: [(&str, &str); 5] = [
-    ("status", "show versions, sizes and the raft state"),
-    ("sandbox kill infra1", "kill a member"),
-    ("doctor", "find out what is wrong, and what to do"),
-    ("cluster recover --dry-run", "show the plan of the repair"),
-    ("cluster recover", "repair the cluster"),
-];
+const NU_GREETING: &str = "You are in Nushell, with the etcd plugin. Try:
+
+  etcd status | select name role db_size      show the members
+  etcd sandbox kill infra1                    kill a member
+  etcd doctor | select code remedy            find out what is wrong
+  etcd cluster recover --dry-run | get plan   show the plan of the repair
+  etcd cluster recover | get summary          repair the cluster
+  etcd --help                                 list all commands";
+
+const ETCDSH_GREETING: &str = "You are in the shell of etcdsh. Try:
+
+  status                      show the members
+  sandbox kill infra1         kill a member
+  doctor                      find out what is wrong
+  cluster recover --dry-run   show the plan of the repair
+  cluster recover             repair the cluster
+  help                        show how to use the shell";
 
 /// Hides the banner, and shows in the prompt that this nu uses the sandbox.
 const NU_CONFIG: &str = "$env.config.show_banner = false; $env.PROMPT_COMMAND = {|| $'(pwd) (ansi yellow)sandbox' }";
@@ -38,22 +47,12 @@ impl TourShell {
         has_terminal.then(|| install_nu().inspect_err(report).map_or(Self::Etcdsh, Self::Nushell))
     }
 
-    fn format_greeting(&self) -> String {
-        let (name, prefix, help) = match self {
-            Self::Nushell(_) => ("Nushell, with the etcd plugin", "etcd ", "--help"),
-            Self::Etcdsh => ("the shell of etcdsh", "", "help"),
-        };
-        let commands = SUGGESTIONS.into_iter().chain([(help, "list all commands")]);
-        let lines: String = commands.map(|(command, effect)| format!("  {prefix}{command:<28}{effect}\n")).collect();
-        format!("\nYou are in {name}. Try:\n\n{lines}\nCtrl-D leaves the shell, and removes the cluster.\n")
-    }
-
     fn open(&self, runner: &ProgramRunner) -> Result<()> {
-        println!("{}", self.format_greeting());
-        let mut shell = match self {
-            Self::Nushell(nu) => runner.other_nu_command(nu, ["--execute", NU_CONFIG]),
-            Self::Etcdsh => runner.etcdsh_command([""; 0]),
+        let (greeting, mut shell) = match self {
+            Self::Nushell(nu) => (NU_GREETING, runner.other_nu_command(nu, ["--execute", NU_CONFIG])),
+            Self::Etcdsh => (ETCDSH_GREETING, runner.etcdsh_command([""; 0])),
         };
+        println!("\n{greeting}\n\nCtrl-D leaves the shell, and removes the cluster.\n");
         // The exit code of the shell says nothing about the tour.
         shell.status().map(drop).map_err(|error| process::start_error(&shell, &error))
     }
@@ -82,7 +81,7 @@ pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
         (Ok(()), Ok(())) => shell.map_or(Ok(()), |shell| shell.open(&runner)),
         (Ok(()), Err(error)) => {
             stop(&["--keep"])?;
-            let message = format!("{error}; the members are stopped, and their logs are below {}", state.display());
+            let message = format!("{error}; the members are stopped, and any logs are below {}", state.display());
             return Err(Error { message, ..error });
         }
     };
@@ -131,16 +130,6 @@ mod tests {
         assert_eq!(TourShell::choose(true, || Ok("nu".into())), Some(TourShell::Nushell("nu".into())));
         assert_eq!(TourShell::choose(true, || Err(Error::new("no npm"))), Some(TourShell::Etcdsh));
         assert_eq!(TourShell::choose(false, || panic!("nothing needs Nushell")), None);
-    }
-
-    #[test]
-    fn greeting_has_the_syntax_of_its_shell_and_fits_80_columns() {
-        for (shell, command) in
-            [(TourShell::Etcdsh, "\n  doctor"), (TourShell::Nushell("nu".into()), "\n  etcd doctor")]
-        {
-            let greeting = shell.format_greeting();
-            assert!(greeting.contains(command) && greeting.lines().all(|line| line.len() < 80), "{greeting}");
-        }
     }
 
     #[test]

@@ -127,7 +127,14 @@ fn install_from_npm(
         Command::new(npm)
             .args(["install", "--prefix"])
             .arg(stage)
-            .args(["--no-save", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"])
+            .args([
+                "--no-save",
+                "--no-audit",
+                "--no-fund",
+                "--no-update-notifier",
+                "--ignore-scripts",
+                "--loglevel=error",
+            ])
             .args(options)
             .arg(format!("nushell@{version}"))
             .stdout(Stdio::null()),
