@@ -87,7 +87,8 @@ mod tests {
         };
         let [core, cli, plugin] = ["etcdsh-core", "etcdsh", "nu_plugin_etcd"].map(list_crates);
         let shared: BTreeSet<_> = core.iter().map(|line| line.split('|').next()).collect();
-        let differing: Vec<_> = cli.symmetric_difference(&plugin).filter(|line| shared.contains(&line.split('|').next())).collect();
+        let differing: Vec<_> =
+            cli.symmetric_difference(&plugin).filter(|line| shared.contains(&line.split('|').next())).collect();
         assert!(shared.len() > 100 && differing.is_empty(), "add these features to packaging/features: {differing:#?}");
     }
 }

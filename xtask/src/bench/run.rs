@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::BenchSize;
 use super::measure::CommandCost;
-use crate::cache::{self, remove_if_exists};
+use crate::cache::{self, LockedCache, remove_if_exists};
 use crate::error::{Error, Result};
 use crate::interrupts::ReceivedSignal;
 use crate::program_runner::ProgramRunner;
@@ -41,7 +41,7 @@ impl BenchRun {
         }
         remove_if_exists(&home)?;
         fs::create_dir(&home).map_err(Error::io_error("create", &home))?;
-        let mut build = Command::new("go");
+        let mut build = Command::new(setup::go::install(settings, &LockedCache::open(&settings.cache)?)?);
         build.args(["build", "-trimpath", "-o"]).arg(&home).arg("./load");
         build.current_dir(settings.root.join("xtask/etcd/3.6")).env("CGO_ENABLED", "0").env("GOWORK", "off");
         process::run(&mut build)?;

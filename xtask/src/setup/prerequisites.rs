@@ -63,7 +63,7 @@ fn list_prerequisites(host: HostAbilities) -> Vec<Prerequisite> {
         (boots, "perl", &["perl"], "builds the test hosts"),
         (boots, "e2fsprogs", &["mkfs.ext4"], "formats the disks of the test hosts"),
         (boots, "iproute2", &["ip"], "connects the test hosts"),
-        (boots, "openssh-client", &["ssh", "ssh-keygen"], "logs in to the test hosts"),
+        (is_linux, "openssh-client", &["ssh", "ssh-keygen"], "checks ssh options, and logs in to the test hosts"),
         // With apt, setup puts these into the cache.
         (!has_apt, "go", &["go"], "builds etcd and an S3 server"),
         (!has_apt, "age", &["age", "age-keygen"], "decrypts backups"),
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn nothing_is_asked_for_that_setup_installs_or_no_test_would_use() {
-        assert_eq!(find_advice(DEBIAN, &["go", "strace", "age", "promtool", "ip", "ssh"]), None);
+        assert_eq!(find_advice(DEBIAN, &["go", "strace", "age", "promtool", "ip"]), None);
         assert_eq!(find_advice(HostAbilities { has_nu_releases: true, ..DEBIAN }, &["npm"]), None);
     }
 

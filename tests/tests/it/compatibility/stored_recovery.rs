@@ -3,7 +3,7 @@
 //! one resumed it, and was killed at the same step. The members had the ports 1 to 6, on which no test listens.
 
 use etcdsh_core::change::ChangeAction;
-use etcdsh_core::change::engine::journal::list_selectable;
+use etcdsh_core::observe::local_history::runs::list_selectable;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{TestCluster, get_column};
 use serde_json::json;
