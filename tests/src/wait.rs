@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 /// The usual timeout. It is long, because two cores may run many clusters at once.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The shortest and the longest pause between two checks. The pauses grow with the time that has passed. So they delay a test by a tenth at
-/// most, and a long wait leaves the CPUs to other tests.
+/// The shortest and the longest pause between two checks. The pauses grow with the time that has passed, and with the time
+/// that a check takes. So neither a long wait nor one that starts programs takes the CPUs from other tests.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
 /// Repeats a check until it succeeds, and returns its result. `condition` completes the sentence "waited until …".
@@ -25,12 +25,13 @@ pub fn wait_until<T>(condition: &str, check: impl FnMut() -> Result<T, String>) 
 pub fn wait_until_within<T>(timeout: Duration, condition: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();
     loop {
+        let checked = Instant::now();
         match check() {
             Ok(result) => return result,
             Err(last) => assert!(start.elapsed() < timeout, "waited {timeout:?} until {condition}; last error: {last}"),
         }
         let [shortest, longest] = PAUSES;
-        std::thread::sleep((start.elapsed() / 10).clamp(shortest, longest));
+        std::thread::sleep((start.elapsed() / 10).max(checked.elapsed() * 4).clamp(shortest, longest));
     }
 }
 

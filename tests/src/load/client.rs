@@ -86,11 +86,19 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_repeatedly(&self, key: &str, times: usize) {
+        self.put_each((0..times).map(|number| (key.to_owned(), number.to_string())));
+    }
+
+    /// Puts keys with their values, each in its own revision. That costs far less than starting etcdctl for each.
+    ///
+    /// # Panics
+    /// The cluster refuses the request.
+    pub fn put_each(&self, pairs: impl IntoIterator<Item = (String, String)>) {
         let (dial, url) = (EtcdConnector::from_profile(&self.profile()), self.member("infra1").client_url().to_owned());
         shared_runner().block_on(async {
             let mut client = dial.create_client(&url).await.expect("the member can be reached");
-            for number in 0..times {
-                client.put(key, number.to_string(), None).await.expect("a put is taken");
+            for (key, value) in pairs {
+                client.put(key, value, None).await.expect("a put is taken");
             }
         });
     }

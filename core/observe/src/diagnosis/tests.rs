@@ -312,10 +312,10 @@ fn only_the_revision_of_the_cluster_proves_a_loss(#[case] backups: &[(i64, i64)]
 #[test]
 fn no_remedy_names_a_backup_that_lacks_revisions() {
     let mut reported = 0;
+    let mut facts = healthy();
     for case in 0..6 * 6 * 6 * 3 * 4 {
         let revisions = [case % 6, case / 6 % 6, case / 36 % 6].map(|at| [1, 2, 3, 1001, 1002, 1003][at]);
         let (gap, earlier) = (case / 216 % 3, case / 648);
-        let mut facts = healthy();
         facts.backups = list_backups(&[(HOUR, revisions[0]), (2 * HOUR, revisions[1]), (3 * HOUR, revisions[2])]);
         let BackupFacts::Listed { valid, status, .. } = &mut facts.backups else { unreachable!() };
         (valid[gap].path, valid[gap].lacks_revisions) = ("/b/gap.db".to_owned(), true);

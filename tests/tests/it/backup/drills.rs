@@ -116,9 +116,7 @@ fn a_drill_converts_the_data_for_another_version() {
 #[test]
 fn a_drill_accepts_restored_and_stopped_data_dirs() {
     let cluster = start_plain_member("3.6");
-    for number in 0..30 {
-        cluster.run_etcdctl(&["put", &format!("/k/{number:02}"), "v"]);
-    }
+    cluster.put_each((0..30).map(|number| (format!("/k/{number:02}"), "v".to_owned())));
     // The lease expires before the drill.
     let granted = cluster.run_etcdctl(&["lease", "grant", "1"]);
     cluster.run_etcdctl(&["put", "/leased", "v", "--lease", granted.split_whitespace().nth(1).unwrap()]);

@@ -46,9 +46,7 @@ fn snapshot_items(image: &BoltFile, prefix: &str, revision: Option<i64>) -> Vec<
 }
 
 fn write_keys(cluster: &TestCluster, round: i32) {
-    for key in 0..15 {
-        cluster.run_etcdctl(&["put", &format!("k/{key:03}"), &format!("value {}", round * (key % 4))]);
-    }
+    cluster.put_each((0..15).map(|key| (format!("k/{key:03}"), format!("value {}", round * (key % 4)))));
     cluster.run_etcdctl(&["del", &format!("k/00{round}")]);
     cluster
         .run_etcdctl_with_input(&["txn"], &format!("\n\nput /r/{round} one\nput /r/z{round} two\ndel k/010\n\n\n"))

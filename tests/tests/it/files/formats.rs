@@ -20,9 +20,7 @@ use crate::files::offline::save_snapshot;
 pub(crate) fn start_with_revisions(version: &str) -> Option<(TestCluster, i64)> {
     let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })?;
     for round in 0..3 {
-        for key in 0..20 {
-            cluster.run_etcdctl(&["put", &format!("k/{key:03}"), &format!("value {round}")]);
-        }
+        cluster.put_each((0..20).map(|key| (format!("k/{key:03}"), format!("value {round}"))));
         cluster.run_etcdctl(&["del", &format!("k/00{round}")]);
     }
     cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(200_000)).unwrap();

@@ -21,9 +21,7 @@ pub(crate) fn start_with_data(version: &str, options: SandboxOptions) -> TestClu
 /// Writes keys with a history, a lease, a user and a role.
 pub(crate) fn write_test_data(cluster: &TestCluster) {
     for round in 0..3 {
-        for key in 0..20 {
-            cluster.run_etcdctl(&["put", &format!("/k/{key:02}/x"), &format!("value {round}")]);
-        }
+        cluster.put_each((0..20).map(|key| (format!("/k/{key:02}/x"), format!("value {round}"))));
         cluster.run_etcdctl(&["del", &format!("/k/{round:02}/x")]);
     }
     cluster.run_etcdctl(&["put", "/k/big", "a longer value than the others have"]);

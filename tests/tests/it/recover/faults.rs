@@ -63,7 +63,7 @@ pub(super) fn find_bytes(file: &Path, text: &str) -> Vec<usize> {
     // The rest of a WAL file is preallocated.
     let _ = std::fs::File::open(file)
         .map(|file| std::io::Read::read_to_end(&mut std::io::Read::take(file, 1 << 20), &mut bytes));
-    bytes.windows(text.len()).enumerate().filter(|(_, part)| *part == text.as_bytes()).map(|(at, _)| at).collect()
+    memchr::memmem::find_iter(&bytes, text).collect()
 }
 
 /// Waits until the databases of these members have a text. etcd commits its writes in batches, after it has acknowledged them.

@@ -9,9 +9,7 @@ use etcdsh_tests::failures::{error_fields, error_text};
 #[test]
 fn three_members_are_restored_from_one_snapshot() {
     let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
-    for number in 0..30 {
-        cluster.run_etcdctl(&["put", &format!("/k/{number:02}"), "v"]);
-    }
+    cluster.put_each((0..30).map(|number| (format!("/k/{number:02}"), "v".to_owned())));
     let file = cluster.home().join("backup.db");
     cluster.call("snapshot save", json!({ "path": file })).unwrap();
     let configs = MemberConfig::for_members(3, &cluster.home().join("made"), false);

@@ -95,9 +95,7 @@ fn check_member_names(rows: &serde_json::Value) -> serde_json::Value {
 #[test]
 fn streams_are_read_in_parts() {
     let cluster = start_cluster(1);
-    for number in 0..25 {
-        cluster.run_etcdctl(&["put", &format!("/k/{number:03}"), "v"]);
-    }
+    cluster.put_each((0..25).map(|number| (format!("/k/{number:03}"), "v".to_owned())));
     let script = r#"
         let seen = 0;
         for row in etcd.keys(#{ prefix: "/k/" }) { seen += 1; if seen == 10 { break; } }
