@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// Reads directories until their writer has exited. Each process of a sandbox has a path below its home among its arguments. The name of a
-/// home is unique, so no other process has it. One search serves all homes, because the tests that measure time run next.
+/// home is unique, so no other process has it. One search serves all homes.
 const CLEANUP_SCRIPT: &str = r#"
 while read -r home; do set -- "$@" "$home"; done
 [ $# -gt 0 ] || exit

@@ -1,7 +1,8 @@
-//! `cargo xtask test`: setup, then all checks that a change must pass, the cheapest first.
+//! `cargo xtask test`: setup, then all checks that a change must pass.
 
 use std::ffi::OsString;
 use std::process::Command;
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::error::{Error, Result};
@@ -18,7 +19,7 @@ const CHECKS: &str = "checks";
 /// The largest groups of `tests/tests/it`, each of which is a part.
 const GROUPS: [&str; 4] = ["backup", "changes", "hosts", "recover"];
 const OTHER_GROUPS: &str = "other";
-/// The part whose tests run last, one at a time, and the words in their names.
+/// The part whose tests run one at a time, and the words in their names.
 const TIMED: &str = "timed";
 const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
 
@@ -56,6 +57,10 @@ impl<'a> TestOptions<'a> {
         self.part.is_none_or(|chosen| chosen == part)
     }
 
+    fn find_longest_silence(&self) -> Duration {
+        if self.is_full || !self.args.is_empty() { Duration::MAX } else { LONGEST_SILENCE }
+    }
+
     /// Returns the filters for the tests with servers that run in parallel; none if the part has no such test.
     fn list_parallel_filters(&self) -> Option<Vec<String>> {
         let groups = match self.part {
@@ -90,38 +95,57 @@ struct TestRun<'a> {
 }
 
 impl TestRun<'_> {
-    /// Everything is built before the tests, because lints fail faster and the tests start the binaries. Building the binaries alone would
-    /// rebuild dependencies with other features. The test target `it` needs etcd, so cargo builds and runs it only when it is named.
+    /// The tests start the binaries. Building those alone would rebuild dependencies with other features. The test target `it` needs etcd,
+    /// so cargo builds and runs it only when it is named.
     fn run_stages(&mut self) -> Result<()> {
-        let (settings, has_checks, args) = (self.settings, self.options.includes(CHECKS), self.options.args);
+        let has_checks = self.options.includes(CHECKS);
         if has_checks {
             run_stage(&mut self.cargo(&["fmt", "--all", "--check"])?, process::run)?;
-            crate::dependencies::check(settings)?;
+            crate::dependencies::check(self.settings)?;
         }
-        run_stage(&mut self.cargo(&["build", "--workspace", "--all-targets"])?, process::run)?;
-        let has_all_checks = has_checks && args.is_empty();
-        // Each of these two keeps only one core busy.
-        std::thread::scope(|scope| {
-            let packages = has_all_checks.then(|| scope.spawn(|| package::check_with_debug_programs(settings)));
-            run_stage(&mut self.cargo(&["build", "--workspace", "--test=it"])?, process::run)?;
-            packages.map_or(Ok(()), |check| check.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-        })?;
+        run_stage(&mut self.cargo(&["build", "--workspace", "--bins", "--test=it"])?, process::run)?;
+        if self.options.includes(TIMED) && self.options.args.is_empty() {
+            self.run_timed_tests()?;
+        }
         if has_checks {
-            self.run_tests(self.cargo(&["test", "--workspace"])?.args(args))?;
-        }
-        // It checks all dependencies again, which takes minutes.
-        if has_all_checks && self.options.is_full {
-            let mut doc = cargo_command(settings, &["doc", "--workspace", "--no-deps"]);
-            run_stage(doc.env("RUSTDOCFLAGS", "-D warnings"), process::run)?;
+            self.run_checks()?;
         }
         if let Some(filters) = self.options.list_parallel_filters() {
             self.run_tests(self.integration_command()?.args(filters))?;
         }
-        if self.options.includes(TIMED) && args.is_empty() {
-            self.run_tests(self.integration_command()?.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1"))?;
-            if self.options.is_full {
-                self.run_tests(self.cargo(&["test", "--workspace", "--lib", "--", "--ignored"])?.args(TIMED_NAMES))?;
-            }
+        Ok(())
+    }
+
+    /// These tests leave the CPUs idle most of the time, so the unit tests are compiled meanwhile, at the lowest priority.
+    fn run_timed_tests(&mut self) -> Result<()> {
+        let build = self.cargo(&["build", "--workspace", "--all-targets", "--quiet"])?;
+        let mut timed = self.integration_command()?;
+        timed.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1");
+        let (has_checks, limit) = (self.options.includes(CHECKS), self.options.find_longest_silence());
+        std::thread::scope(|scope| {
+            let mut building = None;
+            let start_build =
+                || building = has_checks.then(|| scope.spawn(|| run_stage(&mut lower_priority(&build), process::run)));
+            run_stage(&mut timed, |cargo| run_tests(cargo, limit, &mut self.output, start_build))?;
+            join_stage(building)
+        })?;
+        if self.options.is_full {
+            self.run_tests(self.cargo(&["test", "--workspace", "--lib", "--", "--ignored"])?.args(TIMED_NAMES))?;
+        }
+        Ok(())
+    }
+
+    fn run_checks(&mut self) -> Result<()> {
+        let (settings, args) = (self.settings, self.options.args);
+        std::thread::scope(|scope| {
+            let packages = args.is_empty().then(|| scope.spawn(|| package::check_with_debug_programs(settings)));
+            self.run_tests(self.cargo(&["test", "--workspace"])?.args(args))?;
+            join_stage(packages)
+        })?;
+        // It checks all dependencies again, which takes minutes.
+        if args.is_empty() && self.options.is_full {
+            let mut doc = cargo_command(settings, &["doc", "--workspace", "--no-deps"]);
+            run_stage(doc.env("RUSTDOCFLAGS", "-D warnings"), process::run)?;
         }
         Ok(())
     }
@@ -151,9 +175,8 @@ impl TestRun<'_> {
     }
 
     fn run_tests(&mut self, cargo: &mut Command) -> Result<()> {
-        let may_be_long = self.options.is_full || !self.options.args.is_empty();
-        let limit = if may_be_long { Duration::MAX } else { LONGEST_SILENCE };
-        run_stage(cargo, |cargo| run_tests(cargo, limit, &mut self.output))
+        let limit = self.options.find_longest_silence();
+        run_stage(cargo, |cargo| run_tests(cargo, limit, &mut self.output, || {}))
     }
 }
 
@@ -163,6 +186,18 @@ fn run_stage(cargo: &mut Command, run: impl FnOnce(&mut Command) -> Result<()>) 
     let result = run(cargo);
     eprintln!("<== {line}: {}", format_elapsed(started));
     result
+}
+
+fn join_stage(stage: Option<ScopedJoinHandle<'_, Result<()>>>) -> Result<()> {
+    stage.map_or(Ok(()), |stage| stage.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+}
+
+fn lower_priority(command: &Command) -> Command {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    nice.current_dir(command.get_current_dir().unwrap_or(".".as_ref()));
+    nice
 }
 
 /// Lets clippy compile the workspace, with each warning as an error. `cargo clippy` would check all dependencies a second time, which takes

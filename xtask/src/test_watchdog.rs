@@ -9,7 +9,13 @@ use crate::error::{Error, Result};
 use crate::process::{check_status, start_error};
 
 /// Runs `cargo test`, and passes on its output, which is also added to `log`. It fails if there is none for too long.
-pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration, log: &mut String) -> Result<()> {
+/// `on_start` is called at the first output, when cargo no longer locks the target directory.
+pub(crate) fn run_tests(
+    cargo: &mut Command,
+    longest_silence: Duration,
+    log: &mut String,
+    mut on_start: impl FnMut(),
+) -> Result<()> {
     let mut child = cargo.stdout(Stdio::piped()).spawn().map_err(|error| start_error(cargo, &error))?;
     let ((sender, chunks), pipe) = (mpsc::channel(), child.stdout.take());
     std::thread::spawn(move || {
@@ -23,6 +29,9 @@ pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration, log: &mu
     let end = loop {
         match chunks.recv_timeout(longest_silence) {
             Ok(chunk) => {
+                if output.is_empty() {
+                    on_start();
+                }
                 let _ = io::stdout().write_all(&chunk).and_then(|()| io::stdout().flush());
                 output.extend(chunk);
             }
@@ -80,7 +89,7 @@ mod tests {
     #[test]
     fn hanging_tests_are_named() {
         let run = |script: &str, limit| {
-            run_tests(Command::new("sh").args(["-c", script]), Duration::from_secs(limit), &mut String::new())
+            run_tests(Command::new("sh").args(["-c", script]), Duration::from_secs(limit), &mut String::new(), || {})
         };
         assert_eq!(run("exit 7", 600).unwrap_err().code, 7);
         assert!(run("exec sleep 600", 1).unwrap_err().message.starts_with("no test has ended for 1s"));
