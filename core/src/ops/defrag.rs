@@ -1,6 +1,6 @@
 //! The operation `defrag`.
 
-pub mod rule;
+pub(super) mod rule;
 
 use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_change::actions::defragment::find_skip_reason;

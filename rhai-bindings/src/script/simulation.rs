@@ -131,7 +131,7 @@ impl Simulation {
         for AddedMember { cluster, name, initial_cluster, .. } in due {
             match (cluster, self.replay()) {
                 (DataSource::Recording(path), Some(replay)) => {
-                    drop(replay_faults::start_added(&replay.select_recording(&path), &name))
+                    replay_faults::start_added(&replay.select_recording(&path), &name);
                 }
                 (DataSource::Cluster(profile), None) => {
                     let sandbox = profile.name.map_or(Value::Null, Value::Text);

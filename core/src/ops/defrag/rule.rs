@@ -21,7 +21,7 @@ struct RulePosition(usize);
 
 /// A condition on the state of a member.
 #[derive(Clone)]
-pub struct Rule {
+pub(crate) struct Rule {
     text: String,
     condition: Arc<RuleExpression>,
 }
@@ -31,7 +31,7 @@ impl Rule {
     ///
     /// # Errors
     /// The rule is invalid. The error contains the position and a suggestion.
-    pub fn parse(text: &str) -> Result<Self, BadArgument> {
+    pub(crate) fn parse(text: &str) -> Result<Self, BadArgument> {
         let condition = Arc::new(parse_rule(text)?);
         Ok(Rule { text: text.to_owned(), condition })
     }
@@ -285,7 +285,7 @@ fn needs_quota(name: &str) -> bool {
 
 /// The state of a member, as rules see it.
 #[derive(Debug, Clone, Copy)]
-pub struct MemberVariables<'a> {
+pub(crate) struct MemberVariables<'a> {
     view: &'a ClusterView,
     member: &'a MemberView,
     quota: Option<ByteSize>,
@@ -293,7 +293,7 @@ pub struct MemberVariables<'a> {
 
 impl<'a> MemberVariables<'a> {
     /// Takes the observed state of a member. The quota applies if the member does not report its own.
-    pub fn new(view: &'a ClusterView, member: &'a MemberView, quota: Option<ByteSize>) -> Self {
+    pub(crate) fn new(view: &'a ClusterView, member: &'a MemberView, quota: Option<ByteSize>) -> Self {
         MemberVariables { view, member, quota }
     }
 
@@ -719,7 +719,7 @@ impl From<RuleError> for BadArgument {
 /// Reason why a rule cannot be evaluated for a member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[info(argument = "rule")]
-pub enum RuleEvaluationError {
+pub(crate) enum RuleEvaluationError {
     #[error("the rule needs {variable}, which is unknown for {member}")]
     #[info(code = "rule_value_unknown", member)]
     #[help(

@@ -117,10 +117,7 @@ impl Operation for SnapshotDrill {
             args.etcd.as_deref().map(|etcd| Sandbox::version_of(ctx.caller_dirs(), Some(etcd))).transpose()?;
         let (stats, records) = file_source::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
         let etcd = args.etcd.clone().or_else(|| parse_minor_version(records.applied.detect_storage_version()));
-        let version = match named_version {
-            Some(version) => version,
-            None => Sandbox::version_of(ctx.caller_dirs(), etcd.as_deref())?,
-        };
+        let version = named_version.map_or_else(|| Sandbox::version_of(ctx.caller_dirs(), etcd.as_deref()), Ok)?;
         let target = find_target_version(&version, records.applied.detect_storage_version());
         let (file, stopping) = (file_source::locate_database(ctx, "file", &args.file).await?, StopOnDrop::default());
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
