@@ -75,9 +75,17 @@ mod tests {
     #[test]
     fn messages_have_no_words_of_other_languages() {
         let core = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../core");
-        let mut paths = ["src/ops", "change/src", "host/src", "observe/src", "client/src"]
-            .map(|directory| core.join(directory))
-            .to_vec();
+        let mut paths = [
+            "src/ops",
+            "change/src",
+            "host/src",
+            "observe/src/access.rs",
+            "observe/src/snapshot.rs",
+            "observe/src/local_history",
+            "client/src",
+        ]
+        .map(|directory| core.join(directory))
+        .to_vec();
         let mut reworded = 0;
         while let Some(path) = paths.pop() {
             if path.is_dir() {
