@@ -30,7 +30,8 @@ const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade ch
     remove_member restart_member role save_snapshot set_data_aside start_member stop_member storage_version table time \
     update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
     grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
-    revoke_user_role set_user_password snapshot text user bold dim italic on plain reverse underline";
+    revoke_user_role set_user_password snapshot text user bold dim italic on plain reverse underline check_unused choose_source \
+    fence_members start_with_data";
 
 /// Messages of a code that have the same remedies.
 struct PageRow {
