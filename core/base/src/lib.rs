@@ -18,6 +18,7 @@ pub mod error;
 pub mod event;
 pub mod file;
 pub mod id;
+pub mod key_rows;
 pub mod member;
 pub mod progress;
 pub mod random;

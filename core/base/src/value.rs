@@ -152,6 +152,7 @@ impl Record {
     }
 
     /// Adds a field whose name is not in the record yet.
+    #[inline]
     pub fn push(&mut self, name: impl Into<Cow<'static, str>>, value: Value) {
         self.0.push((name.into(), value));
     }

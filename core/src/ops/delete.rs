@@ -1,5 +1,6 @@
 //! The operation `delete`.
 
+use etcdsh_base::key_rows::{KeyRow, RowInput};
 use etcdsh_base::text_file::decode_text;
 use etcdsh_change::actions::DeleteKeys;
 use etcdsh_change::actions::write_keys::check_mod_revision;
@@ -7,7 +8,6 @@ use etcdsh_change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_un
 use etcdsh_observe::keys::{ObservedKeys, label_key};
 use serde::Deserialize;
 
-use crate::ops::key_rows::{KeyRow, RowInput};
 use crate::ops::prelude::*;
 use crate::ops::put::read_input;
 
@@ -146,7 +146,7 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
 fn read_revisions(args: &Args) -> Result<BTreeMap<KeyBytes, i64>> {
     let (mut revisions, file) = (BTreeMap::new(), args.rows_file.clone().map(RowInput::File));
     let Some(input) = args.rows.clone().map(RowInput::Rows).or(file) else { return Ok(revisions) };
-    input.read_rows(|KeyRow { key, mod_revision, .. }| {
+    input.read_rows(&mut |KeyRow { key, mod_revision, .. }| {
         let problem = || format!("has no mod_revision for {}", label_key(&key.0));
         let revision = mod_revision
             .ok_or_else(|| BadArgument::invalid("rows", problem(), "keep that column, or pass only the keys"))?;

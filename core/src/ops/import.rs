@@ -1,5 +1,6 @@
 //! The operation `import`.
 
+use etcdsh_base::key_rows::{KeyRow, RowInput};
 use etcdsh_change::actions::edit_keys::list_keys;
 use etcdsh_change::actions::write_keys::read_revision;
 use etcdsh_change::engine::lock::LOCK_KEY;
@@ -12,7 +13,6 @@ use etcdsh_observe::edits::{DifferenceBuilder, EditFile, EditWriter};
 use etcdsh_observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 
-use crate::ops::key_rows::{KeyRow, RowInput};
 use crate::ops::prelude::*;
 
 /// The number of keys and of bytes of the input that are compared with the cluster at once.
@@ -170,7 +170,7 @@ fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(Ed
     let (mut writer, mut last, mut is_sorted) = (EditWriter::create_temporary(ctx)?, Vec::new(), true);
     let from = args.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
     let to = args.to_prefix.as_ref().map_or(from, |prefix| &prefix.0);
-    input.read_rows(|KeyRow { key, value, lease, .. }| {
+    input.read_rows(&mut |KeyRow { key, value, lease, .. }| {
         ctx.check_cancelled()?;
         let refuse = |problem, help| Err(RowRefused { key: label_key(&key.0), problem, help }.into());
         let key = match key.0.strip_prefix(from).map(|rest| [to, rest].concat()) {

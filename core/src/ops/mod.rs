@@ -14,7 +14,6 @@ pub(crate) mod downgrade;
 pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod import;
-mod key_rows;
 pub(crate) mod keys;
 pub(crate) mod kube;
 pub(crate) mod leader;

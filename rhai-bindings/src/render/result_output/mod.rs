@@ -202,7 +202,10 @@ impl ResultWriter {
     }
 
     fn write_json(self, out: &mut dyn Write, value: &Value, end: &[u8]) -> io::Result<()> {
-        serde_json::to_writer(&mut *out, &SerializedValue(value, self.language))?;
+        // The serializer writes token by token, and each write to `out` is an indirect call.
+        let mut json = Vec::with_capacity(1024);
+        serde_json::to_writer(&mut json, &SerializedValue(value, self.language))?;
+        out.write_all(&json)?;
         out.write_all(end)
     }
 

@@ -4,25 +4,26 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor};
 use std::path::{Path, PathBuf};
 
-use etcdsh_base::args::{Kind, Typed};
-use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
-use etcdsh_base::text_file::read_text;
-use etcdsh_base::units::KeyBytes;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::args::{Kind, Typed};
+use crate::error::{Error, ErrorInfo, Result, SendState};
+use crate::text_file::read_text;
+use crate::units::KeyBytes;
+
 /// A row of `keys`. Other columns are ignored.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(expecting = "a row with the field key")]
-pub(crate) struct KeyRow {
-    pub(crate) key: KeyBytes,
+pub struct KeyRow {
+    pub key: KeyBytes,
     #[serde(default)]
-    pub(crate) value: Option<KeyBytes>,
+    pub value: Option<KeyBytes>,
     #[serde(default)]
-    pub(crate) lease: Option<IgnoredAny>,
+    pub lease: Option<IgnoredAny>,
     #[serde(default)]
-    pub(crate) mod_revision: Option<i64>,
+    pub mod_revision: Option<i64>,
 }
 
 impl Typed for KeyRow {
@@ -31,7 +32,7 @@ impl Typed for KeyRow {
 
 /// A file with rows. A script can pass the rows themselves in its place.
 #[derive(Debug, Clone)]
-pub(crate) enum RowInput {
+pub enum RowInput {
     File(PathBuf),
     Rows(Vec<KeyRow>),
 }
@@ -64,7 +65,7 @@ impl RowInput {
     ///
     /// # Errors
     /// The file cannot be read or has something else than rows, or `accept` failed.
-    pub(crate) fn read_rows(self, mut accept: impl FnMut(KeyRow) -> Result<()>) -> Result<()> {
+    pub fn read_rows(self, accept: &mut dyn FnMut(KeyRow) -> Result<()>) -> Result<()> {
         let path = match self {
             RowInput::Rows(rows) => return rows.into_iter().try_for_each(accept),
             RowInput::File(path) => path,
