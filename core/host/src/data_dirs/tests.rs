@@ -1,5 +1,6 @@
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_storage::fixtures::write_program;
 use rstest::rstest;
 
 use super::*;
@@ -134,11 +135,9 @@ async fn leftovers_behind_a_symbolic_link_are_deleted() {
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn unreachable_host_is_not_an_existing_path() {
-    use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let ssh = home.path().join("ssh");
-    std::fs::write(&ssh, "#!/bin/sh\nexit 255\n").unwrap();
-    std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&ssh, "#!/bin/sh\nexit 255\n");
     let mut dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
     dirs.programs = vec![home.path().to_owned()];
     let machine = HostMachine::new(&dirs, Some("member.test"));

@@ -1,5 +1,7 @@
 //! Commands on this host, and over a fake ssh.
 
+use etcdsh_storage::fixtures::write_program;
+
 use super::*;
 
 fn machine(host: Option<&str>, state: &str) -> HostMachine {
@@ -59,14 +61,12 @@ async fn commands_are_limited_in_time_and_output() {
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn old_ssh_is_called_without_remote_command_option() {
-    use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let ssh = home.path().join("ssh");
     let script = "#!/bin/sh\necho call >>\"$(dirname \"$0\")/calls\"\ncase \"$*\" in *RemoteCommand*)\n\
                   echo 'command-line: line 0: Bad configuration option: remotecommand' >&2; exit 255;; esac\n\
                   for last; do :; done\nexec sh -c \"$last\"\n";
-    std::fs::write(&ssh, script).unwrap();
-    std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&ssh, script);
     let there = machine(Some("member.test"), home.path().to_str().unwrap());
     let there = HostMachine { programs: vec![home.path().to_owned()], ..there };
     for _ in 0..2 {
@@ -80,11 +80,9 @@ async fn old_ssh_is_called_without_remote_command_option() {
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn remote_command_has_ended_when_it_times_out() {
-    use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let (ssh, pid) = (home.path().join("ssh"), home.path().join("pid"));
-    std::fs::write(&ssh, "#!/bin/sh\nfor last; do :; done\nexec sh -c \"$last\"\n").unwrap();
-    std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&ssh, "#!/bin/sh\nfor last; do :; done\nexec sh -c \"$last\"\n");
     let there = machine(Some("member.test"), home.path().to_str().unwrap());
     let there = HostMachine { programs: vec![home.path().to_owned()], timeout: Duration::from_secs(6), ..there };
     let deaf = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.1; done", pid.display());
@@ -106,12 +104,10 @@ async fn remote_command_has_ended_when_it_times_out() {
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn only_the_output_between_the_marks_counts() {
-    use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let script = "#!/bin/sh\nfor last; do :; done\ncase $last in *forced*) echo 'log in as ubuntu'; exit 0;; esac\n\
                   printf 'hello %s' \"$last\"; echo 'No such file or directory' >&2; sh -c \"$last\"; echo bye; exit 3\n";
-    std::fs::write(home.path().join("ssh"), script).unwrap();
-    std::fs::set_permissions(home.path().join("ssh"), std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&home.path().join("ssh"), script);
     let there = HostMachine { programs: vec![home.path().to_owned()], ..machine(Some("member.test"), "/proc/none") };
     let done = there.run(&["sh", "-c", "cat; echo own >&2; exit 255"], b"\xff\0\n1").await.unwrap();
     assert_eq!((done.code, &*done.stdout, &*done.stderr), (255, &b"\xff\0\n1"[..], "own\n"));

@@ -341,10 +341,10 @@ fn log_message(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
 
     use etcdsh_base::error::ErrorInfo;
     use etcdsh_base::test_errors::extract_data;
+    use etcdsh_storage::fixtures::write_program;
     use rstest::rstest;
 
     use super::*;
@@ -399,8 +399,7 @@ mod tests {
     fn fake(directory: &Path, version: &str) {
         std::fs::create_dir_all(directory).unwrap();
         let path = directory.join("etcd");
-        std::fs::write(&path, format!("#!/bin/sh\necho 'etcd Version: {version}'\n")).unwrap();
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        write_program(&path, &format!("#!/bin/sh\necho 'etcd Version: {version}'\n"));
     }
 
     #[rstest]

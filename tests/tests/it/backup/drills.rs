@@ -1,11 +1,11 @@
 //! `snapshot drill` with real etcd: the restored cluster is checked, and nothing of it is left.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, TestCluster, find_etcd, json_to_record, run_on_versions, wait_until};
 use serde_json::{Value as Json, json};
 
@@ -239,8 +239,7 @@ fn a_failed_drill_leaves_nothing() {
 fn write_fake_etcd(cluster: &TestCluster, name: &str, does: &str) -> PathBuf {
     let path = cluster.home().join(name);
     let version = "[ \"$1\" = --version ] && echo 'etcd Version: 3.6.99' && exit 0";
-    std::fs::write(&path, format!("#!/bin/sh\n{version}\necho $$ > {}.pid\n{does}\n", path.display())).unwrap();
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&path, &format!("#!/bin/sh\n{version}\necho $$ > {}.pid\n{does}\n", path.display()));
     path
 }
 

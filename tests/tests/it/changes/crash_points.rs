@@ -3,9 +3,8 @@
 
 pub(crate) mod procedures;
 
-use std::os::unix::fs::PermissionsExt;
-
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, TestCluster, VersionSetup, get_column, is_full_run, run_on_versions, select_versions,
     shared_runner, wait_until,
@@ -165,8 +164,7 @@ fn new_run_waits_for_a_member_that_is_starting() {
         let slow_etcd = directory.path().join(setup.version);
         let script =
             format!("#!/bin/sh\ncase \"$1\" in --version) ;; *) sleep 2;; esac\nexec '{}' \"$@\"\n", etcd.display());
-        std::fs::write(&slow_etcd, script).unwrap();
-        std::fs::set_permissions(&slow_etcd, PermissionsExt::from_mode(0o755)).unwrap();
+        write_program(&slow_etcd, &script);
         let only = MemberOptions { etcd: Some(slow_etcd.to_string_lossy().into_owned()), ..MemberOptions::default() };
         let only = ["infra1", "infra2", "infra3"].map(|name| (name.to_owned(), only.clone())).into();
         let cluster = TestCluster::start(setup.version, SandboxOptions { only, ..setup.options }).unwrap();

@@ -3,13 +3,13 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
     ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, select_versions, wait_until,
 };
@@ -35,8 +35,7 @@ fn write_slow_etcd(directory: &Path, etcd: &Path, call: &str, delay: Duration) -
         trace = trace.display(),
         delay = delay.as_micros(),
     );
-    std::fs::write(&script, text).unwrap();
-    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).unwrap();
+    write_program(&script, &text);
     script
 }
 

@@ -2,11 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{TestCluster, UpgradableCluster, find_etcd, get_column, shared_runner, wait_until};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
@@ -111,8 +111,7 @@ fn start_with_v2_key(flags: &[&str]) -> Option<UpgradableCluster> {
     let cluster = &upgradable.cluster;
     let script = cluster.home().join("etcd-with-v2");
     let program = cluster.tools.program("etcd");
-    std::fs::write(&script, format!("#!/bin/sh\nexec {} \"$@\" --enable-v2\n", program.display())).unwrap();
-    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&script, &format!("#!/bin/sh\nexec {} \"$@\" --enable-v2\n", program.display()));
     upgradable.set_etcd("infra1", &script);
     shared_runner().block_on(cluster.member("infra1").restart(Duration::from_secs(60))).map(drop).unwrap();
     let address = cluster.member("infra1").client_url().trim_start_matches("http://").to_owned();

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use etcdsh_core::error::Error;
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{CrashOutcome, get_row, wait_until};
 use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
 use super::operations::{check_replaced_member, check_rolling_restart};
-use super::systemd_unit::write_program;
 
 const MANUAL: &str = include_str!("../../../../docs/guides/hosts.md");
 /// Like the real one, it passes no variables on.

@@ -3,10 +3,11 @@
 use std::process::{Command, Stdio};
 
 use etcdsh_core::host::HostProcessState;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::wait_until;
 
 use super::start_plain_cluster;
-use super::systemd_unit::{SystemdUnit, etcd_command, write_program};
+use super::systemd_unit::{SystemdUnit, etcd_command};
 use etcdsh_tests::failures::CaseTable;
 
 #[test]

@@ -14,11 +14,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::TestCluster;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::BlockingHost;
-use super::systemd_unit::{SSH, etcd_command, write_program};
+use super::systemd_unit::{SSH, etcd_command};
 
 /// The interval between checks of the directory. It is 20 s in a real kubelet.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,5 +1,6 @@
 //! Real machines that talk, refuse commands, have full disks or edited units, or are without power.
 
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::{get_column, get_row, wait_until};
 use serde_json::Value as Json;
@@ -185,10 +186,7 @@ fn members_that_do_not_run_are_explained() {
 
     machines.cut_power(3);
     std::fs::create_dir(machines.home.bin()).unwrap();
-    super::systemd_unit::write_program(
-        &machines.home.bin().join("ssh"),
-        "#!/bin/sh\necho \"$@\" >>bin/calls\nexec /usr/bin/ssh \"$@\"\n",
-    );
+    write_program(&machines.home.bin().join("ssh"), "#!/bin/sh\necho \"$@\" >>bin/calls\nexec /usr/bin/ssh \"$@\"\n");
     wait_until("the others serve", || match machines.read_result("health") {
         health
             if get_row(&health, "infra1")["verdict"] == "healthy"

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use etcdsh_core::profile::HostsConfig;
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{ETCD_VERSIONS, get_column, run_on_versions, select_versions};
 use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
-use super::systemd_unit::write_program;
 use crate::files::offline::write_test_data;
 use etcdsh_tests::failures::find_value;
 

@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::machines::RealMachines;
 use etcdsh_tests::{ProgramOutput, TestHome, wait_until};
 
-use super::systemd_unit::{write_program, write_programs, write_unit};
+use super::systemd_unit::{write_programs, write_unit};
 
 const SERVER: &str = "#!/bin/sh\necho \"started with $WORD\"\nexec sleep 600\n";
 const SSH_OPTIONS: &str = "-T -o BatchMode=yes -o ConnectTimeout=10 -o ControlMaster=auto -o ControlPersist=60 --";

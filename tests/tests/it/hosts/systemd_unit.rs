@@ -1,10 +1,10 @@
 //! A unit that runs a real etcd, and stand-ins for the programs of systemd, which a test machine may lack.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::profile::Profile;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::TestCluster;
 
 use super::BlockingHost;
@@ -107,12 +107,6 @@ pub(crate) fn write_unit(directory: &Path, name: &str, command: &str, variables:
     for file in ["environment", "loaded", "calls"] {
         std::fs::write(directory.join(file), "").unwrap();
     }
-}
-
-/// Writes an executable script.
-pub(crate) fn write_program(path: &Path, text: &str) {
-    std::fs::write(path, text).unwrap();
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 /// Returns a command line of etcd with URLs and data directory only.

@@ -9,6 +9,7 @@ use etcdsh_core::error::Error;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::host::HostProcessState;
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{VersionSetup, get_column, get_row, json_to_record, run_on_versions, select_versions, wait_until};
 use serde_json::{Value as Json, json};
 
@@ -16,7 +17,7 @@ use super::hosted_cluster::{HostKind, HostedCluster};
 use super::kubelet::KubeletHost;
 use super::operations::check_replaced_member;
 use super::start_plain_cluster;
-use super::systemd_unit::{SystemdUnit, etcd_command, write_program};
+use super::systemd_unit::{SystemdUnit, etcd_command};
 use etcdsh_tests::failures::CaseTable;
 
 /// Swaps the hosts of two members in the profile.

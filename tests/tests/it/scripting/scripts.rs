@@ -1,10 +1,10 @@
 //! The runbook scripts in both languages, first with `--dry-run`, and then for real.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
     ETCD_VERSIONS, TEST_HOST_CODES, TestCluster, find_nu, find_program, run_on_versions, select_versions, shared_runner,
 };
@@ -41,10 +41,9 @@ fn output_text(output: &Output) -> String {
 }
 
 /// Writes an executable shell script to the home of the cluster's user.
-fn write_program(cluster: &TestCluster, name: &str, script: &str) -> PathBuf {
+fn write_shell_script(cluster: &TestCluster, name: &str, script: &str) -> PathBuf {
     let path = cluster.home().join(name);
-    std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
-    std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).unwrap();
+    write_program(&path, &format!("#!/bin/sh\n{script}\n"));
     path
 }
 
@@ -196,7 +195,7 @@ fn check_failing_reboot_command(version: &str, name: &str) {
     let output = run_script(&cluster, name, true, &["--members=,"]);
     assert!(!output.status.success() && output_text(&output).contains("invalid_argument"), "{}", output_text(&output));
     // The error has the exit code and the output of the command.
-    let failing = write_program(&cluster, "failing-reboot", "echo no_permission >&2\nexit 123");
+    let failing = write_shell_script(&cluster, "failing-reboot", "echo no_permission >&2\nexit 123");
     let output = reboot(&format!("{} {{name}}", failing.display()), false);
     let printed = output_text(&output);
     assert!(

@@ -7,7 +7,7 @@ use etcdsh_tests::{ETCD_VERSIONS, TestCluster, run_command, run_on_versions, sel
 use rstest::rstest;
 use serde_json::json;
 
-use super::{output_text, run_script, write_program};
+use super::{output_text, run_script, write_shell_script};
 use crate::backup::point_in_time::PastUser;
 use crate::backup::run_and_list::{run_backup, start_plain_member};
 use crate::front_ends::parity::names_operation;
@@ -27,7 +27,7 @@ fn named_dirs(text: &str) -> Vec<&str> {
 fn write_failing_etcd(cluster: &TestCluster) -> PathBuf {
     let etcd = cluster.tools.program("etcd");
     let version = format!("[ \"$1\" = --version ] && exec '{}' --version", etcd.display());
-    write_program(cluster, "failing-etcd", &format!("{version}\necho no_disk_space\nexit 1"))
+    write_shell_script(cluster, "failing-etcd", &format!("{version}\necho no_disk_space\nexit 1"))
 }
 
 #[rstest]
