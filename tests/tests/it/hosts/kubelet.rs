@@ -152,13 +152,16 @@ impl PodProcess {
         if std::fs::remove_file(place.with_file_name("kubelet_restarted")).is_ok() {
             self.known = None;
         }
+        // A real kubelet's back-off grows to five minutes, and ends when the manifest is removed.
+        let back_off = if place.with_file_name("backs_off").exists() { Duration::from_secs(300) } else { BACK_OFF };
         match (manifest, &mut self.process) {
+            (None, None) => self.ended = None,
             (Some(manifest), None) if is_cut_off && self.known.as_ref().is_some_and(|known| known != manifest) => {}
             (None, Some(_)) if !is_cut_off => {
                 stop_pod(self.process.take());
                 self.ended = None;
             }
-            (Some(manifest), None) if self.ended.is_none_or(|ended| ended.elapsed() > BACK_OFF) => {
+            (Some(manifest), None) if self.ended.is_none_or(|ended| ended.elapsed() > back_off) => {
                 let process = start_pod(manifest, &place.with_extension("log"));
                 std::fs::write(place.with_extension("pid"), process.id().to_string()).unwrap();
                 (self.process, self.known) = (Some(process), Some(manifest.clone()));

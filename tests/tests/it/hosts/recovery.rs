@@ -33,6 +33,11 @@ fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case
         [("first", &["infra3"][..], "add_member"), ("last", &["infra2", "infra3"], "choose_source")]
     {
         fleet.cluster.run_etcdctl_on("infra1", &["put", key, "v"]);
+        if step == "choose_source" {
+            // If a member with data runs beside a restarted empty one, it passes on its data, and no rebuild is needed.
+            std::fs::write(fleet.machine_dir("infra1").join("backs_off"), "").unwrap();
+            signal("infra3", Signal::STOP);
+        }
         signal("infra1", Signal::STOP);
         wiped.iter().for_each(|name| wipe(name));
         let report = fleet.call("cluster recover", json!({ "etcd": etcd })).unwrap();
