@@ -104,16 +104,16 @@ impl TestRun<'_> {
             crate::dependencies::check(self.settings)?;
         }
         run_stage(&mut self.cargo(&["build", "--workspace", "--bins", "--test=it"])?, process::run)?;
-        if self.options.includes(TIMED) && self.options.args.is_empty() {
-            self.run_timed_tests()?;
-        }
+        let has_timed = self.options.includes(TIMED) && self.options.args.is_empty();
+        // A busy host can fail these, which must not hide the results of the others.
+        let timed = if has_timed { self.run_timed_tests() } else { Ok(()) };
         if has_checks {
             self.run_checks()?;
         }
         if let Some(filters) = self.options.list_parallel_filters() {
             self.run_tests(self.integration_command()?.args(filters))?;
         }
-        Ok(())
+        timed
     }
 
     /// These tests leave the CPUs idle most of the time, so the unit tests are compiled meanwhile, at the lowest priority.

@@ -28,7 +28,9 @@ pub(crate) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<Pa
     let made = on_path
         .map_or_else(|| unpack_packaged_go(settings, &stage), Ok)
         .and_then(|old| download_toolchain(&old, &stage))
-        .map_err(|error| Error::new(format!("cannot install Go {VERSION}: {error}; or put it on PATH")))?;
+        .map_err(|error| {
+            Error::new(format!("cannot install Go {VERSION}: {error}; install Go yourself, and put it on PATH"))
+        })?;
     cache.publish_entry(&made, &cache.root.join("go"))?;
     cache.publish_wrapper("go", r#"GOROOT="$cache/go" exec "$cache/go/bin/go" "$@""#)?;
     Ok(wrapper)
