@@ -61,8 +61,8 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
     RefusalCode::ALL.iter().copied().filter(is_listed).collect()
 }
 
-/// Makes each test of a plan, in any crate, also a test of the table above. The binaries of a test build have this feature too, so
-/// real clusters are exempt.
+/// Makes each test that plans on a cluster of the fixtures, in any crate, also a test of the table above. The binaries of a test build
+/// have this feature too, so other clusters are exempt.
 #[cfg(any(test, feature = "fixtures"))]
 pub(crate) fn assert_listed(plan: &crate::ChangePlan, refusals: &[etcdsh_observe::refusal::StepRefusal]) {
     if plan.cluster_id == etcdsh_observe::fixtures::CLUSTER_ID {

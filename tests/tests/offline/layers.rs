@@ -49,7 +49,8 @@ fn add_names(code: TokenStream, names: &mut BTreeSet<String>) {
 fn read_imports(sources: &str) -> Imports {
     let mut imports = Imports::new();
     for (path, text) in read_sources(sources).into_iter().filter(|(path, _)| !is_test_file(path)) {
-        let module = path.iter().nth(2).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned();
+        let module =
+            path.iter().nth(sources.split('/').count()).unwrap().to_str().unwrap().trim_end_matches(".rs").to_owned();
         let mut names = BTreeSet::new();
         add_names(text.parse().unwrap(), &mut names);
         for imported in names {
@@ -87,6 +88,27 @@ fn modules_of_core_form_no_import_cycle() {
         }
     }
     assert!(cycle.is_empty(), "cut one of these imports:\n{}", cycle.join("\n"));
+}
+
+#[rstest::rstest]
+#[case("core/host/src", &["process_tree", "releases", "sandbox"], &[])]
+#[case("core/observe/src", &["call", "file_source", "local_history"], &["replay in core/observe/src/call/context.rs"])]
+fn lowest_modules_of_a_crate_import_no_others(
+    #[case] sources: &str,
+    #[case] lowest: &[&str],
+    #[case] exceptions: &[&str],
+) {
+    let (imports, mut found) = (read_imports(sources), Vec::new());
+    assert!(
+        imports.values().flat_map(BTreeMap::keys).any(|name| lowest.contains(&name.as_str())),
+        "the imports were not found"
+    );
+    for (other, files) in lowest.iter().filter_map(|module| imports.get(*module)).flatten() {
+        if !lowest.contains(&other.as_str()) {
+            found.extend(files.iter().map(|file| format!("{other} in {file}")));
+        }
+    }
+    assert_eq!(found, exceptions);
 }
 
 #[test]
