@@ -146,7 +146,7 @@ mod tests {
     fn read(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
         let (file, mut keys) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
         std::fs::write(file.path(), bytes).unwrap();
-        let done = RowInput::File(file.path().to_owned()).read_rows(|row| {
+        let done = RowInput::File(file.path().to_owned()).read_rows(&mut |row| {
             keys.push(row.key.0);
             Ok(())
         });
