@@ -25,20 +25,16 @@ fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case
         |name: &str, signal| kill_process(Pid::from_raw(fleet.process_id(name).unwrap()).unwrap(), signal).unwrap();
     // A kubelet or systemd starts the member again, without its data.
     let wipe = |name: &str| {
-        signal(name, Signal::STOP);
         std::fs::remove_dir_all(fleet.data_dir(name).join("member")).unwrap();
         fleet.kill(name);
     };
+    // A recovery kills the frozen member. If its kubelet restarted it at once, the plan would depend on who is faster.
+    std::fs::write(fleet.machine_dir("infra1").join("backs_off"), "").unwrap();
     for (key, wiped, step) in
         [("first", &["infra3"][..], "add_member"), ("last", &["infra2", "infra3"], "choose_source")]
     {
         fleet.cluster.run_etcdctl_on("infra1", &["put", key, "v"]);
-        if step == "choose_source" {
-            // If a member with data runs beside a restarted empty one, it passes on its data, and no rebuild is needed.
-            std::fs::write(fleet.machine_dir("infra1").join("backs_off"), "").unwrap();
-            signal("infra3", Signal::STOP);
-        }
-        signal("infra1", Signal::STOP);
+        wiped.iter().chain(&["infra1"]).for_each(|name| signal(name, Signal::STOP));
         wiped.iter().for_each(|name| wipe(name));
         let report = fleet.call("cluster recover", json!({ "etcd": etcd })).unwrap();
         assert!(report["ok"] == true && get_column(&report["steps"], "step").contains(&&json!(step)), "{report:#}");
