@@ -1,5 +1,5 @@
 //! A recording of a cluster, and its replay. A call on a replay has neither connections nor settings, so it can reach nothing. The functions
-//! that observe ask [`CallContext::replay`] first; all others fail with `not_recorded`.
+//! that observe ask `CallContext::replay` first; all others fail with `not_recorded`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

@@ -1,8 +1,8 @@
 //! The process behind `backup follow`: it saves a base snapshot, and then every event of a cluster.
 //!
-//! Three tasks run side by side, and none waits for another. The [`watch`] passes events to the [`recorder`], which writes them into the
-//! spool on the local disk. The sender moves sealed segments from there into the change log. [`housekeeping`] saves base snapshots,
-//! compares hashes, merges and deletes. [`ownership`] decides which log that is, and makes a second process wait as a standby.
+//! Three tasks run side by side, and none waits for another. The `watch` passes events to the `recorder`, which writes them into the
+//! spool on the local disk. The sender moves sealed segments from there into the change log. `housekeeping` saves base snapshots,
+//! compares hashes, merges and deletes. `ownership` decides which log that is, and makes a second process wait as a standby.
 
 mod cluster_state;
 mod continuity;
