@@ -4,6 +4,7 @@
 mod advice;
 pub mod by_hand;
 pub mod endpoints;
+mod failed_start;
 mod misplaced;
 pub mod planner;
 mod remedies;

@@ -17,10 +17,9 @@ use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE, rebuild
 use etcdsh_observe::view::ClusterView;
 use futures_util::future::{Either, select};
 
-use super::advice::{
-    advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member, suggest_repair,
-};
+use super::advice::{advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member};
 use super::endpoints::find_lone_member;
+use super::failed_start::suggest_repair;
 use super::planner::{LoneMember, RecoveryRequest, plan_recovery};
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.

@@ -8,7 +8,9 @@ pub mod evidence;
 pub mod gather;
 mod host_endpoints;
 mod member_lists;
+mod process_state;
 pub mod read_copy;
+pub mod read_host;
 pub mod rebuilds;
 pub mod states;
 
