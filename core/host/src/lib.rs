@@ -18,6 +18,7 @@ mod disk_copy;
 mod drivers;
 mod error;
 mod inspect;
+mod local_copy;
 mod machine;
 mod process;
 pub mod process_tree;

@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time;
 
 use crate::HostError;
+use crate::local_copy::copy_local_file;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
 
 /// The time limit of a command.
@@ -199,6 +200,10 @@ impl HostMachine {
 
     /// Copies a file to this host, and reports the number of bytes. Runs of zeros take no space. There is no time limit while data moves.
     pub(crate) async fn download(&self, path: &str, to: &Path, moved: &dyn Fn(u64)) -> Result<()> {
+        // After a failure, `cat` shows whether the member's file or the copy is at fault.
+        if self.is_direct() && copy_local_file(Path::new(path), to, self.timeout, moved).await.is_ok() {
+            return Ok(());
+        }
         let local_error = |source| FileWriteError::from_io("write to", to, source);
         let words = ["cat", "--", path];
         let mut child = self.build_command(&words)?.spawn().map_err(io_error(&words))?;

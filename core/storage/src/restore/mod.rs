@@ -282,8 +282,7 @@ pub fn append_requests(spec: &RestoreSpec, restored: &RestoredMember, requests: 
 }
 
 fn write_wal(mut file: &File, cluster: &NewCluster) -> std::io::Result<()> {
-    // A file system without this call allocates the space on use.
-    let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, WAL_SIZE);
+    // The file is sparse, so that copies skip its zeros. etcd allocates the space at its start.
     file.set_len(WAL_SIZE)?;
     file.write_all(&encode_wal(cluster, &[]))
 }
