@@ -117,6 +117,19 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
 }
 
+/// Returns true if the metadata of a backup in the profile's location shows further members of a cluster.
+pub async fn has_larger_backup(ctx: &CallContext<'_>, view: &ClusterView) -> bool {
+    let Some(path) = ctx.require_settings().ok().and_then(|profile| profile.backups.clone()) else { return false };
+    let Ok(catalog) = read_catalog_within(ctx, &BackupLocation::parse(&path), CHECK_TIMEOUT).await else {
+        return false;
+    };
+    let urls = ClusterOrigin::of_view(view).urls.len();
+    let is_larger = |backup: &BackupFile| {
+        view.get(backup.metadata.member_id).is_none() || urls > 0 && backup.origin().urls.len() > urls
+    };
+    list_own_backups(&catalog, view, None).into_iter().any(is_larger)
+}
+
 /// Finds a backup of the history that has reached the highest revision. The flag is true if the end of that history is ahead of the cluster.
 fn find_fullest<'c>(
     ctx: &CallContext<'_>,

@@ -1,6 +1,7 @@
 //! Comparison of the members' data by hash. The members hash the newest revision one at a time. Only hashes of the same revision and the
 //! same compacted revision are compared. A member that applied every committed entry and still lacks the revision has different data.
 
+mod hasher;
 pub mod keys;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use etcdsh_base::{choice, codes, record};
 use etcdsh_client::rpc::{Cluster, ReadConsistency, StoreHash, name_revision_argument};
 use futures_util::future::join_all;
 
+pub use self::hasher::{LocalSnapshot, MemberHasher, NeededMember, can_spare};
 use crate::call::context::CallContext;
 use crate::members::{ObserveDepth, observe_cluster};
 use crate::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView};
@@ -90,6 +92,7 @@ pub async fn compare_members(
     view: &ClusterView,
     revision: Option<Revision>,
     timeout: Duration,
+    hasher: &MemberHasher,
 ) -> Result<HashReport> {
     let deadline = Instant::now() + timeout;
     let mut view = view.clone();
@@ -103,7 +106,14 @@ pub async fn compare_members(
             // Hashing blocks the writes of a member (hashByRev in etcd's mvcc/kvstore.go), so the members hash one at a time.
             for member in view.voters().filter(|m| m.known_status().is_some()) {
                 let at = point.revision_for(member.member.id);
-                answers.push(request_hash(cluster, member, at, Instant::now() + timeout).await);
+                let hash = if hasher.may_ask(cluster, &view, member).await {
+                    request_hash(cluster, member, at, Instant::now() + timeout).await
+                } else {
+                    hasher.hash_snapshot(ctx, member, at).await
+                };
+                let id = member.member.id;
+                let answer = hash.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash));
+                answers.push(HashResult { id, answer });
             }
             answers
         };
@@ -116,6 +126,7 @@ pub async fn compare_members(
                 None => Ok(compare_hashes(&view, Some(&point), &answers)),
             };
         }
+        hasher.drop_snapshots();
         sleep(pause).await;
         (tries, pause) = (tries + 1, pause * 2);
         view = observe_cluster(cluster, ObserveDepth::Status).await?;
@@ -129,12 +140,16 @@ pub const DATA_COMPARISON: &str = "comparison of the data";
 ///
 /// # Errors
 /// Ctrl-C was pressed.
-pub async fn compare_for_plan(ctx: &CallContext<'_>, view: &ClusterView) -> Result<DataComparison> {
+pub async fn compare_for_plan(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    hasher: &MemberHasher,
+) -> Result<DataComparison> {
     if let Some(replay) = ctx.replay() {
         return replay.recall(DATA_COMPARISON);
     }
     let cluster = ctx.require_cluster()?;
-    let compare = keys::compare_data(ctx, cluster, view, HASH_TIMEOUT, keys::KeyFallback::IfUnproven);
+    let compare = keys::compare_data(ctx, cluster, view, HASH_TIMEOUT, keys::KeyFallback::IfUnproven, hasher);
     let report = match ctx.run_cancellable(compare).await {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
         Err(error) => {
@@ -159,15 +174,10 @@ async fn request_hash(
     member: &MemberView,
     revision: Revision,
     deadline: Instant,
-) -> HashResult {
-    let id = member.member.id;
-    let hash = async {
-        let endpoint =
-            member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that responded has no endpoint"))?;
-        cluster.node(endpoint)?.hash_store(revision, deadline).await
-    };
-    let answer = hash.await.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash));
-    HashResult { id, answer }
+) -> Result<StoreHash> {
+    let endpoint =
+        member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that responded has no endpoint"))?;
+    cluster.node(endpoint)?.hash_store(revision, deadline).await
 }
 
 /// Revision to compare, and the voters that lack it.

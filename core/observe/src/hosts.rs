@@ -32,27 +32,29 @@ pub async fn observe_hosts_except(
     let mut observations = Vec::new();
     for name in names {
         if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
-            observations.push(observe_host(ctx, name.clone(), host, unresponsive.contains(&name.as_str())));
+            observations.push(async move { observe_host(ctx, &host, unresponsive.contains(&name.as_str())).await });
         }
     }
     Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
 }
 
-async fn observe_host(
-    ctx: &CallContext<'_>,
-    name: String,
-    host: MemberDriver,
-    is_unresponsive: bool,
-) -> HostObservation {
-    let view = match is_unresponsive {
-        true => Err("the member's host does not respond".to_owned()),
-        false => host.inspect_member(ctx).await.map_err(|error| error.to_single_line()),
-    };
-    let view = view.unwrap_or_else(|why| HostView {
-        name,
-        process: HostProcessState::Unknown,
-        data: DataOwner::Unknown(why),
-        configured_name: None,
-    });
+pub(crate) async fn observe_host(ctx: &CallContext<'_>, host: &MemberDriver, is_unresponsive: bool) -> HostObservation {
+    if is_unresponsive {
+        return describe_unresponsive_host(host);
+    }
+    match host.inspect_member(ctx).await {
+        Ok(view) => HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() },
+        Err(error) => describe_unknown_host(host, error.to_single_line()),
+    }
+}
+
+pub(crate) fn describe_unresponsive_host(host: &MemberDriver) -> HostObservation {
+    describe_unknown_host(host, "the member's host does not respond".to_owned())
+}
+
+fn describe_unknown_host(host: &MemberDriver, why: String) -> HostObservation {
+    let name = host.member_name().to_owned();
+    let view =
+        HostView { name, process: HostProcessState::Unknown, data: DataOwner::Unknown(why), configured_name: None };
     HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() }
 }

@@ -79,7 +79,7 @@ pub async fn save_from_member(
 }
 
 /// The default time for which a member may send nothing.
-const DEFAULT_IDLE: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_IDLE: Duration = Duration::from_secs(30);
 
 /// Saves a snapshot of a member to a new file. `idle` is the time for which the member may send nothing.
 ///

@@ -6,6 +6,7 @@ use etcdsh_storage::format::hashkv::compute_hashkv;
 
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
+use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
 
 args! {
     pub struct Args() {
@@ -69,11 +70,21 @@ impl Operation for HashOperation {
             ReadSource::File(path) => return hash_file(ctx, path, revision).await,
         };
         let view = observe_cluster(cluster, ObserveDepth::Status).await?;
+        if let Some(leader) = view.find_leader()
+            && !can_spare(cluster, &view, leader).await
+        {
+            ctx.warn(
+                "the cluster tolerates no failure, and etcd exits if it hashes a corrupt database; `snapshot save FILE` and `hash --db FILE` \
+                 avoid that risk"
+                    .to_owned(),
+            );
+        }
+        let hasher = MemberHasher::new(NeededMember::Ask);
         if revision.is_none() && !keys {
-            let report = compare_data(ctx, cluster, &view, wait.to_duration(), KeyFallback::IfCached).await?;
+            let report = compare_data(ctx, cluster, &view, wait.to_duration(), KeyFallback::IfCached, &hasher).await?;
             return Ok(HashReport { keys: None, ..report });
         }
-        let report = compare_members(ctx, cluster, &view, revision, wait.to_duration()).await?;
+        let report = compare_members(ctx, cluster, &view, revision, wait.to_duration(), &hasher).await?;
         if keys { compare_keys(ctx, cluster, &view, revision, report).await } else { Ok(report) }
     }
 }

@@ -19,6 +19,7 @@ use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
 use crate::ops::doctor::{assess_recording, check_sample, read_backups};
 use crate::ops::prelude::*;
 use crate::ops::space::{SPACE_BREAKDOWN, analyze_space};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     /// Arguments of `record`.
@@ -150,7 +151,7 @@ async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
     let (checks, space, comparison, access) = join4(
         join_all(steps.iter().map(|step| step.check_host(ctx, view, &[]))),
         timeout(SCAN_TIMEOUT, analyze_space(ctx, view)),
-        timeout(SCAN_TIMEOUT, compare_for_plan(ctx, view)),
+        timeout(SCAN_TIMEOUT, compare_for_plan(ctx, view, &MemberHasher::new(NeededMember::Skip))),
         timeout(SCAN_TIMEOUT, observe_lockout(ctx)),
     )
     .await;

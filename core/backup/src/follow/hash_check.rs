@@ -1,6 +1,6 @@
 //! Compares the stored events with the cluster by HashKV. It finds what the rules of the watch may miss.
 
-use etcdsh_client::rpc::{Cluster, Node, RangeQuery};
+use etcdsh_client::rpc::RangeQuery;
 use etcdsh_observe::file_source::create_from_file;
 use etcdsh_observe::{ObserveDepth, observe_members};
 use etcdsh_storage::format::bolt::BoltFile;
@@ -10,6 +10,8 @@ use crate::check::SNAPSHOT_CORRUPTION_CODES;
 use crate::identity::build_probe;
 use crate::log::RecoveryRoute;
 use crate::prelude::*;
+use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
+use etcdsh_observe::view::MemberView;
 
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -20,7 +22,7 @@ pub(super) enum HashOutcome {
     Different,
     /// The cluster cannot hash this revision, usually because it was compacted.
     Unknown,
-    /// This host has no key for the stored files, or they are archived.
+    /// This host has no key for the stored files, or they are archived, or they are encrypted and the quorum can spare no member.
     Unreadable,
     Corrupt(Error),
 }
@@ -50,8 +52,13 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
     voters.retain(|_| view.cluster_id == route.cluster_id);
     voters.sort_by_key(|voter| Some(voter.member.id) == leader);
     let mut outcome = HashOutcome::Unknown;
-    for endpoint in voters.iter().filter_map(|voter| voter.endpoint.as_ref()) {
-        let Ok(Some((live, compacted))) = read_hash(cluster, &*cluster.node(endpoint)?, route.revision).await else {
+    for voter in voters {
+        let is_spare = can_spare(cluster, &view, voter).await;
+        // Its snapshot would put the data on the disk of this host in plain text.
+        if !is_spare && route.is_encrypted() {
+            return Ok(HashOutcome::Unreadable);
+        }
+        let Ok(Some((live, compacted))) = read_hash(ctx, voter, is_spare, route.revision).await else {
             continue;
         };
         let (segments, until) = (route.fetch_segments(ctx).await?, route.limit);
@@ -67,8 +74,17 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
     Ok(outcome)
 }
 
-/// Returns a member's hash at a revision and its compacted revision, if that hash follows from the history alone.
-async fn read_hash(cluster: &Cluster, node: &Node, revision: Revision) -> Result<Option<(u32, Option<i64>)>> {
+/// Returns a member's hash at a revision and its compacted revision, if that hash follows from the history alone. A member
+/// that is not spare sends a snapshot instead.
+async fn read_hash(
+    ctx: &CallContext<'_>,
+    member: &MemberView,
+    is_spare: bool,
+    revision: Revision,
+) -> Result<Option<(u32, Option<i64>)>> {
+    let cluster = ctx.require_cluster()?;
+    let Some(endpoint) = &member.endpoint else { return Ok(None) };
+    let node = cluster.node(endpoint)?;
     let compacted = node.compacted_revision(&[0], cluster.call_deadline()).await?;
     // At the compacted revision a member repeats an older hash. Without any key, it hashes whatever its compaction has left.
     if compacted >= Some(revision) {
@@ -78,6 +94,10 @@ async fn read_hash(cluster: &Cluster, node: &Node, revision: Revision) -> Result
     if compacted.is_some() && node.read_range(&all, cluster.call_deadline()).await?.count == 0 {
         return Ok(None);
     }
-    let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await?;
+    let live = if is_spare {
+        node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await?
+    } else {
+        MemberHasher::new(NeededMember::UseSnapshot).hash_snapshot(ctx, member, revision).await?
+    };
     Ok((live.compact_revision == compacted).then_some((live.hash, compacted.map(|compacted| compacted.0))))
 }

@@ -23,6 +23,7 @@ use crate::actions::{Action, ActionTraits, MemberSelector};
 use crate::engine::{Executor, RunningStep, StepEffect, describe_health};
 use crate::hosts::require_driver;
 use crate::report::ChangeReport;
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 /// The key that is written and deleted to test whether the cluster accepts writes.
 pub const PROBE_KEY: &str = "etcdsh/probe";
@@ -58,12 +59,16 @@ impl Action for CompareHashes {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let (ctx, view) = (step.ctx, step.observe().await?);
-        let compare = compare_data(ctx, step.cluster, &view, step.copy_timeout(), KeyFallback::IfUnproven);
+        if view.voters().count() == 1 {
+            return Ok(StepEffect::with_detail(format!("{}: there is only one voter", DataConsistency::Consistent)));
+        }
+        let hasher = MemberHasher::new(NeededMember::UseSnapshot);
+        let compare = compare_data(ctx, step.cluster, &view, step.copy_timeout(), KeyFallback::IfUnproven, &hasher);
         let report = ctx.run_cancellable(compare).await?;
         let reason = format!("{}: {}", report.verdict, report.reason);
         // A member that is down cannot be compared; a voter that serves must be.
         let serves = |id| view.get(id).is_some_and(|m| m.is_serving() && !m.member.is_learner);
-        let is_equal = report.has_equal_keys() || view.voters().count() == 1;
+        let is_equal = report.has_equal_keys();
         let is_incomplete =
             !is_equal && report.members.iter().any(|row| row.hash.is_none() && row.member_id.is_some_and(serves));
         let revisions: BTreeSet<_> = view.voters().map(|m| m.known_status().map(|status| status.revision)).collect();

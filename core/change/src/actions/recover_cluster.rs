@@ -17,10 +17,10 @@ use etcdsh_host::{DataOwner, EtcdProgram, HostProcessState};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::file_source;
 use etcdsh_observe::refusal::RefusalCode;
-use etcdsh_observe::state::cluster_choice::gather_evidence;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::gather::GatheredEvidence;
+use etcdsh_observe::state::gather::gather_evidence;
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
@@ -221,8 +221,7 @@ async fn choose_source(
     etcd: Option<&str>,
 ) -> Result<StepEffect> {
     let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
-    let gathered =
-        gather_evidence(ctx, (request.source.as_deref(), &request.lost), request.pinned, &request.joining).await?;
+    let gathered = gather_evidence(ctx, request.data_choice(), request.pinned, &request.joining).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {

@@ -28,7 +28,8 @@ use etcdsh_observe::hash::{DataConsistency, compare_members};
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::gather::RAISED_REVISION;
-use etcdsh_observe::state::rebuilds::{Successor, record_new_cluster};
+use etcdsh_observe::state::lineage::Successor;
+use etcdsh_observe::state::rebuilds::record_new_cluster;
 use etcdsh_observe::view::ClusterView;
 use etcdsh_observe::{file_source, revision_samples};
 use etcdsh_storage::format::bolt::BoltFile;
@@ -41,6 +42,7 @@ use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
 use crate::hosts::{check_still_running, run_on_all};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 /// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";
@@ -361,7 +363,9 @@ impl ClusterRestore {
         let found = newest.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string());
         let alarms: Vec<_> = view.alarms.iter().map(|alarm| format!("{} of {}", alarm.kind, alarm.member_id)).collect();
         let alarms = if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") };
-        let hashes = compare_members(step.ctx, &cluster, &view, None, step.timeout).await?;
+        let hashes =
+            compare_members(step.ctx, &cluster, &view, None, step.timeout, &MemberHasher::new(NeededMember::Ask))
+                .await?;
         // etcd 3.4 has no hash for the compacted revision, which is the current one after a revision bump.
         let (verdict, expected) = (hashes.verdict, DataConsistency::Consistent);
         let is_equal = (verdict != DataConsistency::NotComparable).then_some(verdict == expected);

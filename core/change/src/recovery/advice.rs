@@ -6,7 +6,7 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
-use etcdsh_observe::state::rebuilds::Successor;
+use etcdsh_observe::state::lineage::Successor;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 
 use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};

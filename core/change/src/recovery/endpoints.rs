@@ -8,7 +8,6 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use etcdsh_observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
-use etcdsh_observe::state::rebuilds::{find_successor, is_rebuilt};
 use etcdsh_observe::view::{ClusterView, quorum_of};
 use futures_util::future::{join, join_all};
 
@@ -19,7 +18,7 @@ pub async fn find_lone_member(ctx: &CallContext<'_>, evidence: &ClusterEvidence)
     let (view, cluster) = (&evidence.view, ctx.require_cluster().ok()?);
     let has_hosts = evidence.members.iter().any(|member| member.has_host);
     // The planner names the cluster that has replaced a stopped one.
-    let is_replaced = find_successor(ctx.caller_dirs(), view.cluster_id).is_some_and(|(_, has_run)| has_run);
+    let is_replaced = evidence.lineage.find_successor(view.cluster_id).is_some_and(|(_, has_run)| has_run);
     if has_hosts
         || view.members.len() != 1
         || cluster.profile().endpoints.len() < 2
@@ -32,7 +31,7 @@ pub async fn find_lone_member(ctx: &CallContext<'_>, evidence: &ClusterEvidence)
         .filter(|(_, list)| !list.as_ref().is_ok_and(|it| it.cluster_id == view.cluster_id))
         .map(|(url, _)| url)
         .collect();
-    let is_rebuilt = is_rebuilt(ctx.caller_dirs(), view.cluster_id) && !is_replaced;
+    let is_rebuilt = evidence.lineage.is_rebuilt(view.cluster_id) && !is_replaced;
     (unknown.len() > 1).then_some(LoneMember { other_endpoints: unknown, is_rebuilt })
 }
 
@@ -108,7 +107,7 @@ pub async fn refuse_other_servers(
 /// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they return.
 pub async fn warn_of_other_servers(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<String> {
     let hosts = || evidence.members.iter().filter(|member| member.has_host);
-    let has_unseen_lost = hosts().next().is_none() && is_rebuilt(ctx.caller_dirs(), evidence.view.cluster_id);
+    let has_unseen_lost = hosts().next().is_none() && evidence.lineage.is_rebuilt(evidence.view.cluster_id);
     if !has_unseen_lost && hosts().all(|member| member.disk.is_ok()) {
         return None;
     }

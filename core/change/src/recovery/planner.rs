@@ -9,7 +9,7 @@ use etcdsh_observe::refusal::StepRefusal;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
-use etcdsh_observe::state::rebuilds::{LostMembers, Successor};
+use etcdsh_observe::state::lineage::{LostMembers, Successor};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,7 @@ pub struct RecoveryRequest {
 }
 
 impl RecoveryRequest {
-    pub(crate) fn data_choice(&self) -> DataChoice<'_> {
+    pub fn data_choice(&self) -> DataChoice<'_> {
         DataChoice { source: self.source.as_deref(), lost: &self.lost, served_as: self.served_as }
     }
 }

@@ -7,13 +7,14 @@ use etcdsh_base::error::Result;
 use etcdsh_base::id::ClusterId;
 use etcdsh_host::DataOwner;
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::hash::MemberHasher;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
-use etcdsh_observe::revision_samples::descends_from;
-use etcdsh_observe::state::cluster_choice::is_bootstrapped_alone;
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use etcdsh_observe::state::facts::RecoveryFacts;
 use etcdsh_observe::state::gather::{RAISED_REVISION, gather_about, gather_quickly, has_same_faults, observe_briefly};
+use etcdsh_observe::state::small_cluster::is_bootstrapped_alone;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
-use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE, rebuilds};
+use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
 use etcdsh_observe::view::ClusterView;
 use futures_util::future::{Either, select};
 
@@ -24,8 +25,13 @@ use super::planner::{LoneMember, RecoveryRequest, plan_recovery};
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
 #[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
-fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Option<LoneMember>) -> ClusterAdvice {
-    let successor = rebuilds::find_successor(ctx.caller_dirs(), evidence.view.cluster_id);
+fn advise_on_cluster(
+    ctx: &CallContext<'_>,
+    facts: &RecoveryFacts,
+    evidence: &ClusterEvidence,
+    lone: Option<LoneMember>,
+) -> ClusterAdvice {
+    let successor = evidence.lineage.find_successor(evidence.view.cluster_id);
     let (diagnosis, request) = (
         ClusterDiagnosis::new(evidence, DataChoice::default()),
         RecoveryRequest { successor, lone, ..RecoveryRequest::default() },
@@ -35,9 +41,8 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
     let is_unread = |member: &DiagnosedMember<'_>| {
         member.has_host && member.state == MemberState::Unknown && member.find_access_failure().is_none()
     };
-    let pinned = ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id);
     let is_read = evidence.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
-    let is_stray = is_read && !evidence.view.has_quorum() && is_bootstrapped_alone(ctx, evidence, pinned);
+    let is_stray = is_read && !evidence.view.has_quorum() && is_bootstrapped_alone(facts, evidence);
     let whole = match plan.refusals.first() {
         _ if is_stray => Some(RECOVER_ADVICE.to_owned()),
         // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
@@ -73,10 +78,10 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
     let find_successor = |member: &MemberEvidence| {
         let other =
             member.find_other_cluster(evidence.view.cluster_id).filter(|_| member.process == ProcessFact::Running)?;
-        descends_from(ctx.caller_dirs(), other, evidence.view.cluster_id).then_some(other)
+        evidence.lineage.descends_from(other, evidence.view.cluster_id).then_some(other)
     };
     let successor = evidence.members.iter().find_map(find_successor);
-    let rival = find_larger_cluster(ctx, evidence);
+    let rival = find_larger_cluster(evidence);
     let build = |member: &DiagnosedMember<'_>| {
         let id = member.view.as_ref()?.member.id;
         let (state, reason) = match (member.is_serving, successor, rival) {
@@ -111,14 +116,14 @@ fn advise_on_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence, lone: Op
 
 /// Finds another cluster whose data are on more hosts than this one has members, or on any if this one has no key. A rebuild, which
 /// raises the revision, has replaced it on purpose.
-fn find_larger_cluster(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<ClusterId> {
+fn find_larger_cluster(evidence: &ClusterEvidence) -> Option<ClusterId> {
     let (own, revision) =
         (evidence.view.cluster_id, evidence.view.newest_revision().filter(|it| it.0 <= RAISED_REVISION)?);
     let others: Vec<_> = evidence.members.iter().filter_map(|member| member.find_other_cluster(own)).collect();
     others.iter().copied().find(|id| {
         (others.iter().filter(|other| *other == id).count() > evidence.view.members.len()
             || revision.0 <= 1 && evidence.view.members.len() == 1)
-            && !descends_from(ctx.caller_dirs(), own, *id)
+            && !evidence.lineage.descends_from(own, *id)
     })
 }
 
@@ -135,26 +140,32 @@ pub async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Res
 }
 
 async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
-    let evidence = gather_quickly(ctx, view).await?;
+    let gathered = gather_quickly(ctx, view).await?;
+    let evidence = gathered.evidence;
     let lone = find_lone_member(ctx, &evidence).await;
     if let Some(lone) = &lone {
         ctx.warn(format!("{}; run `cluster recover --dry-run`", lone.describe(&evidence.view)));
     }
-    Some(advise_on_cluster(ctx, &evidence, lone))
+    Some(advise_on_cluster(ctx, &gathered.facts, &evidence, lone))
 }
 
 /// Refuses to archive the data of a member that may have writes that the quorum lacks.
 ///
 /// # Errors
 /// The call was interrupted.
-pub async fn refuse_last_copy(ctx: &CallContext<'_>, view: &ClusterView, name: &str) -> Result<Option<StepRefusal>> {
+pub async fn refuse_last_copy(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    name: &str,
+    hasher: MemberHasher,
+) -> Result<Option<StepRefusal>> {
     let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
     let differs = view.inputs.comparison.as_ref().is_some_and(|it| it.is_undecided || !it.differing.is_empty());
     if is_serving && !differs || !view.accepts_writes() || matches!(view.host_data(name), None | Some(DataOwner::None))
     {
         return Ok(None);
     }
-    let Ok(evidence) = gather_about(ctx, view).await else { return ctx.check_cancelled().map(|()| None) };
+    let Ok(evidence) = gather_about(ctx, view, hasher).await else { return ctx.check_cancelled().map(|()| None) };
     let (diagnosis, at) = (ClusterDiagnosis::new(&evidence, DataChoice::default()), evidence.find(name));
     let conflict = diagnosis.conflict.as_ref().filter(|it| match it.code {
         RefusalCode::WritesMissing => at.is_some_and(|at| it.members.contains(&at)),

@@ -107,7 +107,7 @@ fn build_copy(disk: &ModelDisk) -> DataCopy {
         keys: Some(disk.applied),
         is_unused: disk.applied == 0,
         members: Vec::new(),
-        has_removed: false,
+        removed: Vec::new(),
         version: None,
     };
     let (last, commit) = if disk.has_wal { (disk.logged + 1, disk.applied + 1) } else { (1, 1) };
@@ -251,7 +251,7 @@ impl ModelCluster {
         let values: Vec<_> = hosts().filter_map(read).collect();
         let pairs = values.iter().flat_map(|(a, one)| values.iter().map(move |(b, other)| ((*a, *b), one == other)));
         let (members, comparisons) = (hosts().map(describe).collect(), pairs.filter(|((a, b), _)| a < b).collect());
-        ClusterEvidence { view, members, comparisons, first_revision: None }
+        ClusterEvidence { view, members, comparisons, lineage: Default::default(), doubted: None }
     }
 
     fn stop(&mut self, name: &str) {

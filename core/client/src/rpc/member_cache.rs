@@ -17,12 +17,16 @@ use crate::member::{ClusterMembership, Member};
 use crate::profile::Profile;
 
 const FORMAT_VERSION: u32 = 1;
+const MAX_FORMER_MEMBERS: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 struct MemberCache {
     form: u32,
     cluster_id: ClusterId,
     members: Vec<Member>,
+    /// The last members that earlier lists had under this cluster ID. They were removed, or the others have lost their data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<Member>,
 }
 
 /// Returns the path of the cache file for the endpoints and the cluster ID of a profile.
@@ -34,9 +38,20 @@ pub(super) fn build_path(state: &Path, profile: &Profile) -> PathBuf {
 }
 
 /// Reads a cache file. A corrupt one is treated as missing.
+fn read_file(path: &Path) -> Option<MemberCache> {
+    let cache: MemberCache = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
+    (cache.form == FORMAT_VERSION).then_some(cache)
+}
+
 pub(super) fn read_cache(path: &Path) -> Option<ClusterMembership> {
-    let MemberCache { form, cluster_id, members } = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
-    (form == FORMAT_VERSION).then_some(ClusterMembership { cluster_id, members, linearizable: false })
+    let MemberCache { cluster_id, members, .. } = read_file(path)?;
+    Some(ClusterMembership { cluster_id, members, linearizable: false })
+}
+
+/// Reads the current and the former members of a cluster, the last ones first.
+pub(super) fn read_all_members(path: &Path, cluster: ClusterId) -> Vec<Member> {
+    let cache = read_file(path).filter(|cache| cache.cluster_id == cluster);
+    cache.map(|cache| [cache.members, cache.former].concat()).unwrap_or_default()
 }
 
 /// Updates a cache file. Errors are only logged, because the state directory may be read-only.
@@ -53,7 +68,11 @@ pub(super) fn update_cache(path: &Path, profile: &Profile, list: &ClusterMembers
 }
 
 fn write_cache(path: &Path, list: &ClusterMembership) -> io::Result<()> {
-    let cache = MemberCache { form: FORMAT_VERSION, cluster_id: list.cluster_id, members: list.members.clone() };
+    let mut former = read_all_members(path, list.cluster_id);
+    former.retain(|old| old.has_started() && list.members.iter().all(|member| member.name != old.name));
+    former.truncate(MAX_FORMER_MEMBERS);
+    let cache =
+        MemberCache { form: FORMAT_VERSION, cluster_id: list.cluster_id, members: list.members.clone(), former };
     let text = serde_json::to_vec(&cache)?;
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     let part = path.with_extension(format!("{}.part", random_suffix()));

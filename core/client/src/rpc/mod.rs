@@ -210,6 +210,13 @@ impl Cluster {
         read_cache(self.context.cache.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
     }
 
+    /// Lists all members that a cluster has been seen with through the endpoints in the profile, with or without its `cluster_id`.
+    pub fn list_members_ever_seen(&self, state: &Path, cluster: ClusterId) -> Vec<Member> {
+        let paths = [None, Some(cluster)]
+            .map(|cluster_id| build_path(state, &Profile { cluster_id, ..self.profile().clone() }));
+        paths.iter().flat_map(|path| member_cache::read_all_members(path, cluster)).collect()
+    }
+
     fn accept_members(&self, list: &ClusterMembership) {
         self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&list.members);
         if let Some(path) = &*self.context.cache.lock().unwrap_or_else(PoisonError::into_inner) {

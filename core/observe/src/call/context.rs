@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::call::data_source::DbFile;
 use crate::replay::Replay;
+use crate::view::ClusterView;
+use futures_util::future::LocalBoxFuture;
 
 /// Token that Ctrl-C cancels; each call has its own.
 pub type CancelToken = CancellationToken;
@@ -119,6 +121,9 @@ pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
 /// Asks the user for a secret. The argument describes the secret.
 pub type SecretFn<'a> = &'a dyn Fn(&str) -> Result<SecretText>;
 
+/// Returns true if a backup of the profile shows more members than a cluster has. The crate that reads backups is above this one.
+pub type LargerBackupFn = for<'c> fn(&'c CallContext<'_>, &'c ClusterView) -> LocalBoxFuture<'c, bool>;
+
 /// Refuses to ask for a secret, for callers without a user.
 ///
 /// # Errors
@@ -142,6 +147,7 @@ pub struct CallContext<'a> {
     /// Standard output, if it takes the place of the file that the call writes.
     pub output: Option<&'a std::fs::File>,
     pub secrets: SecretFn<'a>,
+    pub has_larger_backup: LargerBackupFn,
     /// True if a dry run also fills in what a real run would have created.
     pub predicts_result: bool,
     /// True if an earlier change of the script was only a dry run.
@@ -175,6 +181,7 @@ impl<'a> CallContext<'a> {
             input: None,
             output: None,
             secrets: &refuse_secret,
+            has_larger_backup: |_, _| Box::pin(std::future::ready(false)),
             predicts_result: false,
             follows_dry_run: false,
             simulated_runs: None,
@@ -344,6 +351,7 @@ impl CallContext<'_> {
             input: self.input,
             output: self.output,
             secrets: self.secrets,
+            has_larger_backup: self.has_larger_backup,
             predicts_result: self.predicts_result,
             follows_dry_run: self.follows_dry_run,
             simulated_runs: self.simulated_runs,

@@ -20,6 +20,7 @@ use etcdsh_storage::format::view::{self, KeyQuery};
 use futures_util::future::{join_all, try_join, try_join_all};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
+use super::hasher::{HashSkipped, MemberHasher, NeededMember};
 use super::{DataConsistency, HashReport, HashRow, compare_members, describe_compacted_store, describe_difference};
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
@@ -164,21 +165,56 @@ pub async fn compare_data(
     view: &ClusterView,
     timeout: Duration,
     fallback: KeyFallback,
+    hasher: &MemberHasher,
 ) -> Result<HashReport> {
     let voters = || view.voters().filter(|voter| voter.known_status().is_some());
     let newest = voters().filter_map(MemberView::known_status).map(|status| status.revision).max();
     // This is asked first, because the hash of a later compaction is as good as a new one.
     let cached = join_all(voters().map(async |voter| has_cached_hash(cluster, voter, newest).await)).await;
-    let report = compare_members(ctx, cluster, view, None, timeout).await?;
+    // The hash of a snapshot is never cached, so only members that are asked can need their keys compared.
+    let are_asked = match voters().next() {
+        Some(voter) => hasher.may_ask(cluster, view, voter).await,
+        None => false,
+    };
+    let report = compare_members(ctx, cluster, view, None, timeout, hasher).await?;
     let rows = || report.members.iter().filter(|row| voters().any(|voter| Some(voter.member.id) == row.member_id));
     let hashes: BTreeSet<_> = rows().map(|row| row.hash.filter(|_| row.comparable)).collect();
     let is_cached = cached.contains(&true) && report.revision == newest;
     let is_unproven = report.verdict == DataConsistency::NotComparable && (hashes.len() > 1 || hashes.contains(&None));
     let needs_keys = is_cached || is_unproven && fallback == KeyFallback::IfUnproven;
-    if !needs_keys || voters().count() < 2 || rows().any(HashRow::lacks_revision) {
+    if !needs_keys || !are_asked || voters().count() < 2 || rows().any(HashRow::lacks_revision) {
         return Ok(report);
     }
-    Ok(Box::pin(decide_by_keys(ctx, cluster, view, report)).await)
+    Ok(Box::pin(decide_by_keys(ctx, cluster, view, report, hasher)).await)
+}
+
+/// Like [`compare_keys`], but first reads one member at a time, so that a corrupt page on several of them cannot crash a majority.
+async fn compare_keys_in_turn(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    view: &ClusterView,
+    report: HashReport,
+    hasher: &MemberHasher,
+) -> Result<HashReport> {
+    let revision = view.voters().filter_map(MemberView::known_status).map(|status| status.revision).min();
+    let Some(revision) = revision.filter(|_| hasher.needed != NeededMember::Ask) else {
+        return compare_keys(ctx, cluster, view, None, report).await;
+    };
+    let mut digests = BTreeSet::new();
+    for voter in view.voters() {
+        let Some(endpoint) = voter.known_status().and(voter.endpoint.as_ref()) else { continue };
+        if !hasher.may_ask(cluster, view, voter).await {
+            return Err(HashSkipped::QuorumNeedsMember.into());
+        }
+        let mut digest = KeysDigest::new();
+        let read = read_member_keys(cluster, cluster.node(endpoint)?, query_all_keys(revision), &mut digest).await;
+        read.map_err(|source| KeysUnreadable { member: voter.member.display_name(), revision, source })?;
+        digests.insert(digest.0.finish().as_ref().to_vec());
+    }
+    if digests.len() == 1 {
+        return Ok(HashReport { keys: Some(Vec::new()), ..report });
+    }
+    compare_keys(ctx, cluster, view, None, report).await
 }
 
 /// Returns true if a member is compacted up to a revision. For that revision, etcd 3.5 and later repeat the hash that they computed during
@@ -199,10 +235,11 @@ async fn decide_by_keys(
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     report: HashReport,
+    hasher: &MemberHasher,
 ) -> HashReport {
     let reason = "the hashes cannot show a difference".to_owned();
     let undecided = HashReport { verdict: DataConsistency::NotComparable, reason, ..report.clone() };
-    match compare_keys(ctx, cluster, view, None, undecided).await {
+    match compare_keys_in_turn(ctx, cluster, view, undecided, hasher).await {
         Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => {
             let voters = view.voters().filter(|voter| voter.known_status().is_some());
             let names: Vec<_> = voters.map(|voter| voter.member.display_name()).collect();

@@ -1,7 +1,7 @@
 //! Compares the data of all members, pair by pair: serving members by their hashes, and the others by the copies of their databases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use etcdsh_base::codes;
@@ -9,18 +9,26 @@ use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::Revision;
 use etcdsh_client::rpc::{RangeQuery, ReadConsistency};
 use etcdsh_host::DiskCopy;
+use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::hashkv::compute_hashkv;
 use etcdsh_storage::format::history_digest::{HistoryDigest, HistoryMatch};
 use etcdsh_storage::format::mvcc::for_each_row;
 
 use super::data_copy::DatabaseFacts;
 use super::evidence::{ClusterEvidence, MemberEvidence};
-use super::gather::{EvidenceDepth, GatheredEvidence};
+use super::facts::DataProbes;
+use super::gather::GatheredEvidence;
 use super::read_copy::has_unlogged_put;
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
 use crate::hash::keys::{KeyFallback, compare_data, compare_file_keys, has_cached_hash};
-use crate::hash::{DataConsistency, HASH_TIMEOUT, HashRow, compare_members};
+use crate::hash::{
+    DataConsistency, HASH_TIMEOUT, HashReport, HashRow, MemberHasher, NeededMember, can_spare, compare_members,
+};
+use crate::view::{ClusterView, MemberView};
+
+/// The number of keys of a serving member that are compared with a disk.
+const SAMPLED_KEYS: u16 = 10_000;
 
 async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Revision, compacted: Option<Revision>) -> Option<u32> {
     let compacted = compacted.map(|compacted| compacted.0);
@@ -47,170 +55,235 @@ pub async fn compare_files(ctx: &CallContext<'_>, mut both: [(&Path, &DatabaseFa
     }
 }
 
-/// Compares a database with a serving member.
-pub async fn compare_with_serving(
+/// Compares a database with that of the member at a position, whether it serves or not.
+pub async fn compare_with_member(
     ctx: &CallContext<'_>,
-    (path, facts): (&Path, &DatabaseFacts),
-    member: &MemberEvidence,
+    database: (&Path, &DatabaseFacts),
+    gathered: &GatheredEvidence,
+    at: usize,
 ) -> Option<bool> {
-    let view = member.view.as_ref()?;
-    let revision = facts.revision.min(view.known_status()?.revision);
-    let cluster = ctx.require_cluster().ok()?;
-    let node = cluster.node(view.endpoint.as_ref()?).ok()?;
-    if has_cached_hash(cluster, view, Some(revision)).await {
-        return Box::pin(compare_file_keys(ctx, path, node, revision)).await;
-    }
-    let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await.ok()?;
-    if live.compact_revision >= Some(revision)
-        || live.compact_revision < facts.compacted
-        || live.member_id != view.member.id
-    {
-        return None;
-    }
-    Some(hash_file(ctx, path, revision, live.compact_revision).await? == live.hash)
+    let prober = DataProber { ctx, hasher: &gathered.hasher, files: &gathered.files };
+    prober.compare_with_member(database, &gathered.evidence, at).await
 }
 
-/// Compares the members that are serving with each other. Also returns true if the same entries have led them to different revisions,
-/// and no majority of them agrees.
-async fn compare_serving(
-    ctx: &CallContext<'_>,
-    evidence: &ClusterEvidence,
-    depth: EvidenceDepth,
-) -> Result<(BTreeMap<(usize, usize), bool>, bool)> {
-    let (mut found, mut has_other_revisions) = (BTreeMap::new(), false);
-    let serving = || evidence.members.iter().enumerate().filter(|(_, member)| member.is_serving);
-    let mut view = evidence.view.clone();
-    let is_serving = |id| serving().any(|(_, it)| it.view.as_ref().is_some_and(|view| view.member.id == id));
-    view.members.iter_mut().filter(|it| !is_serving(it.member.id)).for_each(|it| it.status = None);
-    if serving().count() < 2 {
-        return Ok((found, false));
+pub(super) struct DataProber<'p> {
+    pub(super) ctx: &'p CallContext<'p>,
+    pub(super) hasher: &'p MemberHasher,
+    /// The copies of the hosts' disks, by their positions in the evidence.
+    pub(super) files: &'p [DiskCopy],
+}
+
+impl DataProber<'_> {
+    fn find_database(&self, at: usize) -> Option<&Path> {
+        self.files.get(at)?.database.as_deref()
     }
-    let cluster = ctx.require_cluster()?;
-    let report = match depth {
-        EvidenceDepth::Quick => compare_members(ctx, cluster, &view, None, HASH_TIMEOUT).await,
-        EvidenceDepth::Full => Box::pin(compare_data(ctx, cluster, &view, HASH_TIMEOUT, KeyFallback::IfUnproven)).await,
-    };
-    let Ok(report) = report else { return Ok((found, false)) };
-    let find_row = |member: &MemberEvidence| {
-        let id = member.view.as_ref()?.member.id;
-        report.members.iter().find(|row| row.member_id == Some(id))
-    };
-    let is_voter = |at: usize| evidence.members.get(at).is_some_and(MemberEvidence::is_voter);
-    let rows: Vec<_> = serving().filter_map(|(at, member)| Some((at, find_row(member)?))).collect();
-    for ((a, first), (b, second)) in rows.iter().flat_map(|one| rows.iter().map(move |other| (one, other))) {
-        let is_minority =
-            [first, second].map(|row| row.name.as_ref().is_some_and(|name| report.minority.contains(name)));
-        let has_lost = |row: &HashRow, other: &HashRow| other.hash.is_some() && row.lacks_revision();
-        let is_same = match first.hash.zip(second.hash).filter(|_| first.comparable && second.comparable) {
-            _ if report.has_equal_keys() => (is_voter(*a) && is_voter(*b)).then_some(true),
-            _ if report.keys.is_some() => {
-                first.name.as_ref().zip(second.name.as_ref()).and_then(|(one, other)| report.has_same_keys(one, other))
+
+    /// Compares all members of the cluster that hold data.
+    pub(super) async fn compare_all(&self, evidence: &ClusterEvidence) -> Result<DataProbes> {
+        let mut probes = DataProbes::default();
+        let report = self.hash_serving(evidence).await;
+        let has_other_revisions = report.is_some_and(|report| add_hashes(&mut probes, evidence, &report));
+        // These may be two histories, between which the disks of stopped members must not decide.
+        if !has_other_revisions {
+            self.compare_disks(evidence, &mut probes).await;
+        }
+        for member in &evidence.members {
+            if let Some(problem) = member.view.as_ref().and_then(|view| self.hasher.find_corruption(view.member.id)) {
+                probes.corrupt.insert(member.name.clone(), problem);
             }
-            _ if is_minority == [true, false] || is_minority == [false, true] => Some(false),
-            _ if has_lost(first, second) || has_lost(second, first) => {
-                has_other_revisions = true;
-                Some(false)
+        }
+        self.search_keys(evidence, &mut probes).await;
+        self.ctx.check_cancelled().map(|()| probes)
+    }
+
+    async fn hash_serving(&self, evidence: &ClusterEvidence) -> Option<HashReport> {
+        let serving = evidence.members.iter().filter(|member| member.is_serving && member.is_voter());
+        let serving: Vec<_> = serving.filter_map(|member| Some(member.view.as_ref()?.member.id)).collect();
+        if serving.len() < 2 {
+            return None;
+        }
+        let mut view = evidence.view.clone();
+        for member in &mut view.members {
+            if member.known_status().is_some() && !serving.contains(&member.member.id) {
+                member.status = None;
             }
-            Some((one, other)) if one == other => Some(true),
-            Some(_) if report.verdict == DataConsistency::Divergent => Some(false),
-            _ => None,
+        }
+        let cluster = self.ctx.require_cluster().ok()?;
+        // A check has no time to read all keys.
+        if self.hasher.needed == NeededMember::Skip {
+            return compare_members(self.ctx, cluster, &view, None, HASH_TIMEOUT, self.hasher).await.ok();
+        }
+        Box::pin(compare_data(self.ctx, cluster, &view, HASH_TIMEOUT, KeyFallback::IfUnproven, self.hasher)).await.ok()
+    }
+
+    /// Compares each copied database with the other members, unless the result is known.
+    pub(super) async fn compare_disks(&self, evidence: &ClusterEvidence, probes: &mut DataProbes) {
+        let mut all = Vec::new();
+        for (at, member) in evidence.members.iter().enumerate() {
+            if member.find_other_cluster(evidence.view.cluster_id).is_none()
+                && let Some(copy) = member.copy().filter(|copy| !copy.holds_nothing())
+                && let Ok(facts) = &copy.database
+            {
+                all.push((at, member, facts));
+            }
+        }
+        for &(a, one, facts) in &all {
+            let Some(path) = self.find_database(a) else { continue };
+            for &(b, other, other_facts) in &all {
+                let is_disk = self.find_database(b).is_some();
+                if is_disk && b <= a || probes.is_same(&one.name, &other.name).is_some() {
+                    continue;
+                }
+                // Hashing blocks the writes of a member, so one stands for those with the same data.
+                let mut twins = evidence.members.iter().filter(|twin| {
+                    twin.is_serving && other.is_serving && probes.is_same(&twin.name, &other.name) == Some(true)
+                });
+                let mut is_same = twins.find_map(|twin| probes.is_same(&one.name, &twin.name));
+                // A hash at the lower revision would not show that. The logs of two quorums are known to differ, and are compared later.
+                if is_disk
+                    && !(one.has_own_quorum || other.has_own_quorum)
+                    && (facts.has_more_from_fewer_entries(other_facts)
+                        || other_facts.has_more_from_fewer_entries(facts))
+                {
+                    is_same = Some(false);
+                }
+                if is_same.is_none() {
+                    is_same = self.compare_with_member((path, facts), evidence, b).await;
+                }
+                if let Some(is_same) = is_same {
+                    probes.set_same(&one.name, &other.name, is_same);
+                }
+            }
+        }
+    }
+
+    async fn compare_with_member(
+        &self,
+        own: (&Path, &DatabaseFacts),
+        evidence: &ClusterEvidence,
+        at: usize,
+    ) -> Option<bool> {
+        let member = evidence.members.get(at)?;
+        if let Some(path) = self.find_database(at) {
+            return compare_files(self.ctx, [own, (path, member.copy()?.database.as_ref().ok()?)]).await;
+        }
+        let view = member.view.as_ref().filter(|_| member.is_serving)?;
+        if self.hasher.may_ask(self.ctx.require_cluster().ok()?, &evidence.view, view).await {
+            return self.compare_with_hash(own, view).await;
+        }
+        let snapshot = self.hasher.load_snapshot(self.ctx, view).await.ok()?;
+        compare_files(self.ctx, [own, (&snapshot.path, snapshot.facts.as_ref().ok()?)]).await
+    }
+
+    async fn compare_with_hash(&self, (path, facts): (&Path, &DatabaseFacts), member: &MemberView) -> Option<bool> {
+        let revision = facts.revision.min(member.known_status()?.revision);
+        let cluster = self.ctx.require_cluster().ok()?;
+        let node = cluster.node(member.endpoint.as_ref()?).ok()?;
+        if has_cached_hash(cluster, member, Some(revision)).await {
+            return Box::pin(compare_file_keys(self.ctx, path, node, revision)).await;
+        }
+        let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await.ok()?;
+        if live.compact_revision >= Some(revision)
+            || live.compact_revision < facts.compacted
+            || live.member_id != member.member.id
+        {
+            return None;
+        }
+        Some(hash_file(self.ctx, path, revision, live.compact_revision).await? == live.hash)
+    }
+
+    /// Finds the disks that lack keys of the quorum, although those were created before their revision. Unlike a hash, that outlasts a
+    /// compaction, and tells another history from a changed value.
+    async fn search_keys(&self, evidence: &ClusterEvidence, probes: &mut DataProbes) {
+        let is_fit = |it: &&MemberEvidence| it.is_serving && it.is_voter() && !probes.corrupt.contains_key(&it.name);
+        let Some(MemberEvidence { name: serving, view: Some(view), .. }) = evidence.members.iter().find(is_fit) else {
+            return;
         };
-        found.extend(is_same.filter(|_| a < b).map(|is_same| ((*a, *b), is_same)));
+        for (at, member) in evidence.members.iter().enumerate() {
+            if probes.is_same(serving, &member.name) != Some(true)
+                && member.find_other_cluster(evidence.view.cluster_id).is_none()
+                && let Some(path) = self.find_database(at)
+                && let Some(Ok(database)) = member.copy().map(|copy| &copy.database)
+                && let Some(mut keys) = self.sample_keys(&evidence.view, view).await
+            {
+                keys.retain(|(created, _)| *created <= database.revision.0);
+                let older = keys.len();
+                let lacking = count_lacking_keys(self.ctx, path, keys).await.unwrap_or(0);
+                // A single one among others may be a changed name.
+                if lacking > 1 || lacking == 1 && older == 1 {
+                    probes.lacking_keys.insert(member.name.clone());
+                }
+            }
+        }
     }
-    Ok((found, has_other_revisions))
-}
 
-/// Compares all members of the cluster that hold data. `files` has the copies of their databases.
-pub(super) async fn compare_all(
-    ctx: &CallContext<'_>,
-    evidence: &ClusterEvidence,
-    files: &[Option<PathBuf>],
-    depth: EvidenceDepth,
-) -> Result<BTreeMap<(usize, usize), bool>> {
-    let (mut found, has_other_revisions) = compare_serving(ctx, evidence, depth).await?;
-    // These may be two histories, between which the disks of stopped members must not decide.
-    if has_other_revisions {
-        return Ok(found);
-    }
-    let find_facts = |member: &'_ MemberEvidence| {
-        let copy = member
-            .copy()
-            .filter(|it| !it.holds_nothing() && member.find_other_cluster(evidence.view.cluster_id).is_none());
-        copy?.database.clone().ok()
-    };
-    let all = evidence.members.iter().zip(files).enumerate();
-    let all: Vec<_> = all.filter_map(|(at, (member, file))| Some((at, member, file, find_facts(member)?))).collect();
-    for (a, one, file, facts) in &all {
-        let Some(own) = file.as_deref().map(|path| (path, facts)) else { continue };
-        for (b, member, file, other) in &all {
-            // Hashing blocks the writes of a member, so one stands for those with the same data.
-            let like = all
-                .iter()
-                .filter(|(at, it, ..)| it.is_serving && member.is_serving && found.get(&(*at, *b)) == Some(&true));
-            let known = like.filter_map(|(at, ..)| found.get(&(*a.min(at), *a.max(at)))).next().copied();
-            // A hash at the lower revision would not show that. The logs of two quorums are known to differ, and are compared later.
-            let is_impossible = !(one.has_own_quorum || member.has_own_quorum)
-                && (facts.has_more_from_fewer_entries(other) || other.has_more_from_fewer_entries(facts));
-            let is_same = match file {
-                Some(_) if is_impossible => Some(false),
-                Some(path) if a < b => compare_files(ctx, [own, (path, other)]).await,
-                None if known.is_none() => compare_with_serving(ctx, own, member).await,
-                _ => known,
+    async fn sample_keys(&self, view: &ClusterView, member: &MemberView) -> Option<CreatedKeys> {
+        let cluster = self.ctx.require_cluster().ok()?;
+        if !self.hasher.may_ask(cluster, view, member).await {
+            let snapshot = self.hasher.load_snapshot(self.ctx, member).await.ok()?;
+            let sample = |image: &BoltFile| {
+                let mut keys = BTreeMap::new();
+                for_each_row(image, None, |_, row, pair| {
+                    if row.is_tombstone {
+                        keys.remove(pair.key);
+                    } else if keys.len() < usize::from(SAMPLED_KEYS) {
+                        keys.insert(pair.key.to_vec(), pair.created);
+                    }
+                    true
+                })?;
+                Ok(keys.into_iter().map(|(key, created)| (created, key)).collect())
             };
-            found.extend(is_same.map(|is_same| ((*a.min(b), *a.max(b)), is_same)));
+            return read_file(self.ctx, "file", &snapshot.path, sample).await.ok();
+        }
+        let query = RangeQuery {
+            key: vec![0],
+            end: vec![0],
+            revision: 0,
+            limit: SAMPLED_KEYS.into(),
+            keys_only: true,
+            count_only: false,
+            consistency: ReadConsistency::Serializable,
+        };
+        let page =
+            cluster.node(member.endpoint.as_ref()?).ok()?.read_range(&query, cluster.call_deadline()).await.ok()?;
+        Some(page.items.into_iter().map(|item| (item.create_revision.0, item.key)).collect())
+    }
+
+    /// Finds the logs whose uncommitted entries lack a put of a database that has neither a term nor a log of its own.
+    pub(super) async fn search_puts(&self, evidence: &ClusterEvidence, probes: &mut DataProbes) {
+        let own = evidence
+            .members
+            .iter()
+            .zip(self.files)
+            .filter(|(it, _)| it.find_other_cluster(evidence.view.cluster_id).is_none());
+        let disks: Vec<_> = own.filter_map(|(member, files)| Some((&member.name, member.copy()?, files))).collect();
+        for &(name, copy, files) in disks.iter().filter(|(_, copy, _)| copy.find_lone_database().is_none()) {
+            for &(other, other_copy, other_files) in &disks {
+                if let Some(lone) = other_copy.find_lone_database()
+                    && lone.term.is_none()
+                    && (copy.committed() + 1..=copy.log.last_index()).contains(&lone.applied)
+                    && probes.is_same(name, other) != Some(false)
+                    && let Some((path, wal)) = other_files.database.as_deref().zip(files.wal.as_deref())
+                {
+                    let found = match has_unlogged_put(self.ctx, path, (wal, copy)).await {
+                        Ok(false) => continue,
+                        Ok(true) => Ok(()),
+                        Err(error) => Err(error.to_single_line()),
+                    };
+                    probes.lacking_put.insert(name.clone(), found);
+                    break;
+                }
+            }
         }
     }
-    ctx.check_cancelled().map(|()| found)
 }
 
-/// Finds a voter that served before the comparison, and no longer responds.
-///
-/// # Errors
-/// The user may not request hashes, so nothing was compared.
-pub(super) async fn find_failed_voter(gathered: &GatheredEvidence) -> Result<Option<(String, Error)>> {
-    let (cluster, members) = (&gathered.cluster, gathered.evidence.members.iter());
-    let serving = members.filter(|it| it.is_serving && it.is_voter());
-    for (name, endpoint) in serving.filter_map(|it| Some((&it.name, it.view.as_ref()?.endpoint.as_ref()?))) {
-        // etcd checks the role, and then refuses this revision without reading its database.
-        match cluster.node(endpoint)?.hash_store(Revision(i64::MAX), cluster.call_deadline()).await {
-            Err(error) if error.code() == codes::PERMISSION_DENIED => {
-                return Err(error.with_help("a recovery compares the members' hashes, which requires the root role"));
-            }
-            Err(error) if error.is_retryable() => {
-                return Ok(Some((name.clone(), error)));
-            }
-            _ => {}
-        }
-    }
-    Ok(None)
-}
+/// Keys, each after the revision that has created it.
+type CreatedKeys = BTreeSet<(i64, Vec<u8>)>;
 
-/// The number of keys of a serving member that are compared with a disk.
-const SAMPLED_KEYS: i64 = 10_000;
-
-/// Returns whether a serving member has keys that a database lacks, although they were created before its revision. Unlike a hash, that
-/// outlasts a compaction, and tells another history from a changed value. A single such key may be a changed name.
-async fn has_other_keys(
-    ctx: &CallContext<'_>,
-    (path, last): (&Path, Revision),
-    member: &MemberEvidence,
-) -> Option<bool> {
-    let (cluster, consistency) = (ctx.require_cluster().ok()?, ReadConsistency::Serializable);
-    let query = RangeQuery {
-        key: vec![0],
-        end: vec![0],
-        revision: 0,
-        limit: SAMPLED_KEYS,
-        keys_only: true,
-        count_only: false,
-        consistency,
-    };
-    let node = cluster.node(member.view.as_ref()?.endpoint.as_ref()?).ok()?;
-    let live = node.read_range(&query, cluster.call_deadline()).await.ok()?.items.into_iter();
-    let mut lacking: BTreeSet<_> =
-        live.filter(|it| it.create_revision <= last).map(|it| (it.create_revision.0, it.key)).collect();
-    let (older, revisions) = (lacking.len(), lacking.iter().map(|(created, _)| *created).collect::<BTreeSet<_>>());
-    let count_lacking = move |image: &etcdsh_storage::format::bolt::BoltFile| {
+async fn count_lacking_keys(ctx: &CallContext<'_>, path: &Path, mut lacking: CreatedKeys) -> Result<usize> {
+    let revisions: BTreeSet<_> = lacking.iter().map(|(created, _)| *created).collect();
+    let count = move |image: &BoltFile| {
         for_each_row(image, None, |_, _, pair| {
             if revisions.contains(&pair.created) {
                 lacking.remove(&(pair.created, pair.key.to_vec()));
@@ -219,58 +292,67 @@ async fn has_other_keys(
         })?;
         Ok(lacking.len())
     };
-    let lacking = read_file(ctx, "file", path, count_lacking).await.ok()?;
-    Some(lacking > 1 || lacking == 1 && older == 1)
+    read_file(ctx, "file", path, count).await
 }
 
-/// Marks the disks that have another history than the quorum. Members that have lost their data can form one with the same IDs.
-pub(super) async fn mark_other_histories(
-    ctx: &CallContext<'_>,
-    evidence: &mut ClusterEvidence,
-    files: &[Option<PathBuf>],
-) {
-    let serving = evidence.members.iter().enumerate().find(|(_, member)| member.is_serving && member.is_voter());
-    let Some((own, serving)) = serving.map(|(at, member)| (at, member.clone())) else { return };
-    let revision = evidence.view.newest_revision().filter(|revision| revision.0 > 0);
-    for (at, file) in files.iter().enumerate().filter_map(|(at, file)| Some((at, file.as_deref()?))) {
-        let (is_same, cluster) = (evidence.is_same(own, at) == Some(true), evidence.view.cluster_id);
-        let member = evidence.members.get_mut(at).filter(|it| !is_same && it.find_other_cluster(cluster).is_none());
-        if let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = member
-            && let Ok(database) = &copy.database
-        {
-            // An entry adds at most one revision, so only a restore can have raised it that far above that of the quorum.
-            let is_raised = revision.is_some_and(|own| database.revision.0 - own.0 > database.applied.cast_signed());
-            copy.is_other_history =
-                is_raised || has_other_keys(ctx, (file, database.revision), &serving).await == Some(true);
-        }
+/// Adds what a report says about each pair of serving members. Returns true if the same entries have led them to different revisions, and
+/// no majority of them agrees.
+fn add_hashes(probes: &mut DataProbes, evidence: &ClusterEvidence, report: &HashReport) -> bool {
+    let mut rows = Vec::new();
+    for member in evidence.members.iter().filter(|member| member.is_serving) {
+        let id = member.view.as_ref().map(|view| view.member.id);
+        rows.extend(report.members.iter().find(|row| row.member_id == id).map(|row| (member, row)));
     }
-}
-
-/// Drops the end of each log that a later leader has replaced, where only a database shows that. Those of etcd 3.4 have no term, so the
-/// writes of a deposed leader would pass for theirs.
-pub(super) async fn drop_replaced_entries(ctx: &CallContext<'_>, evidence: &mut ClusterEvidence, files: &[DiskCopy]) {
-    let pairs = (0..files.len()).flat_map(|log| (0..files.len()).map(move |database| (log, database)));
-    for (log, database) in pairs.filter(|(log, database)| log != database) {
-        let read = |at: usize| {
-            let member =
-                evidence.members.get(at).filter(|it| it.find_other_cluster(evidence.view.cluster_id).is_none())?;
-            Some((member.copy()?, files.get(at)?))
-        };
-        let Some(((own, own_files), (other, other_files))) = read(log).zip(read(database)) else { continue };
-        let committed = own.committed();
-        if let (Some(lone), None) = (other.find_lone_database(), own.find_lone_database())
-            && lone.term.is_none()
-            && (committed + 1..=own.log.last_index()).contains(&lone.applied)
-            && evidence.is_same(log, database) != Some(false)
-            && let Some((path, wal)) = other_files.database.as_deref().zip(own_files.wal.as_deref())
-            && let is_replaced = has_unlogged_put(ctx, path, (wal, own)).await
-            && let Some(MemberEvidence { disk, .. }) = evidence.members.get_mut(log)
-        {
-            match (is_replaced, disk) {
-                (Ok(true), Ok(Some(copy))) => copy.log.truncate(committed),
-                (Err(error), disk) => *disk = Err(error.to_single_line()),
-                _ => {}
+    let is_minority = |row: &HashRow| row.name.as_ref().is_some_and(|name| report.minority.contains(name));
+    let has_lost = |row: &HashRow, other: &HashRow| other.hash.is_some() && row.lacks_revision();
+    let mut has_other_revisions = false;
+    for (at, &(one, first)) in rows.iter().enumerate() {
+        for &(other, second) in rows.iter().skip(at + 1) {
+            let are_hashed = [first, second].iter().all(|row| row.hash.is_some() && row.comparable);
+            let is_same = if report.has_equal_keys() {
+                (one.is_voter() && other.is_voter()).then_some(true)
+            } else if report.keys.is_some() {
+                first.name.as_ref().zip(second.name.as_ref()).and_then(|(one, other)| report.has_same_keys(one, other))
+            } else if is_minority(first) != is_minority(second) {
+                Some(false)
+            } else if has_lost(first, second) || has_lost(second, first) {
+                has_other_revisions = true;
+                Some(false)
+            } else if are_hashed && (first.hash == second.hash || report.verdict == DataConsistency::Divergent) {
+                Some(first.hash == second.hash)
+            } else {
+                None
+            };
+            if let Some(is_same) = is_same {
+                probes.set_same(&one.name, &other.name, is_same);
             }
         }
     }
+    has_other_revisions
+}
+
+/// Finds a voter that served before the comparison, and no longer responds.
+///
+/// # Errors
+/// The user may not request hashes, so nothing was compared.
+pub(super) async fn find_failed_voter(gathered: &GatheredEvidence) -> Result<Option<(String, Error)>> {
+    let cluster = &gathered.cluster;
+    for member in gathered.evidence.members.iter().filter(|it| it.is_serving && it.is_voter()) {
+        let Some(view @ MemberView { endpoint: Some(endpoint), .. }) = &member.view else { continue };
+        let node = cluster.node(endpoint)?;
+        let response = if can_spare(cluster, &gathered.evidence.view, view).await {
+            // etcd checks the role, and then refuses this revision without reading its database.
+            node.hash_store(Revision(i64::MAX), cluster.call_deadline()).await.map(drop)
+        } else {
+            node.member_status(cluster.call_deadline()).await.map(drop)
+        };
+        match response {
+            Err(error) if error.code() == codes::PERMISSION_DENIED => {
+                return Err(error.with_help("a recovery compares the members' hashes, which requires the root role"));
+            }
+            Err(error) if error.is_retryable() => return Ok(Some((member.name.clone(), error))),
+            _ => {}
+        }
+    }
+    Ok(None)
 }

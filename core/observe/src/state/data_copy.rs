@@ -1,6 +1,6 @@
 //! The data of one member, and how the data of two members relate. Everything here is pure.
 
-use etcdsh_base::id::Revision;
+use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::member::Member;
 use etcdsh_base::version::Version;
 use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog};
@@ -21,8 +21,8 @@ pub struct DatabaseFacts {
     /// True if no key, user or lease was ever written.
     pub is_unused: bool,
     pub members: Vec<Member>,
-    /// True if it is known to list removed members.
-    pub has_removed: bool,
+    /// The members that it is known to list as removed.
+    pub removed: Vec<MemberId>,
     /// The cluster version.
     pub version: Option<Version>,
 }
@@ -40,7 +40,7 @@ pub struct DataCopy {
     pub database: Result<DatabaseFacts, String>,
     pub log: RaftLog,
     /// True if its keys show another history than that of the quorum. Their logs may have no entry in common that would show it.
-    pub(crate) is_other_history: bool,
+    pub is_other_history: bool,
     /// The log as a copy of its own, if it has writes that the database may lack and cannot get: it begins after the database ends, or
     /// may be of another history.
     pub later_log: Option<Box<DataCopy>>,
@@ -49,7 +49,7 @@ pub struct DataCopy {
 impl DataCopy {
     /// Returns true if this copy shows that its cluster has removed a member.
     pub(crate) fn has_removed_member(&self) -> bool {
-        self.database.as_ref().is_ok_and(|database| database.has_removed)
+        self.database.as_ref().is_ok_and(|database| !database.removed.is_empty())
             || self.log.changes.iter().any(|(_, change)| change.kind == ConfChangeKind::Remove)
     }
 

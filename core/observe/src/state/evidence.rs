@@ -1,14 +1,15 @@
-//! What is known of each member, from its ports, its process, its log and its disk. It is plain data, without any conclusion.
+//! What is known of each member, from its ports, its process, its log and its disk. `inference` builds it from the facts.
 
 use std::collections::BTreeMap;
 
 use etcdsh_base::codes;
-use etcdsh_base::id::{ClusterId, Revision};
+use etcdsh_base::id::ClusterId;
 use etcdsh_host::ExitCause;
 use etcdsh_storage::format::wal::WalMetadata;
 
 use super::data_copy::DataCopy;
 use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
+use super::lineage::ClusterLineage;
 use crate::view::{ClusterView, MemberFailure, MemberView};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +71,7 @@ pub fn is_tls_failure(code: &str) -> bool {
 }
 
 impl MemberEvidence {
-    pub(super) fn without_host(name: String, member: Option<&MemberView>) -> Self {
+    pub fn without_host(name: String, member: Option<&MemberView>) -> Self {
         MemberEvidence {
             name,
             view: member.cloned(),
@@ -131,8 +132,9 @@ pub struct ClusterEvidence {
     pub members: Vec<MemberEvidence>,
     /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower one first.
     pub comparisons: BTreeMap<(usize, usize), bool>,
-    /// The revision with which a rebuild or a restore from this host has created the cluster.
-    pub first_revision: Option<Revision>,
+    pub lineage: ClusterLineage,
+    /// A cluster that may have been bootstrapped by mistake, so that its member list does not count.
+    pub doubted: Option<ClusterId>,
 }
 
 impl ClusterEvidence {
@@ -168,28 +170,10 @@ impl ClusterEvidence {
         });
         let (other, _, database) = used.max_by_key(|(.., database)| database.map(|it| it.revision))?;
         let raised = Some(own.revision).filter(|revision| revision.0 > RAISED_REVISION);
-        let is_shared = [database.and_then(|it| it.compacted), self.first_revision].contains(&raised);
+        let is_shared =
+            [database.and_then(|it| it.compacted), self.lineage.find_revision_at_creation(self.view.cluster_id)]
+                .contains(&raised);
         (raised.is_none() || own.compacted != raised || !is_shared).then_some(other)
-    }
-
-    /// Marks the newly restored members that the operator may have meant to keep: they may have other data than the used ones, or could form a
-    /// quorum. The others are replaced.
-    pub(super) fn mark_restored_histories(&mut self) {
-        let find_other = |(at, member)| Some((at, self.find(&self.find_log_beside_restored(member)?.name)?));
-        let apart: Vec<_> = self.members.iter().enumerate().filter_map(find_other).collect();
-        let revision = |at: usize| Some(self.members.get(at)?.copy()?.database.as_ref().ok()?.revision);
-        let is_meant = |(at, other): &&(usize, usize)| {
-            apart.len() >= self.view.quorum_size()
-                || revision(*at) > revision(*other)
-                // Users and leases have no revision.
-                || revision(*at) == revision(*other) && self.members.get(*other).is_some_and(|it| !it.is_serving)
-                || self.is_same(*at, *other) == Some(false)
-        };
-        for (at, _) in apart.iter().filter(is_meant).collect::<Vec<_>>() {
-            if let Some(MemberEvidence { disk: Ok(Some(copy)), .. }) = self.members.get_mut(*at) {
-                copy.is_other_history = true;
-            }
-        }
     }
 
     pub fn find(&self, name: &str) -> Option<usize> {

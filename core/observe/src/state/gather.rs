@@ -1,7 +1,5 @@
-//! Gathers the evidence: it asks all members and hosts at the same time, and reads the disks of the members that do not serve.
+//! Finds and observes the cluster that a check or a recovery is about, and has its facts read.
 
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,31 +7,32 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
 use etcdsh_base::file::StagingDir;
-use etcdsh_base::id::{ClusterId, MemberId};
-use etcdsh_base::member::{ClusterMembership, Member};
-use etcdsh_base::version::Version;
+use etcdsh_base::id::ClusterId;
+use etcdsh_base::member::ClusterMembership;
 use etcdsh_base::wait::{MAX_PAUSE, sleep_cancellable};
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{AlarmKind, Cluster};
-use etcdsh_host::{CopiedPart, DataOwner, DiskCopy, HostProcessState, MemberDriver};
-use etcdsh_storage::format::wal::{RaftLog, WalMetadata};
+use etcdsh_host::{DataOwner, DiskCopy, HostProcessState, MemberDriver};
+use etcdsh_storage::format::wal::WalMetadata;
 use futures_util::future::join_all;
 
-use super::compare::{compare_all, drop_replaced_entries, mark_other_histories};
-use super::data_copy::{DataCopy, DatabaseFacts};
-use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
+use super::cluster_choice::{JoiningMember, choose_cluster, guess_cluster};
+use super::compare::find_failed_voter;
+use super::evidence::{ClusterEvidence, is_tls_failure};
+use super::facts::{ProfileFacts, RecoveryFacts};
 use super::host_endpoints::complete_profile;
-use super::member_lists::{choose_member_list, infer_other_owners, list_members_of};
-use super::read_copy::read_log;
-use super::read_host::read_host;
-use super::rebuilds::{find_revision_at_creation, find_successor};
+use super::inference::infer_intended;
+use super::read_facts::{FactReader, read_profile_facts};
+use super::rebuilds::read_lineage;
+use super::small_cluster::has_few_hosts;
+use super::states::DataChoice;
 use crate::call::context::CallContext;
 use crate::diagnosis::facts::{PeerPort, probe_peer_url};
-use crate::hosts::{find_driver, observe_hosts_except};
+use crate::hash::{MemberHasher, NeededMember};
+use crate::hosts::{describe_unresponsive_host, observe_host, observe_hosts_except};
 use crate::members::{ObserveDepth, observe_cluster};
-use crate::revision_samples::descends_from;
-use crate::unreachable_cluster::{build_member_view, find_other_members, is_no_response};
-use crate::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView, same_urls};
+use crate::unreachable_cluster::{find_other_members, is_no_response};
+use crate::view::{ClusterView, HostAccess, HostObservation, MemberView};
 
 /// The ID of a cluster of which no disk is left.
 pub const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
@@ -55,20 +54,15 @@ pub(super) enum EvidenceDepth {
 
 /// The evidence, with the local copies of the disks that were read.
 pub struct GatheredEvidence {
+    pub facts: RecoveryFacts,
     pub evidence: ClusterEvidence,
     /// A connection that accepts only this cluster.
     pub cluster: Arc<Cluster>,
     /// For each member.
     pub files: Vec<DiskCopy>,
-    /// A cluster that may have been bootstrapped by mistake, so that all hosts count as members.
-    pub doubted: Option<ClusterId>,
-    _staging: Option<StagingDir>,
-}
-
-impl GatheredEvidence {
-    pub(super) fn with_doubted(self, cluster: ClusterId) -> Self {
-        Self { doubted: Some(cluster), ..self }
-    }
+    /// It has the snapshots of the serving members that were compared on this host.
+    pub hasher: MemberHasher,
+    pub(super) _staging: Option<StagingDir>,
 }
 
 pub(super) fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
@@ -97,21 +91,80 @@ pub async fn list_other_clusters(ctx: &CallContext<'_>, except: &[&str]) -> Resu
     Ok(on_disk.chain(cluster.remembered_members().map(|list| list.cluster_id)).collect())
 }
 
-pub(super) async fn gather_for(
+/// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of the source, if there is one.
+/// `pinned` is the `cluster_id` that the operator has set. A member has no name until
+/// it has started, so the `joining` members tell the peer URLs that the profile lacks.
+///
+/// # Errors
+/// No member responds and the profile has no hosts, the user may not compare the members, a member fails at each comparison, or the
+/// call was interrupted.
+pub async fn gather_evidence(
     ctx: &CallContext<'_>,
-    id: Option<ClusterId>,
-    hosts: &[HostObservation],
-    source: Option<&str>,
+    choice: DataChoice<'_>,
+    pinned: Option<ClusterId>,
+    joining: &[JoiningMember],
 ) -> Result<GatheredEvidence> {
-    // Other commands cache the member list under the profile as it is, without this ID.
-    let of_profile = ctx.require_cluster()?;
-    let cluster = Arc::new(Cluster::new(ctx.run_cancellable(Box::pin(complete_profile(ctx, id, hosts))).await?)?);
-    let (ctx, start) = (&ctx.with_cluster(Arc::clone(&cluster)), Instant::now());
+    let mut failed = Vec::new();
+    loop {
+        let gathered = Box::pin(gather_once(ctx, choice, pinned, joining)).await?;
+        let Some((name, error)) = ctx.run_cancellable(find_failed_voter(&gathered)).await? else { return Ok(gathered) };
+        if failed.contains(&name) {
+            return Err(error.with_help(&format!(
+                "{name} has failed twice while the members were compared. Stop it, keep it from restarting, and run `cluster recover` \
+                 again, which then checks its disk"
+            )));
+        }
+        ctx.warn(format!(
+            "{name} has stopped responding while the members were compared, so they are diagnosed again; etcd crashes when it hashes a \
+             corrupt database"
+        ));
+        failed.push(name);
+    }
+}
+
+async fn gather_once(
+    ctx: &CallContext<'_>,
+    choice: DataChoice<'_>,
+    pinned: Option<ClusterId>,
+    joining: &[JoiningMember],
+) -> Result<GatheredEvidence> {
+    let mut hosts = inspect_hosts(ctx, &[]).await?;
+    for host in hosts.iter_mut().filter(|host| host.peer_urls.is_none()) {
+        host.peer_urls = joining.iter().find(|it| it.name == host.view.name).map(|it| it.peer_urls.clone());
+    }
+    let gather_for = async |id| {
+        let cluster = Cluster::new(ctx.run_cancellable(Box::pin(complete_profile(ctx, id, &hosts))).await?)?;
+        let connected = ctx.with_cluster(Arc::new(cluster));
+        let view = Box::pin(observe_after_election(&connected, &hosts)).await?;
+        // Other commands cache the member list under the profile as it is, without this ID.
+        let profile = ProfileFacts { pinned, ..read_profile_facts(ctx, view.cluster_id)? };
+        let hasher = MemberHasher::new(NeededMember::UseSnapshot);
+        let reader = FactReader { ctx: &connected, depth: EvidenceDepth::Full, source: choice.source, hasher };
+        Box::pin(reader.read(view, &hosts, profile)).await
+    };
+    let preferred = ctx.require_cluster()?.profile().cluster_id;
+    let lineage = read_lineage(ctx.caller_dirs(), hosts.iter().filter_map(find_owner).map(|it| it.cluster).collect());
+    let first = guess_cluster(&hosts, &lineage, choice, preferred);
+    let mut gathered = gather_for(first).await?;
+    let chosen = choose_cluster(&gathered.evidence, choice, preferred);
+    if chosen != first {
+        drop(gathered);
+        gathered = gather_for(chosen).await?;
+    }
+    gathered.evidence = infer_intended(&gathered.facts, choice.source);
+    Ok(gathered)
+}
+
+/// Observes the cluster of a connection, and waits a little if its members may be electing a leader.
+async fn observe_after_election(ctx: &CallContext<'_>, hosts: &[HostObservation]) -> Result<ClusterView> {
+    let cluster = ctx.require_cluster()?;
+    let id = cluster.profile().cluster_id;
+    let start = Instant::now();
     ctx.run_cancellable(find_other_members(ctx)).await?;
     let has_data = |host: &&HostObservation| find_owner(host).map(|owner| owner.cluster) == id;
     let running = hosts.iter().filter(has_data).filter(|host| host.view.process == HostProcessState::Running).count();
     let observed = loop {
-        let observed = ctx.run_cancellable(observe_cluster(&cluster, ObserveDepth::Reads)).await;
+        let observed = ctx.run_cancellable(observe_cluster(cluster, ObserveDepth::Reads)).await;
         let serving = observed.iter().flat_map(|view| &view.members).filter(|member| member.is_serving()).count();
         let is_electing = running * 2 > hosts.len() && serving < running;
         if !is_electing || start.elapsed() > ELECTION_TIME {
@@ -130,7 +183,7 @@ pub(super) async fn gather_for(
         Err(error) if error.code() == codes::UNAUTHENTICATED && may_serve => return Err(error),
         Err(error)
             if (may_serve && !is_no_response(&error) || error.code() == codes::GRPC_PROXY)
-                && let Some(error) = find_endpoint_error(&cluster, may_serve).await =>
+                && let Some(error) = find_endpoint_error(cluster, may_serve).await =>
         {
             return Err(error);
         }
@@ -141,17 +194,7 @@ pub(super) async fn gather_for(
             ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER))
         }
     };
-    let seen = list_seen_members(of_profile, &view).chain(view.members.iter().map(|it| it.member.clone())).collect();
-    let mut gathered = read_evidence(ctx, view, hosts.to_vec(), EvidenceDepth::Full, source).await?;
-    gathered.evidence.add_unlisted_members(seen);
-    gathered.files.resize_with(gathered.evidence.members.len(), DiskCopy::default);
-    Ok(gathered)
-}
-
-/// Lists the members that this host has last seen in the cluster of a view.
-fn list_seen_members(cluster: &Cluster, view: &ClusterView) -> impl Iterator<Item = Member> + use<> {
-    let list = cluster.remembered_members().filter(|list| list.cluster_id == view.cluster_id);
-    list.into_iter().flat_map(|list| list.members)
+    Ok(view)
 }
 
 /// Finds an error of the endpoints that would hide a quorum: TLS fails at one, or none is a voter. A gRPC proxy also hides the quorum that
@@ -176,36 +219,51 @@ pub async fn ask_endpoints(
     join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
 }
 
-/// Gathers the evidence about an observed cluster; none if that takes longer than a call may. Nothing is read if all members serve.
-pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterEvidence> {
+/// Gathers the evidence about an observed cluster; none if that takes longer than a call may. No host is read if all members serve, and
+/// they are most of the hosts.
+pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option<GatheredEvidence> {
     let profile = ctx.cluster.as_ref()?.profile();
-    // A member that has started a cluster of its own lists only itself.
-    let is_alone = view.members.len() == 1
-        && MemberDriver::list_in_profile(profile, ctx.caller_dirs()).is_ok_and(|hosts| hosts.len() > 2);
-    let is_fine = view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member))
-        && !may_differ(view)
-        && !is_alone;
-    // ssh would hang on a host that is powered off.
-    let off = view.members.iter().filter(|member| view.is_host_unresponsive(member));
-    let off: Vec<_> = off.map(|member| member.member.name.as_str()).collect();
-    let hosts = match is_fine {
-        true => Vec::new(),
-        false => tokio::time::timeout(profile.timeout.max(QUICK_TIME), inspect_hosts(ctx, &off)).await.ok()?.ok()?,
+    let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs()).unwrap_or_default();
+    let is_replaced =
+        || read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
+    let is_suspect = has_few_hosts(view, drivers.len()) || view.members.len() < drivers.len() && is_replaced();
+    let all_serve = view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member));
+    let inspect = async |driver: &MemberDriver| {
+        // ssh would hang on a host that is powered off.
+        let is_off =
+            view.members.iter().any(|it| it.member.name == driver.member_name() && view.is_host_unresponsive(it));
+        let observed = tokio::time::timeout(profile.timeout.max(QUICK_TIME), observe_host(ctx, driver, is_off)).await;
+        observed.unwrap_or_else(|_| describe_unresponsive_host(driver))
     };
-    let read = Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Quick, None));
-    // A check must work with a state directory that is full or read-only.
-    let mut evidence = tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()?.evidence;
-    evidence.add_unlisted_members(list_seen_members(ctx.cluster.as_ref()?, view).collect());
-    Some(evidence)
+    let mut hosts = Vec::new();
+    if is_suspect || !all_serve || may_differ(view) {
+        hosts = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await.ok()?;
+    }
+    let read = async |hosts: &[HostObservation]| {
+        let reader = FactReader {
+            ctx,
+            depth: EvidenceDepth::Quick,
+            source: None,
+            hasher: MemberHasher::new(NeededMember::Skip),
+        };
+        let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id).ok()?));
+        tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()
+    };
+    match read(&hosts).await {
+        // Without any evidence, such a cluster would pass the check.
+        None if is_suspect => read(&drivers.iter().map(describe_unresponsive_host).collect::<Vec<_>>()).await,
+        gathered => gathered,
+    }
 }
 
 /// Gathers all evidence about an observed cluster.
 ///
 /// # Errors
 /// The state directory cannot hold the copies of the disks, or the call was interrupted.
-pub async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterEvidence> {
+pub async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView, hasher: MemberHasher) -> Result<ClusterEvidence> {
     let hosts = inspect_hosts(ctx, &[]).await?;
-    Ok(Box::pin(read_evidence(ctx, view.clone(), hosts, EvidenceDepth::Full, None)).await?.evidence)
+    let reader = FactReader { ctx, depth: EvidenceDepth::Full, source: None, hasher };
+    Ok(Box::pin(reader.read(view.clone(), &hosts, read_profile_facts(ctx, view.cluster_id)?)).await?.evidence)
 }
 
 /// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile has no hosts.
@@ -231,175 +289,8 @@ pub fn has_same_faults(one: &ClusterView, other: &ClusterView) -> bool {
     describe(one) == describe(other)
 }
 
-fn may_differ(view: &ClusterView) -> bool {
+pub(super) fn may_differ(view: &ClusterView) -> bool {
     view.inputs.comparison.is_some() || view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
-}
-
-/// Returns true if a member serves under the leader that most serving members follow. One that has made itself a cluster has its own.
-fn is_in_quorum(view: &ClusterView, member: &MemberView) -> bool {
-    let find_leader = |it: &MemberView| it.known_status().filter(|_| it.is_serving()).and_then(|status| status.leader);
-    let count = |of: &MemberView| view.members.iter().filter(|it| find_leader(it) == find_leader(of)).count();
-    let most = view.members.iter().filter(|it| it.is_serving()).map(count).max();
-    view.accepts_writes() && member.is_serving() && Some(count(member)) == most
-}
-
-/// Finds the member of a host: by its name, by its data, or by its peer URLs.
-fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<&'v MemberView> {
-    let unnamed = || members.iter().filter(|it| !it.member.has_started());
-    let has_data = |it: &&MemberView| find_owner(host).is_some_and(|owner| owner.member == it.member.id);
-    let has_urls = |it: &&MemberView| host.has_peer_urls(&it.member);
-    let named = members.iter().filter(|it| it.member.name == host.view.name);
-    let by_name = named.max_by_key(|it| (has_urls(it), has_data(it)));
-    by_name.or_else(|| unnamed().find(has_data)).or_else(|| unnamed().find(has_urls))
-}
-
-/// Gives members the names of the hosts with their peer URLs, if the list has no name for those hosts. Without a quorum, no restart could
-/// correct a name. Beside one, it would lead to a replacement, in which a wrong `--name` can take the identity of another member.
-fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
-    for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
-        let has_data = |it: &Member| find_owner(host).is_some_and(|owner| owner.member == it.id);
-        let has_own_host = |it: &Member| hosts.iter().any(|other| other.view.name == it.name);
-        let is_misnamed = |it: &Member| view.shares_name(it) || has_data(it) && !has_own_host(it);
-        let at = view.members.iter().position(|it| host.has_peer_urls(&it.member) && is_misnamed(&it.member));
-        if let Some(own) = at.and_then(|at| view.members.get_mut(at)) {
-            own.member.name.clone_from(&host.view.name);
-        }
-    }
-}
-
-pub(super) async fn read_evidence(
-    ctx: &CallContext<'_>,
-    mut view: ClusterView,
-    mut hosts: Vec<HostObservation>,
-    depth: EvidenceDepth,
-    source: Option<&str>,
-) -> Result<GatheredEvidence> {
-    let staging =
-        (!hosts.is_empty()).then(|| StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))).transpose()?;
-    let directory = |at: usize| staging.as_ref().map(|staging| staging.path().join(at.to_string())).unwrap_or_default();
-    join_all(hosts.iter_mut().map(|host| add_peer_urls(ctx, &view, host))).await;
-    let read = hosts.iter().enumerate().map(async |(at, host)| {
-        let member = find_member(&view.members, host);
-        match member.filter(|member| is_in_quorum(&view, member)) {
-            Some(member) => Ok((describe_serving(host, member), DiskCopy::default())),
-            None => read_host(ctx, host, member, (depth, &directory(at))).await,
-        }
-    });
-    let (mut members, mut files): (Vec<_>, Vec<_>) = join_all(read).await.into_iter().collect::<Result<_>>()?;
-    infer_other_owners(&mut members, &view);
-    if !view.confirmed {
-        view = list_stored_members(ctx, view, (&members, &hosts), source)?;
-        join_all(hosts.iter_mut().map(|host| add_peer_urls(ctx, &view, host))).await;
-        rename_by_peer_urls(&mut view, &hosts);
-    }
-    view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts.clone()) };
-    for (member, host) in members.iter_mut().zip(&hosts) {
-        member.view = find_member(&view.members, host).cloned();
-        // Without a record of the rebuild, a host that was left out still lists the others as its peers.
-        let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
-        let was_left_out =
-            member.view.is_none() && member.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));
-        member.is_superseded = member.find_other_cluster(view.cluster_id).is_some_and(|old| {
-            let is_given_up =
-                find_successor(ctx.caller_dirs(), old).is_some_and(|(new, _)| new.cluster == view.cluster_id);
-            was_left_out || is_given_up || descends_from(ctx.caller_dirs(), view.cluster_id, old)
-        });
-        member.peer_urls = member.view.as_ref().map_or(&member.peer_urls, |view| &view.member.peer_urls).clone();
-    }
-    let has_host = |it: &MemberView| {
-        members.iter().any(|known| known.view.as_ref().is_some_and(|own| own.member.id == it.member.id))
-    };
-    let others = view.members.iter().filter(|member| !has_host(member));
-    members.extend(join_all(others.map(|member| describe_without_host(ctx, &view, member, depth))).await);
-    files.resize_with(members.len(), DiskCopy::default);
-    let first_revision = find_revision_at_creation(ctx.caller_dirs(), view.cluster_id);
-    let mut evidence = ClusterEvidence { view, members, comparisons: BTreeMap::new(), first_revision };
-    evidence.mark_own_quorums();
-    let databases: Vec<_> = files.iter().map(|copy| copy.database.clone()).collect();
-    if depth == EvidenceDepth::Full || may_differ(&evidence.view) || databases.iter().any(Option::is_some) {
-        evidence.comparisons = ctx.run_cancellable(compare_all(ctx, &evidence, &databases, depth)).await?;
-    }
-    mark_other_histories(ctx, &mut evidence, &databases).await;
-    // The logs of serving members are read last, so that they have whatever another disk had.
-    let has_other_copy = evidence.members.iter().any(|member| !member.is_serving && member.copy().is_some());
-    if depth == EvidenceDepth::Full || has_other_copy || evidence.comparisons.values().any(|is_same| !is_same) {
-        let serving =
-            evidence.members.iter_mut().enumerate().filter(|(_, member)| member.is_serving && member.has_host);
-        join_all(serving.map(async |(at, member)| add_serving_log(ctx, member, &directory(at)).await)).await;
-    }
-    evidence.commit_writes_of_two_sides();
-    drop_replaced_entries(ctx, &mut evidence, &files).await;
-    evidence.mark_restored_histories();
-    ctx.check_cancelled()?;
-    Ok(GatheredEvidence {
-        evidence,
-        cluster: Arc::clone(ctx.require_cluster()?),
-        files,
-        doubted: None,
-        _staging: staging,
-    })
-}
-
-/// Reads the peer URLs of a host from its settings, if its name does not tell them.
-async fn add_peer_urls(ctx: &CallContext<'_>, view: &ClusterView, host: &mut HostObservation) {
-    if host.peer_urls.is_none()
-        && host.view.process != HostProcessState::Unknown
-        && find_member(&view.members, host).is_none_or(|it| view.shares_name(&it.member))
-        && let Ok(Some(driver)) = find_driver(ctx, &host.view.name)
-    {
-        host.peer_urls = driver.read_peer_urls(ctx).await;
-    }
-}
-
-/// Describes the data of a serving member by its status.
-fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
-    let status = member.known_status().filter(|status| !status.is_bare()).ok_or("the user may not read its status")?;
-    let (term, index) = (status.raft_term.unsigned_abs(), status.raft_index.unsigned_abs());
-    let database = DatabaseFacts {
-        revision: status.revision,
-        compacted: None,
-        applied: index,
-        term: None,
-        keys: None,
-        // Only its log can show that it has no users and leases either.
-        is_unused: false,
-        members: Vec::new(),
-        has_removed: false,
-        version: Version::parse(&status.version),
-    };
-    let log = RaftLog { start: index, last_term: term, commit: index, ..RaftLog::default() };
-    Ok(Some(DataCopy::new(Ok(database), log)))
-}
-
-fn describe_serving(host: &HostObservation, member: &MemberView) -> MemberEvidence {
-    let status = member.known_status();
-    MemberEvidence {
-        has_host: true,
-        is_serving: true,
-        process: ProcessFact::Running,
-        owner: status.map(|status| WalMetadata { member: status.member_id, cluster: status.cluster_id }),
-        disk: describe_status(member),
-        ..MemberEvidence::without_host(host.view.name.clone(), Some(member))
-    }
-}
-
-async fn describe_without_host(
-    ctx: &CallContext<'_>,
-    view: &ClusterView,
-    member: &MemberView,
-    depth: EvidenceDepth,
-) -> MemberEvidence {
-    // `--lost` and `--source` must mean one member.
-    let name =
-        if view.shares_name(&member.member) { member.member.id.to_string() } else { member.member.command_name() };
-    let known = MemberEvidence::without_host(name, Some(member));
-    match is_in_quorum(view, member) {
-        true => MemberEvidence { is_serving: true, disk: describe_status(member), ..known },
-        false if view.is_not_reached(member) => known,
-        // A member that hangs would cost a check another timeout.
-        false if depth == EvidenceDepth::Quick && view.assess_member(member) == MemberVerdict::Unresponsive => known,
-        false => MemberEvidence { peer_port: probe_peer(ctx, &known.peer_urls).await, ..known },
-    }
 }
 
 pub async fn probe_peer(ctx: &CallContext<'_>, urls: &[String]) -> Option<Result<(), String>> {
@@ -408,60 +299,5 @@ pub async fn probe_peer(ctx: &CallContext<'_>, urls: &[String]) -> Option<Result
         PeerPort::Failed(failure) => Err(failure.message),
         PeerPort::OtherScheme(actual) => Err(format!("{url} accepts connections only as {actual}")),
         _ => Ok(()),
-    })
-}
-
-async fn add_serving_log(ctx: &CallContext<'_>, member: &mut MemberEvidence, directory: &Path) {
-    let read = async {
-        let copy = find_driver(ctx, &member.name).ok()??.copy_disk(ctx, CopiedPart::LogEnd, directory).await.ok()?;
-        read_log(copy.wal).await.ok().filter(|log| log.problem.is_none() && log.owner == member.owner)
-    };
-    if let Some(log) = read.await
-        && let Ok(Some(DataCopy { database: Ok(database), log: own, .. })) = &mut member.disk
-        && (log.start..=log.last_index()).contains(&database.applied)
-    {
-        database.is_unused = database.revision.0 <= 1 && log.start == 0;
-        *own = log;
-    }
-}
-
-/// Replaces a member list that no quorum has confirmed by the newest one on a disk. Without any, the hosts are the members.
-fn list_stored_members(
-    ctx: &CallContext<'_>,
-    view: ClusterView,
-    (read, hosts): (&[MemberEvidence], &[HostObservation]),
-    source: Option<&str>,
-) -> Result<ClusterView> {
-    let cluster = ctx.require_cluster()?;
-    let remembered: Vec<_> = list_seen_members(cluster, &view).collect();
-    let is_left_out = |host: &HostObservation| {
-        let owner = read.iter().find(|it| it.name == host.view.name).and_then(|it| it.owner);
-        let successor = owner.and_then(|owner| find_successor(ctx.caller_dirs(), owner.cluster));
-        successor.is_some_and(|(new, _)| new.cluster == view.cluster_id && !new.members.contains(&host.view.name))
-    };
-    let of_hosts = (1..).zip(hosts).filter(|(_, host)| !is_left_out(host)).map(|(number, host)| Member {
-        id: find_owner(host).map_or(MemberId(number), |owner| owner.member),
-        name: host.view.name.clone(),
-        peer_urls: host.peer_urls.clone().unwrap_or_default(),
-        client_urls: Vec::new(),
-        is_learner: false,
-    });
-    let members = match choose_member_list(read, view.cluster_id, source) {
-        Some(members) => members,
-        None if !view.members.is_empty() => return Ok(view),
-        None if remembered.is_empty() => of_hosts.collect(),
-        None => remembered,
-    };
-    let build = |mut member: Member| {
-        // Older versions do not store the name of an added member.
-        let has_own_data = |host: &&HostObservation| find_owner(host).is_some_and(|owner| owner.member == member.id);
-        if let Some(host) = hosts.iter().find(has_own_data).filter(|_| !member.has_started()) {
-            member.name.clone_from(&host.view.name);
-        }
-        view.get(member.id).cloned().unwrap_or_else(|| build_member_view(member, hosts, cluster.profile().tls.is_set()))
-    };
-    Ok(ClusterView {
-        inputs: view.inputs.clone(),
-        ..ClusterView::unconfirmed(view.cluster_id, members.into_iter().map(build).collect())
     })
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
-use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog, WalMetadata};
+use etcdsh_storage::format::wal::{ConfChangeKind, WalMetadata};
 use etcdsh_storage::restore::NewCluster;
 
 use super::data_copy::DataCopy;
@@ -124,12 +124,6 @@ pub(super) fn choose_member_list(
     Some(source.filter(is_left_out).unwrap_or(chosen).members.clone()).filter(|members| !members.is_empty())
 }
 
-/// Returns true if `--force-new-cluster` has removed a member in one log, where the other log has another entry.
-fn is_forced_apart(own: &RaftLog, other: &RaftLog) -> bool {
-    let mut forced = own.changes.iter().filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request == 0);
-    forced.any(|change| other.get(change.0).is_some() && !other.changes.contains(change))
-}
-
 impl ClusterEvidence {
     /// Marks or adds the members that were `seen`, if a list that no quorum has confirmed lacks them, and no WAL has their removal.
     pub(super) fn add_unlisted_members(&mut self, mut seen: Vec<Member>) {
@@ -160,45 +154,5 @@ impl ClusterEvidence {
         let apart = select_apart(&lists, &list_voters(voters.map(|view| &view.member)));
         let apart: Vec<_> = apart.iter().map(|list| list.at).collect();
         self.members.iter_mut().enumerate().for_each(|(at, member)| member.has_own_quorum = apart.contains(&at));
-    }
-
-    /// Returns true if the disks are not those of one Raft group: they allow two quorums, or show that there were two.
-    fn has_two_sides(&self) -> bool {
-        let own = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
-        let copies: Vec<_> = own.filter_map(MemberEvidence::copy).filter(|copy| !copy.holds_nothing()).collect();
-        let is_apart = |a: &DataCopy, b: &DataCopy| {
-            is_forced_apart(&a.log, &b.log) || is_forced_apart(&b.log, &a.log) || a.contradicts(b) && b.contradicts(a)
-        };
-        self.members.iter().any(|member| member.has_own_quorum)
-            || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
-    }
-
-    /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have acknowledged.
-    fn has_later_leader(&self, own: &DataCopy) -> bool {
-        let members = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
-        members.filter_map(MemberEvidence::copy).any(|copy| {
-            copy.position().0 > own.position().0
-                && copy.position().1 >= own.committed()
-                && !copy.contradicts(own)
-                && !is_forced_apart(&copy.log, &own.log)
-                // A database alone shows neither of the two.
-                && copy.database.is_ok()
-                && copy.find_lone_database().is_none()
-        })
-    }
-
-    /// Lets the last writes of each side count as committed, if there are two. No leader of the one has decided about those of the other.
-    pub(super) fn commit_writes_of_two_sides(&mut self) {
-        let has_two_sides = self.has_two_sides();
-        let is_open = |it: &MemberEvidence| {
-            has_two_sides && !it.is_serving && it.copy().is_some_and(|copy| !self.has_later_leader(copy))
-        };
-        let are_open: Vec<_> = self.members.iter().map(is_open).collect();
-        for (member, _) in self.members.iter_mut().zip(are_open).filter(|(_, is_open)| *is_open) {
-            if let Ok(Some(copy)) = &mut member.disk {
-                let last_write = copy.log.list_writes().next();
-                copy.log.commit = copy.log.commit.max(last_write.unwrap_or(0));
-            }
-        }
     }
 }

@@ -1,20 +1,27 @@
-//! The state of each member, from all `evidence` together. Only `cluster_choice`, `gather`, `read_copy`, `rebuilds` and `compare` do I/O.
+//! The state of each member. `gather` finds the cluster, and the `read_` modules, `compare` and `rebuilds` read the `facts` about it. All
+//! else is pure: `inference` turns the facts into `evidence`, and `states` gives each member one state.
 
 mod advice;
 pub mod cluster_choice;
 mod compare;
 pub mod data_copy;
 pub mod evidence;
+pub mod facts;
 pub mod gather;
+mod histories;
 mod host_endpoints;
+pub mod inference;
+pub mod lineage;
 mod member_lists;
 mod process_state;
 pub mod read_copy;
+mod read_facts;
 pub mod read_host;
 pub mod rebuilds;
+pub mod small_cluster;
 pub mod states;
 
 pub use advice::ClusterAdvice;
 pub use advice::{MemberAdvice, RECOVER_ADVICE};
-pub use compare::{compare_files, compare_with_serving};
+pub use compare::{compare_files, compare_with_member};
 pub use states::MemberState;

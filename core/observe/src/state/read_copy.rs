@@ -61,7 +61,7 @@ pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<
         keys: Some(checked.stats.keys),
         is_unused: revision <= 1 && records.users.is_empty() && records.roles.is_empty() && records.leases == 0,
         version,
-        has_removed: !records.removed.is_empty(),
+        removed: records.removed,
         members: records.members,
     }))
 }

@@ -1,64 +1,85 @@
 //! What the state directory knows about the rebuilds of a cluster. A new cluster does not know the members that it has left out, and
 //! their disks do not show that it exists. The record belongs to the cluster, so it outlasts failed attempts and other changes.
 
-use std::collections::BTreeMap;
+use std::io;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::{ClusterId, Revision};
-use serde::{Deserialize, Serialize};
+use etcdsh_base::text_file::read_text_up_to;
 
-use super::data_copy::DataCopy;
-use super::evidence::{ClusterEvidence, MemberEvidence};
+use super::evidence::MemberEvidence;
 use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
+use super::lineage::{ClusterLineage, LostMembers, RebuildRecord, Successor};
 use crate::local_history::line_file::LineFile;
-use crate::revision_samples::{has_run, record_cluster_start};
+use crate::revision_samples::{descendants, has_run, record_cluster_start};
 use crate::view::ClusterView;
 
-/// The peer URLs of members that were declared lost, by name.
-pub type LostMembers = BTreeMap<String, Vec<String>>;
-
-/// A cluster that takes the place of another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Successor {
-    pub cluster: ClusterId,
-    pub members: Vec<String>,
-    /// Its first revision, if that was raised above those of the old cluster.
-    pub revision: Option<Revision>,
-    /// True if it is the older cluster, and a recovery has only begun to go back to it.
-    pub is_unfinished_return: bool,
-}
-
-impl Successor {
-    /// Returns true if a copy with the old cluster ID may be from after this cluster. A restore with etcdutl brings that ID back.
-    pub fn precedes(&self, copy: &DataCopy) -> bool {
-        self.revision.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
-    }
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct RebuildRecord {
-    form: u32,
-    /// Set if a rebuild or a restore has created the cluster.
-    first_revision: Option<Revision>,
-    /// Set until a recovery has reported that rebuild.
-    lost: Option<LostMembers>,
-    successors: Vec<Successor>,
-    /// Each `--source` that a rebuild on the way to this cluster has left out, with the cluster that its disk had.
-    #[serde(default)]
-    outside_sources: BTreeMap<String, Option<ClusterId>>,
-}
+const RECORD_FORMAT: u32 = 1;
+const MAX_FILE_MEBIBYTES: u64 = 16;
 
 fn record_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
     LineFile::new(dirs, &format!("{cluster}.rebuild.jsonl"))
 }
 
+/// Reads all versions of a record, the current one last.
+fn read_versions(dirs: &CallerDirs, cluster: ClusterId) -> io::Result<Vec<RebuildRecord>> {
+    let text = match read_text_up_to(&record_file(dirs, cluster).path, MAX_FILE_MEBIBYTES) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        text => text?,
+    };
+    let mut versions = Vec::new();
+    let mut last = Ok(());
+    for line in text.split_inclusive('\n').filter(|line| !line.trim().is_empty()) {
+        match serde_json::from_str::<RebuildRecord>(line) {
+            Ok(record) if record.form > RECORD_FORMAT => last = Err(io::Error::other("a newer etcdsh has written it")),
+            Ok(record) => {
+                versions.push(record);
+                last = Ok(());
+            }
+            // A power failure has cut this line, so the step that it announced has not run.
+            Err(_) if !line.ends_with('\n') && !versions.is_empty() => {}
+            Err(error) => last = Err(error.into()),
+        }
+    }
+    last.map(|()| versions)
+}
+
+/// Reads a record in order to change it. A corrupt one begins anew; its lines stay in the file.
 fn read_record(dirs: &CallerDirs, cluster: ClusterId) -> RebuildRecord {
-    record_file(dirs, cluster).read_lines(|line| serde_json::from_str(line).ok()).pop().unwrap_or_default()
+    read_versions(dirs, cluster).unwrap_or_default().pop().unwrap_or_default()
+}
+
+/// Reads the records of some clusters, and of all that have followed them.
+pub(super) fn read_lineage(dirs: &CallerDirs, mut left: Vec<ClusterId>) -> ClusterLineage {
+    let mut lineage = ClusterLineage::default();
+    while let Some(cluster) = left.pop() {
+        if lineage.descendants.contains_key(&cluster) {
+            continue;
+        }
+        let restored = descendants(dirs, vec![cluster.to_string()]);
+        let restored: Vec<ClusterId> = restored.iter().filter_map(|id| id.parse().ok()).collect();
+        left.extend(&restored);
+        lineage.descendants.insert(cluster, restored);
+        if has_run(dirs, cluster) {
+            lineage.started.insert(cluster);
+        }
+        let mut versions = read_versions(dirs, cluster).unwrap_or_else(|error| {
+            lineage.problem = Some(format!("{}: {error}", record_file(dirs, cluster).path.display()));
+            Vec::new()
+        });
+        let Some(record) = versions.pop() else { continue };
+        if versions.iter().any(|old| old.first_revision.is_some() && old.first_revision != record.first_revision) {
+            lineage.reused.insert(cluster);
+        }
+        left.extend(record.successors.iter().map(|successor| successor.cluster));
+        lineage.records.insert(cluster, record);
+    }
+    lineage
 }
 
 fn update_record(dirs: &CallerDirs, cluster: ClusterId, change: impl FnOnce(&mut RebuildRecord)) -> Result<()> {
-    let mut record = RebuildRecord { form: 1, ..read_record(dirs, cluster) };
+    let mut record = RebuildRecord { form: RECORD_FORMAT, ..read_record(dirs, cluster) };
     change(&mut record);
     record_file(dirs, cluster).append_durably(&[&serde_json::to_string(&record).map_err(Error::internal)?])
 }
@@ -104,16 +125,6 @@ pub fn record_outside_sources(
     if sources.is_empty() { Ok(()) } else { update_record(dirs, new, |record| record.outside_sources = sources) }
 }
 
-/// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes since.
-pub fn find_built_from(dirs: &CallerDirs, evidence: &ClusterEvidence, source: &str) -> Option<ClusterId> {
-    let on_disk = evidence.members.get(evidence.find(source)?)?.owner.map(|owner| owner.cluster);
-    let has_run = |it: &&MemberEvidence| {
-        it.is_serving || it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.is_newly_restored())
-    };
-    let mut clusters = evidence.members.iter().filter(has_run).filter_map(|it| Some(it.owner?.cluster));
-    clusters.find(|id| read_record(dirs, *id).outside_sources.get(source) == Some(&on_disk))
-}
-
 /// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may receive writes, so each
 /// counts as replaced by the other.
 pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -> Result<()> {
@@ -124,48 +135,34 @@ pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -
     update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
 }
 
-pub fn is_rebuilt(dirs: &CallerDirs, cluster: ClusterId) -> bool {
-    read_record(dirs, cluster).first_revision.is_some()
-}
-
-/// Returns the revision that a cluster was created with, unless restores with one token have given its ID to different data.
-pub(crate) fn find_revision_at_creation(dirs: &CallerDirs, cluster: ClusterId) -> Option<Revision> {
-    let all =
-        record_file(dirs, cluster).read_lines(|line| serde_json::from_str::<RebuildRecord>(line).ok()?.first_revision);
-    all.first().copied().filter(|first| all.iter().all(|it| it == first))
-}
-
-/// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member has by now.
-pub fn find_unfinished_rebuild(dirs: &CallerDirs, view: &ClusterView) -> Option<LostMembers> {
-    let mut lost = read_record(dirs, view.cluster_id).lost?;
-    let members = || view.members.iter().map(|it| &it.member);
-    lost.retain(|name, urls| {
-        !members().any(|it| it.name == *name || it.peer_urls.iter().any(|url| urls.contains(url)))
-    });
-    Some(lost)
-}
-
-/// Returns the newest cluster that has replaced one, directly or not, and whether it has run. Those that have run come first.
-pub fn find_successor(dirs: &CallerDirs, cluster: ClusterId) -> Option<(Successor, bool)> {
-    let find_next = |old| {
-        let successors = read_record(dirs, old).successors.into_iter();
-        successors.map(|it| (it.clone(), has_run(dirs, it.cluster))).max_by_key(|(_, has_run)| *has_run)
-    };
-    let (mut found, mut seen) = (find_next(cluster)?, vec![cluster]);
-    while let Some((next, true)) =
-        find_next(found.0.cluster).filter(|(next, _)| !seen.contains(&next.cluster) && !next.is_unfinished_return)
-    {
-        seen.push(found.0.cluster);
-        found = (Successor { revision: found.0.revision, ..next }, true);
-    }
-    Some(found)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A record that cannot be read counts as missing, and an unknown field is ignored. Neither causes an error.
+    fn find_successor(dirs: &CallerDirs, cluster: ClusterId) -> Option<(Successor, bool)> {
+        read_lineage(dirs, vec![cluster]).find_successor(cluster)
+    }
+
+    #[rstest::rstest]
+    #[case::clean("RECORD\n", true)]
+    #[case::edited("\u{feff}RECORD\r\n\r\n", true)]
+    #[case::cut_by_a_power_failure("RECORD\n{\"form", true)]
+    #[case::continued_after_that("{\"form\nRECORD\n", true)]
+    #[case::corrupt_last_line("RECORD\n{\"form\n", false)]
+    #[case::zeroed("\0\0\0", false)]
+    #[case::newer("{\"form\":2,\"successors\":[]}\n", false)]
+    fn unreadable_record_is_not_taken_for_a_missing_one(#[case] text: &str, #[case] is_read: bool) {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = &CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let cluster = ClusterId(1);
+        update_record(dirs, cluster, |record| record.first_revision = Some(Revision(7))).unwrap();
+        let path = record_file(dirs, cluster).path;
+        std::fs::write(&path, text.replace("RECORD", std::fs::read_to_string(&path).unwrap().trim())).unwrap();
+        let lineage = read_lineage(dirs, vec![cluster]);
+        assert_eq!((lineage.is_rebuilt(cluster), lineage.problem.is_none()), (is_read, is_read));
+    }
+
+    /// An unknown field is ignored without an error.
     #[test]
     fn records_of_c63ae7b_are_read_whole() {
         let parents = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();

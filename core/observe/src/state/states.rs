@@ -207,7 +207,10 @@ fn judge_copy(
     let listed = member.view.as_ref().map(|view| view.member.id);
     Some(match (&copy.database, &copy.log.problem, &member.exit) {
         _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),
-        _ if member.is_serving => return None,
+        (Ok(_), ..) if member.is_serving => return None,
+        (Err(problem), ..) if member.is_serving => {
+            (MemberState::CorruptDatabase, format!("it serves, but its database is corrupt: {problem}"))
+        }
         _ if owner != listed && owner.and_then(|id| all.view.get(id)).is_some() => {
             // A process on a copied data directory gives its own name to that member.
             let may_be_own = |it: &MemberEvidence| it.view.as_ref().is_none_or(|own| Some(own.member.id) == owner);

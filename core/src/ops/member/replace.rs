@@ -22,6 +22,7 @@ use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use etcdsh_observe::view::{DataComparison, MemberVerdict, same_urls};
 
 use crate::ops::prelude::*;
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     pub struct Args(
@@ -107,14 +108,16 @@ impl ClusterChange for MemberReplace {
         let needs_hashes = has_corrupt_alarm(view)
             || MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
         let can_compare = ctx.replay().is_none() && view.voters().filter(|voter| voter.is_serving()).count() > 1;
-        let by_hash = if needs_hashes || can_compare { Some(compare_for_plan(ctx, view).await?) } else { None };
+        let hasher = MemberHasher::new(NeededMember::UseSnapshot);
+        let by_hash =
+            if needs_hashes || can_compare { Some(compare_for_plan(ctx, view, &hasher).await?) } else { None };
         let is_relevant = |found: &DataComparison| needs_hashes || found.is_undecided || !found.differing.is_empty();
         view.inputs.comparison = by_hash.filter(is_relevant).or(by_status);
         let old = MemberReplacement::from_view(view, &args)
             .ok()
             .map(|case| case.old.map_or(case.name, |old| old.member.name.clone()));
         if let Some(old) = old.filter(|_| ctx.replay().is_none() && args.host.is_none()) {
-            view.inputs.last_copy = refuse_last_copy(ctx, view, &old).await?;
+            view.inputs.last_copy = refuse_last_copy(ctx, view, &old, hasher).await?;
         }
         Ok(args)
     }

@@ -6,11 +6,11 @@ use etcdsh_backup::{BackupLocation, BackupRepository};
 use etcdsh_base::codes;
 use etcdsh_change::recovery::planner::{BackupCopy, NewData, RecoveryPlan, ReplacedData};
 use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::state::compare_with_member;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
 use etcdsh_observe::state::gather::GatheredEvidence;
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::states::ClusterDiagnosis;
-use etcdsh_observe::state::{compare_files, compare_with_serving};
 
 use super::disk_writes::find_doubt;
 use super::later_writes::add_later_writes;
@@ -74,10 +74,7 @@ pub(super) async fn find_backup(
         }
         let (mut continues_best, mut doubt) = (false, None);
         if let Some((best, own)) = own.filter(|(_, own)| facts.revision > own.revision) {
-            let is_same = match gathered.files.get(best.at).and_then(|files| files.database.as_deref()) {
-                Some(local) => compare_files(ctx, [(local, own), (&file, &facts)]).await,
-                None => compare_with_serving(ctx, (&file, &facts), best).await,
-            };
+            let is_same = compare_with_member(ctx, (&file, &facts), gathered, best.at).await;
             doubt = match is_same {
                 _ if named.is_some() && allows_missing => None,
                 Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,

@@ -26,12 +26,11 @@ use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::RunRecord;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::revision_samples::descends_from;
-use etcdsh_observe::state::cluster_choice::{JoiningMember, gather_evidence};
+use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
-use etcdsh_observe::state::gather::GatheredEvidence;
-use etcdsh_observe::state::rebuilds::{
-    LostMembers, find_built_from, find_successor, find_unfinished_rebuild, record_return,
-};
+use etcdsh_observe::state::gather::{GatheredEvidence, gather_evidence};
+use etcdsh_observe::state::lineage::LostMembers;
+use etcdsh_observe::state::rebuilds::record_return;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice};
 use etcdsh_observe::unreachable_cluster::is_no_response;
 use etcdsh_observe::view::MemberView;
@@ -148,16 +147,18 @@ impl RecoveryRun {
     async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
         let pinned = outer.require_cluster()?.profile().cluster_id;
         let (source, lost) = (self.args.source.as_deref(), &self.args.lost[..]);
-        let gathered =
-            match gather_evidence(outer, (source, lost), pinned, &self.joining).await.map_err(Error::mark_not_sent) {
-                Err(error) if is_no_response(&error) => {
-                    return report_silence(outer, error, self).map(Some);
-                }
-                gathered => gathered?,
-            };
+        let gathered = match gather_evidence(outer, DataChoice { source, lost, served_as: None }, pinned, &self.joining)
+            .await
+            .map_err(Error::mark_not_sent)
+        {
+            Err(error) if is_no_response(&error) => {
+                return report_silence(outer, error, self).map(Some);
+            }
+            gathered => gathered?,
+        };
         // A repeated or resumed command must not undo what its source was chosen for.
         if let Some(name) = source
-            && let Some(built) = find_built_from(outer.caller_dirs(), &gathered.evidence, name)
+            && let Some(built) = gathered.evidence.find_built_from(name)
         {
             outer.warn(format!(
                 "cluster {built} was built from the data of {name}, so it is kept with its later writes, as without `--source`. To go \
@@ -178,14 +179,14 @@ impl RecoveryRun {
             self.joining = joining;
             return Ok(None);
         }
-        let unfinished = find_unfinished_rebuild(ctx.caller_dirs(), view);
+        let unfinished = gathered.evidence.lineage.find_unfinished_rebuild(view);
         if self.plans.is_empty() {
             self.check_arguments(outer, &gathered, interrupted.as_ref(), unfinished.as_ref())?;
         }
         let served_as = interrupted.as_ref().and_then(interrupted::find_request).and_then(|earlier| earlier.served_as);
         let diagnosis = ClusterDiagnosis::new(&gathered.evidence, DataChoice { source, lost, served_as });
         let request = self.build_request(ctx, (&gathered, &diagnosis), interrupted.as_ref()).await?;
-        let left_out = self.add_lost(ctx, unfinished.clone().unwrap_or_default(), &gathered.evidence);
+        let left_out = self.add_lost(unfinished.clone().unwrap_or_default(), &gathered.evidence);
         let lone = endpoints::find_lone_member(ctx, &gathered.evidence).await;
         let request = RecoveryRequest { pinned, left_out, lone, joining, ..request };
         let refusal = endpoints::refuse_other_servers(ctx, &gathered, &request).await;
@@ -207,7 +208,11 @@ impl RecoveryRun {
                 ));
             }
             let mut refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
-            gathered.doubted.filter(|_| pinned.is_none()).inspect(|id| suggest_pinning(*id, &mut refused.refusals));
+            gathered
+                .evidence
+                .doubted
+                .filter(|_| pinned.is_none())
+                .inspect(|id| suggest_pinning(*id, &mut refused.refusals));
             return if self.options.dry_run {
                 Ok(Some(report_refusal(plan, (&diagnosis, &request), refused, may_start_by_hand)))
             } else {
@@ -305,9 +310,9 @@ impl RecoveryRun {
     }
 
     /// Adds to the members that an earlier run has left out: those of `--lost`, and former ones that have got later data.
-    fn add_lost(&self, ctx: &CallContext<'_>, mut left_out: LostMembers, evidence: &ClusterEvidence) -> LostMembers {
+    fn add_lost(&self, mut left_out: LostMembers, evidence: &ClusterEvidence) -> LostMembers {
         let has_later_data = |it: &&MemberEvidence| {
-            let successor = it.owner.and_then(|owner| find_successor(ctx.caller_dirs(), owner.cluster));
+            let successor = it.owner.and_then(|owner| evidence.lineage.find_successor(owner.cluster));
             it.is_superseded
                 && !evidence.view.has_quorum()
                 && it.view.is_none()
@@ -452,7 +457,7 @@ impl RecoveryRun {
             allows_dropped_v2: self.options.allow.contains(&RefusalCode::V2Data),
             backup,
             paths: paths.into_iter().filter_map(|(option, path)| Some((option, path?))).collect(),
-            successor: find_successor(ctx.caller_dirs(), gathered.evidence.view.cluster_id),
+            successor: gathered.evidence.lineage.find_successor(gathered.evidence.view.cluster_id),
             ..RecoveryRequest::default()
         })
     }

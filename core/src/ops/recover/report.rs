@@ -19,7 +19,8 @@ use etcdsh_observe::refusal::{RefusalCode, refusal};
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ClusterEvidence;
 use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
-use etcdsh_observe::state::rebuilds::{LostMembers, find_unfinished_rebuild, record_lost};
+use etcdsh_observe::state::lineage::LostMembers;
+use etcdsh_observe::state::rebuilds::record_lost;
 use etcdsh_observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use futures_util::future::join_all;
@@ -76,7 +77,8 @@ impl RecoveryRun {
         } else if recovery.steps.is_empty() {
             problems.extend(warn_of_uncompared(diagnosis.evidence));
         }
-        let is_new = recovery.new_cluster.is_none() && find_unfinished_rebuild(ctx.caller_dirs(), view).is_some();
+        let is_new =
+            recovery.new_cluster.is_none() && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
         if is_new && self.built != Some(view.cluster_id) {
             let origin = "an interrupted run has built a new cluster from a single copy, which may lack later writes";
             self.advice.extend([origin.to_owned()].into_iter().chain(describe_new_ids(

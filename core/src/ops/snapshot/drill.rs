@@ -26,6 +26,7 @@ use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::sandbox::run_on_sandbox;
 use crate::ops::snapshot::diff::{DiscardDifferences, compare_with_cluster};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     /// Parameters of `snapshot drill`.
@@ -378,7 +379,9 @@ async fn compare_with_snapshot(
 /// hashes.
 async fn compare_members(ctx: &CallContext<'_>, cluster: &Arc<Cluster>) -> Result<ClusterCheck> {
     let view = observe_cluster(cluster, ObserveDepth::Reads).await?;
-    let report = hash::compare_members(ctx, cluster, &view, None, REQUEST_TIMEOUT).await?;
+    let report =
+        hash::compare_members(ctx, cluster, &view, None, REQUEST_TIMEOUT, &MemberHasher::new(NeededMember::Ask))
+            .await?;
     let check = ClusterCheck::compare("hash", DataConsistency::Consistent.to_string(), report.verdict.to_string());
     Ok(ClusterCheck { ok: check.ok.filter(|_| report.verdict != DataConsistency::NotComparable), ..check })
 }
@@ -392,7 +395,16 @@ async fn compare_hashes(
     file: DrillSource<'_>,
 ) -> Result<Option<ClusterCheck>> {
     let revision = file.revision();
-    let report = match hash::compare_members(ctx, cluster, view, Some(Revision(revision)), REQUEST_TIMEOUT).await {
+    let report = match hash::compare_members(
+        ctx,
+        cluster,
+        view,
+        Some(Revision(revision)),
+        REQUEST_TIMEOUT,
+        &MemberHasher::new(NeededMember::Ask),
+    )
+    .await
+    {
         Err(error) if error.code() == codes::COMPACTED => return Ok(None),
         report => report?,
     };

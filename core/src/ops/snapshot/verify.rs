@@ -26,6 +26,7 @@ use etcdsh_storage::format::v2::{V2Store, is_v2_store_used};
 use etcdsh_storage::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
 
 use crate::ops::prelude::*;
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     /// Parameters of `snapshot verify`.
@@ -789,11 +790,13 @@ async fn compare_with_view(
     if revision <= 0 {
         return Ok(report_not_comparable(name, "no member reported its revision"));
     }
-    let report = match compare_members(ctx, ctx.require_cluster()?, view, Some(Revision(revision)), HASH_TIMEOUT).await
-    {
-        Err(error) if error.code() == codes::COMPACTED => return Ok(report_compacted(name, revision, None)),
-        report => report?,
-    };
+    let hasher = MemberHasher::new(NeededMember::UseSnapshot);
+    let report =
+        match compare_members(ctx, ctx.require_cluster()?, view, Some(Revision(revision)), HASH_TIMEOUT, &hasher).await
+        {
+            Err(error) if error.code() == codes::COMPACTED => return Ok(report_compacted(name, revision, None)),
+            report => report?,
+        };
     let mut hashes =
         report.members.iter().filter_map(|row| Some((row.hash?, row.compact_revision.map(|revision| revision.0))));
     let Some((hash, compacted)) = hashes.next() else { return Ok(report_not_comparable(name, &report.reason)) };

@@ -1,0 +1,70 @@
+//! Everything that was read about a cluster, as plain data. `inference` draws conclusions from it, and changes none of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_base::member::Member;
+
+use super::evidence::MemberEvidence;
+use super::lineage::ClusterLineage;
+use crate::view::{ClusterView, HostObservation};
+
+#[derive(Debug, Clone)]
+pub struct RecoveryFacts {
+    /// The cluster as its client ports show it.
+    pub view: ClusterView,
+    pub hosts: Vec<HostFacts>,
+    pub profile: ProfileFacts,
+    pub lineage: ClusterLineage,
+    /// Whether the peer ports of the members without a host respond.
+    pub peer_ports: BTreeMap<MemberId, Result<(), String>>,
+    pub probes: DataProbes,
+}
+
+#[derive(Debug, Clone)]
+pub struct HostFacts {
+    pub observed: HostObservation,
+    /// The peer URLs in the settings of its etcd, if they were needed and could be read.
+    pub configured_urls: Option<Vec<String>>,
+    /// Its process, its log and its disk, before it is matched with a member.
+    pub reading: MemberEvidence,
+}
+
+/// What the profile, and earlier calls with it, say the cluster should be.
+#[derive(Debug, Clone, Default)]
+pub struct ProfileFacts {
+    /// The number of endpoints.
+    pub endpoints: usize,
+    /// Its `cluster_id`.
+    pub pinned: Option<ClusterId>,
+    pub is_tls: bool,
+    /// The last member list that was seen at the endpoints.
+    pub last_members: Vec<Member>,
+    /// The members of that list and of earlier ones.
+    pub all_members: Vec<Member>,
+    /// True if a backup of the cluster shows further members. It is read only if the cluster has few of the hosts.
+    pub has_larger_backup: bool,
+}
+
+/// What comparisons of the data have shown, by the names of the members.
+#[derive(Debug, Clone, Default)]
+pub struct DataProbes {
+    /// Whether two members have the same data at a revision that both have.
+    pub same: BTreeMap<[String; 2], bool>,
+    /// The disks that lack keys which the quorum has created before their revision.
+    pub lacking_keys: BTreeSet<String>,
+    /// The members whose uncommitted entries lack a put that another database has at those indexes, or the error of that search.
+    pub lacking_put: BTreeMap<String, Result<(), String>>,
+    /// The corruption that the snapshot of a serving member has shown.
+    pub corrupt: BTreeMap<String, String>,
+}
+
+impl DataProbes {
+    pub fn set_same(&mut self, one: &str, other: &str, is_same: bool) {
+        self.same.insert([one.min(other).to_owned(), one.max(other).to_owned()], is_same);
+    }
+
+    pub(super) fn is_same(&self, one: &str, other: &str) -> Option<bool> {
+        self.same.get(&[one.min(other).to_owned(), one.max(other).to_owned()]).copied()
+    }
+}

@@ -1,0 +1,240 @@
+//! Turns the facts into evidence: chooses the member list, and matches the hosts with it. Everything here is pure.
+
+use std::collections::BTreeMap;
+
+use etcdsh_base::id::MemberId;
+use etcdsh_base::member::Member;
+use etcdsh_base::version::Version;
+use etcdsh_storage::format::wal::RaftLog;
+
+use super::data_copy::{DataCopy, DatabaseFacts};
+use super::evidence::{ClusterEvidence, MemberEvidence};
+use super::facts::{HostFacts, RecoveryFacts};
+use super::gather::find_owner;
+use super::histories::infer_histories;
+use super::member_lists::{choose_member_list, infer_other_owners, list_members_of};
+use super::small_cluster::find_intended_cluster;
+use crate::unreachable_cluster::build_member_view;
+use crate::view::{ClusterView, HostAccess, HostObservation, MemberView, same_urls};
+
+/// Infers the evidence about the cluster as it is. `source` is the member whose data the operator has chosen.
+pub fn infer_observed(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvidence {
+    let readings = facts.hosts.iter().map(|host| host.reading.clone()).collect();
+    let mut evidence = infer_histories(facts, match_hosts(facts, facts.view.clone(), readings, source));
+    let responded = facts.view.members.iter().map(|it| &it.member);
+    evidence.add_unlisted_members(facts.profile.last_members.iter().chain(responded).cloned().collect());
+    evidence
+}
+
+/// Infers the evidence about the cluster that a recovery has to end with. That is another one if a member has bootstrapped itself.
+pub fn infer_intended(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvidence {
+    let observed = infer_observed(facts, source);
+    let Some(view) = find_intended_cluster(facts, &observed, source) else { return observed };
+    let mut readings = Vec::new();
+    for host in &facts.hosts {
+        // What it serves is not that cluster, so it counts as a process with a member list of its own.
+        let mut reading = MemberEvidence { is_serving: false, ..host.reading.clone() };
+        if host.reading.is_serving
+            && let Ok(Some(DataCopy { database: Ok(database), .. })) = &mut reading.disk
+        {
+            database.members = facts.view.members.iter().map(|it| it.member.clone()).collect();
+        }
+        readings.push(reading);
+    }
+    let evidence =
+        ClusterEvidence { doubted: Some(observed.view.cluster_id), ..match_hosts(facts, view, readings, source) };
+    infer_histories(facts, evidence)
+}
+
+/// Gives each host its member, and adds the members without a host. `members` has the reading of each host.
+fn match_hosts(
+    facts: &RecoveryFacts,
+    mut view: ClusterView,
+    mut members: Vec<MemberEvidence>,
+    source: Option<&str>,
+) -> ClusterEvidence {
+    let mut hosts: Vec<_> = facts.hosts.iter().map(|host| host.observed.clone()).collect();
+    add_configured_urls(&mut hosts, &facts.hosts, &view);
+    infer_other_owners(&mut members, &view);
+    if !view.confirmed {
+        view = list_stored_members(facts, &members, &hosts, source);
+        add_configured_urls(&mut hosts, &facts.hosts, &view);
+        rename_by_peer_urls(&mut view, &hosts);
+    }
+    for (member, host) in members.iter_mut().zip(&hosts) {
+        member.view = find_member(&view.members, host).cloned();
+        member.is_superseded = is_superseded(facts, &view, member);
+        if let Some(own) = &member.view {
+            member.peer_urls.clone_from(&own.member.peer_urls);
+        }
+    }
+    for listed in &view.members {
+        if !members.iter().any(|known| known.view.as_ref().is_some_and(|own| own.member.id == listed.member.id)) {
+            members.push(describe_without_host(facts, &view, listed));
+        }
+    }
+    for member in &mut members {
+        if let Some(Err(problem)) = facts.probes.lacking_put.get(&member.name) {
+            member.disk = Err(problem.clone());
+        }
+        if let Some((problem, copy)) = facts.probes.corrupt.get(&member.name).zip(member.copy()) {
+            member.disk = Ok(Some(DataCopy::new(Err(problem.clone()), copy.log.clone())));
+        }
+    }
+    let mut comparisons = BTreeMap::new();
+    for (a, one) in members.iter().enumerate() {
+        for (b, other) in members.iter().enumerate().skip(a + 1) {
+            if let Some(is_same) = facts.probes.is_same(&one.name, &other.name) {
+                comparisons.insert((a, b), is_same);
+            }
+        }
+    }
+    view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts) };
+    let mut evidence = ClusterEvidence { view, members, comparisons, lineage: facts.lineage.clone(), doubted: None };
+    evidence.mark_own_quorums();
+    evidence
+}
+
+/// Returns true if the name of a host does not tell its member, and the profile has no peer URLs for it.
+pub(super) fn needs_configured_urls(view: &ClusterView, host: &HostObservation) -> bool {
+    host.peer_urls.is_none() && find_member(&view.members, host).is_none_or(|it| view.shares_name(&it.member))
+}
+
+fn add_configured_urls(hosts: &mut [HostObservation], facts: &[HostFacts], view: &ClusterView) {
+    for (host, facts) in hosts.iter_mut().zip(facts) {
+        if needs_configured_urls(view, host) {
+            host.peer_urls.clone_from(&facts.configured_urls);
+        }
+    }
+}
+
+/// Returns true if a host has data of a cluster that this one has replaced.
+fn is_superseded(facts: &RecoveryFacts, view: &ClusterView, host: &MemberEvidence) -> bool {
+    let Some(old) = host.find_other_cluster(view.cluster_id) else { return false };
+    // Without a record of the rebuild, a host that was left out still lists the others as its peers.
+    let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
+    let was_left_out = host.view.is_none() && host.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));
+    let is_given_up = facts.lineage.find_successor(old).is_some_and(|(new, _)| new.cluster == view.cluster_id);
+    was_left_out || is_given_up || facts.lineage.descends_from(view.cluster_id, old)
+}
+
+fn describe_without_host(facts: &RecoveryFacts, view: &ClusterView, member: &MemberView) -> MemberEvidence {
+    // `--lost` and `--source` must mean one member.
+    let name =
+        if view.shares_name(&member.member) { member.member.id.to_string() } else { member.member.command_name() };
+    let known = MemberEvidence::without_host(name, Some(member));
+    if is_in_quorum(view, member) {
+        return MemberEvidence { is_serving: true, disk: describe_status(member), ..known };
+    }
+    MemberEvidence { peer_port: facts.peer_ports.get(&member.member.id).cloned(), ..known }
+}
+
+/// Replaces a member list that no quorum has confirmed by the newest one on a disk, or else by the last one that was seen. Without any,
+/// the hosts are the members.
+fn list_stored_members(
+    facts: &RecoveryFacts,
+    read: &[MemberEvidence],
+    hosts: &[HostObservation],
+    source: Option<&str>,
+) -> ClusterView {
+    let view = &facts.view;
+    let members = match choose_member_list(read, view.cluster_id, source) {
+        Some(members) => members,
+        None if !view.members.is_empty() => return view.clone(),
+        None if facts.profile.last_members.is_empty() => list_remaining_hosts(facts, read, hosts),
+        None => facts.profile.last_members.clone(),
+    };
+    let mut views = Vec::new();
+    for member in members {
+        let responded = view.get(member.id).cloned();
+        views.push(responded.unwrap_or_else(|| describe_stored_member(facts, hosts, member)));
+    }
+    ClusterView { inputs: view.inputs.clone(), ..ClusterView::unconfirmed(view.cluster_id, views) }
+}
+
+pub(super) fn describe_stored_member(
+    facts: &RecoveryFacts,
+    hosts: &[HostObservation],
+    mut member: Member,
+) -> MemberView {
+    // Older versions do not store the name of an added member.
+    if !member.has_started()
+        && let Some(host) = hosts.iter().find(|host| find_owner(host).is_some_and(|owner| owner.member == member.id))
+    {
+        member.name.clone_from(&host.view.name);
+    }
+    build_member_view(member, hosts, facts.profile.is_tls)
+}
+
+/// Lists the hosts as members, except those that a rebuild has left out.
+fn list_remaining_hosts(facts: &RecoveryFacts, read: &[MemberEvidence], hosts: &[HostObservation]) -> Vec<Member> {
+    let mut members = Vec::new();
+    for ((number, host), reading) in (1..).zip(hosts).zip(read) {
+        let successor = reading.owner.and_then(|owner| facts.lineage.find_successor(owner.cluster));
+        if successor
+            .is_some_and(|(new, _)| new.cluster == facts.view.cluster_id && !new.members.contains(&host.view.name))
+        {
+            continue;
+        }
+        members.push(Member {
+            id: find_owner(host).map_or(MemberId(number), |owner| owner.member),
+            name: host.view.name.clone(),
+            peer_urls: host.peer_urls.clone().unwrap_or_default(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        });
+    }
+    members
+}
+
+/// Returns true if a member serves under the leader that most serving members follow. One that has made itself a cluster has its own.
+pub(super) fn is_in_quorum(view: &ClusterView, member: &MemberView) -> bool {
+    let find_leader = |it: &MemberView| it.known_status().filter(|_| it.is_serving()).and_then(|status| status.leader);
+    let count = |of: &MemberView| view.members.iter().filter(|it| find_leader(it) == find_leader(of)).count();
+    let most = view.members.iter().filter(|it| it.is_serving()).map(count).max();
+    view.accepts_writes() && member.is_serving() && Some(count(member)) == most
+}
+
+/// Finds the member of a host: by its name, by its data, or by its peer URLs.
+pub(super) fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<&'v MemberView> {
+    let unnamed = || members.iter().filter(|it| !it.member.has_started());
+    let has_data = |it: &&MemberView| find_owner(host).is_some_and(|owner| owner.member == it.member.id);
+    let has_urls = |it: &&MemberView| host.has_peer_urls(&it.member);
+    let named = members.iter().filter(|it| it.member.name == host.view.name);
+    let by_name = named.max_by_key(|it| (has_urls(it), has_data(it)));
+    by_name.or_else(|| unnamed().find(has_data)).or_else(|| unnamed().find(has_urls))
+}
+
+/// Gives members the names of the hosts with their peer URLs, if the list has no name for those hosts. Without a quorum, no restart could
+/// correct a name. Beside one, it would lead to a replacement, in which a wrong `--name` can take the identity of another member.
+fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
+    for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
+        let has_data = |it: &Member| find_owner(host).is_some_and(|owner| owner.member == it.id);
+        let has_own_host = |it: &Member| hosts.iter().any(|other| other.view.name == it.name);
+        let is_misnamed = |it: &Member| view.shares_name(it) || has_data(it) && !has_own_host(it);
+        let at = view.members.iter().position(|it| host.has_peer_urls(&it.member) && is_misnamed(&it.member));
+        if let Some(own) = at.and_then(|at| view.members.get_mut(at)) {
+            own.member.name.clone_from(&host.view.name);
+        }
+    }
+}
+
+/// Describes the data of a serving member by its status.
+pub(super) fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
+    let status = member.known_status().filter(|status| !status.is_bare()).ok_or("the user may not read its status")?;
+    let (term, index) = (status.raft_term.unsigned_abs(), status.raft_index.unsigned_abs());
+    let database = DatabaseFacts {
+        revision: status.revision,
+        compacted: None,
+        applied: index,
+        term: None,
+        keys: None,
+        // Only its log can show that it has no users and leases either.
+        is_unused: false,
+        members: Vec::new(),
+        removed: Vec::new(),
+        version: Version::parse(&status.version),
+    };
+    let log = RaftLog { start: index, last_term: term, commit: index, ..RaftLog::default() };
+    Ok(Some(DataCopy::new(Ok(database), log)))
+}

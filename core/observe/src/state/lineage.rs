@@ -1,0 +1,117 @@
+//! Which clusters have replaced which, as the state directory has recorded it. Everything here is pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use etcdsh_base::id::{ClusterId, Revision};
+use serde::{Deserialize, Serialize};
+
+use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence};
+use crate::view::ClusterView;
+
+/// The peer URLs of members that were declared lost, by name.
+pub type LostMembers = BTreeMap<String, Vec<String>>;
+
+/// A cluster that takes the place of another one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Successor {
+    pub cluster: ClusterId,
+    pub members: Vec<String>,
+    /// Its first revision, if that was raised above those of the old cluster.
+    pub revision: Option<Revision>,
+    /// True if it is the older cluster, and a recovery has only begun to go back to it.
+    pub is_unfinished_return: bool,
+}
+
+impl Successor {
+    /// Returns true if a copy with the old cluster ID may be from after this cluster. A restore with etcdutl brings that ID back.
+    pub fn precedes(&self, copy: &DataCopy) -> bool {
+        self.revision.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RebuildRecord {
+    pub form: u32,
+    /// Set if a rebuild or a restore has created the cluster.
+    pub first_revision: Option<Revision>,
+    /// Set until a recovery has reported that rebuild.
+    pub lost: Option<LostMembers>,
+    pub successors: Vec<Successor>,
+    /// Each `--source` that a rebuild on the way to this cluster has left out, with the cluster that its disk had.
+    #[serde(default)]
+    pub outside_sources: BTreeMap<String, Option<ClusterId>>,
+    /// The last time at which `--source` has kept the data of this cluster, although backups had other writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_at: Option<i64>,
+}
+
+/// The records of the clusters that the hosts have, and of all that have followed them.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterLineage {
+    pub records: BTreeMap<ClusterId, RebuildRecord>,
+    /// The clusters that were restored from each one, directly or not.
+    pub descendants: BTreeMap<ClusterId, Vec<ClusterId>>,
+    /// The clusters that are known to have run.
+    pub started: BTreeSet<ClusterId>,
+    /// The clusters whose ID restores with one token have given to different data.
+    pub reused: BTreeSet<ClusterId>,
+    /// Why a record cannot be read. Its cluster may have been replaced.
+    pub problem: Option<String>,
+}
+
+impl ClusterLineage {
+    /// Returns true if a cluster is `origin`, or was restored from it.
+    pub fn descends_from(&self, cluster: ClusterId, origin: ClusterId) -> bool {
+        cluster == origin || self.descendants.get(&origin).is_some_and(|all| all.contains(&cluster))
+    }
+
+    pub fn is_rebuilt(&self, cluster: ClusterId) -> bool {
+        self.records.get(&cluster).is_some_and(|record| record.first_revision.is_some())
+    }
+
+    /// Returns the revision that a rebuild or a restore has created a cluster with.
+    pub(crate) fn find_revision_at_creation(&self, cluster: ClusterId) -> Option<Revision> {
+        if self.reused.contains(&cluster) { None } else { self.records.get(&cluster)?.first_revision }
+    }
+
+    /// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member has by now.
+    pub fn find_unfinished_rebuild(&self, view: &ClusterView) -> Option<LostMembers> {
+        let mut lost = self.records.get(&view.cluster_id)?.lost.clone()?;
+        for member in view.members.iter().map(|it| &it.member) {
+            lost.retain(|name, urls| member.name != *name && !member.peer_urls.iter().any(|url| urls.contains(url)));
+        }
+        Some(lost)
+    }
+
+    /// Returns the newest cluster that has replaced one, directly or not, and whether it has run. Those that have run come first.
+    pub fn find_successor(&self, cluster: ClusterId) -> Option<(Successor, bool)> {
+        let find_next = |old| {
+            let successors = self.records.get(&old)?.successors.iter();
+            successors.map(|it| (it.clone(), self.started.contains(&it.cluster))).max_by_key(|(_, has_run)| *has_run)
+        };
+        let mut found = find_next(cluster)?;
+        let mut seen = vec![cluster];
+        while let Some((next, true)) = find_next(found.0.cluster)
+            && !seen.contains(&next.cluster)
+            && !next.is_unfinished_return
+        {
+            seen.push(found.0.cluster);
+            found = (Successor { revision: found.0.revision, ..next }, true);
+        }
+        Some(found)
+    }
+}
+
+impl ClusterEvidence {
+    /// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes since.
+    pub fn find_built_from(&self, source: &str) -> Option<ClusterId> {
+        let on_disk = self.members.get(self.find(source)?)?.owner.map(|owner| owner.cluster);
+        let has_run = |it: &&MemberEvidence| {
+            it.is_serving || it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.is_newly_restored())
+        };
+        let mut clusters = self.members.iter().filter(has_run).filter_map(|it| Some(it.owner?.cluster));
+        clusters
+            .find(|id| self.lineage.records.get(id).is_some_and(|it| it.outside_sources.get(source) == Some(&on_disk)))
+    }
+}

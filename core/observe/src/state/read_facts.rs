@@ -1,0 +1,229 @@
+//! Reads the facts about an observed cluster. Each stage infers from the facts so far what else has to be read, and only adds to them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use etcdsh_base::error::Result;
+use etcdsh_base::file::StagingDir;
+use etcdsh_base::id::ClusterId;
+use etcdsh_host::{CopiedPart, DiskCopy, HostProcessState};
+use etcdsh_storage::format::wal::WalMetadata;
+use etcdsh_storage::restore::NewCluster;
+use futures_util::future::join_all;
+
+use super::compare::DataProber;
+use super::data_copy::DataCopy;
+use super::evidence::{MemberEvidence, ProcessFact};
+use super::facts::{DataProbes, HostFacts, ProfileFacts, RecoveryFacts};
+use super::gather::{EvidenceDepth, GatheredEvidence, find_owner, may_differ, probe_peer};
+use super::inference::{
+    describe_status, find_member, infer_intended, infer_observed, is_in_quorum, needs_configured_urls,
+};
+use super::member_lists::list_members_of;
+use super::read_copy::read_log;
+use super::read_host::read_host;
+use super::rebuilds::read_lineage;
+use super::small_cluster::has_few_hosts;
+use crate::call::context::CallContext;
+use crate::hash::MemberHasher;
+use crate::hosts::find_driver;
+use crate::view::{ClusterView, HostObservation, MemberVerdict, MemberView};
+
+/// A serving member may write the pages of its database while they are read.
+const LIVE_READ_ATTEMPTS: usize = 3;
+
+pub(super) struct FactReader<'r> {
+    pub(super) ctx: &'r CallContext<'r>,
+    pub(super) depth: EvidenceDepth,
+    /// The member whose data the operator has chosen.
+    pub(super) source: Option<&'r str>,
+    pub(super) hasher: MemberHasher,
+}
+
+/// Reads what the profile of a call says about a cluster.
+pub(super) fn read_profile_facts(ctx: &CallContext<'_>, id: ClusterId) -> Result<ProfileFacts> {
+    let cluster = ctx.require_cluster()?;
+    let last = cluster.remembered_members().filter(|list| list.cluster_id == id);
+    Ok(ProfileFacts {
+        endpoints: cluster.profile().endpoints.len(),
+        pinned: cluster.profile().cluster_id,
+        is_tls: cluster.profile().tls.is_set(),
+        last_members: last.map(|list| list.members).unwrap_or_default(),
+        all_members: cluster.list_members_ever_seen(&ctx.caller_dirs().state, id),
+        has_larger_backup: false,
+    })
+}
+
+impl FactReader<'_> {
+    /// Reads all facts. The evidence of the result is about the cluster as it is.
+    pub(super) async fn read(
+        self,
+        view: ClusterView,
+        hosts: &[HostObservation],
+        profile: ProfileFacts,
+    ) -> Result<GatheredEvidence> {
+        let ctx = self.ctx;
+        let mut staging = None;
+        if !hosts.is_empty() {
+            match StagingDir::create_beside(&ctx.caller_dirs().state.join("stored")) {
+                Ok(created) => staging = Some(created),
+                // A check must work with a state directory that is full or read-only.
+                Err(_) if self.depth == EvidenceDepth::Quick => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let name_directory = |at: usize| staging.as_ref().map(|staging| staging.path().join(at.to_string()));
+        let is_whole = view.confirmed && view.members.len() >= hosts.len();
+        let reads =
+            hosts.iter().enumerate().map(|(at, host)| self.read_one_host(&view, host, is_whole, name_directory(at)));
+        let (hosts, mut files): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().collect::<Result<_>>()?;
+        let lineage = read_lineage(ctx.caller_dirs(), list_clusters(&view, &hosts, &profile));
+        let mut facts =
+            RecoveryFacts { view, hosts, profile, lineage, peer_ports: BTreeMap::new(), probes: DataProbes::default() };
+        self.add_signs_of_members(&mut facts).await;
+
+        let prober = DataProber { ctx, hasher: &self.hasher, files: &files };
+        let is_full = self.depth == EvidenceDepth::Full;
+        if is_full || may_differ(&facts.view) || files.iter().any(|copy| copy.database.is_some()) {
+            let evidence = infer_observed(&facts, self.source);
+            facts.probes = ctx.run_cancellable(Box::pin(prober.compare_all(&evidence))).await?;
+        }
+        // The logs of serving members are read last, so that they have whatever another disk had.
+        let has_other_copy = facts.hosts.iter().any(|host| !host.reading.is_serving && host.reading.copy().is_some());
+        if is_full || has_other_copy || facts.probes.same.values().any(|is_same| !is_same) {
+            let reads = facts.hosts.iter_mut().enumerate().map(async |(at, host)| {
+                if host.reading.is_serving
+                    && let Some(directory) = name_directory(at)
+                {
+                    add_serving_log(ctx, &mut host.reading, &directory).await;
+                }
+            });
+            join_all(reads).await;
+        }
+        let intended = infer_intended(&facts, self.source);
+        // With another member list, further disks may be of the cluster.
+        if intended.doubted.is_some() {
+            prober.compare_disks(&intended, &mut facts.probes).await;
+        }
+        prober.search_puts(&intended, &mut facts.probes).await;
+        ctx.check_cancelled()?;
+
+        let evidence = infer_observed(&facts, self.source);
+        files.resize_with(evidence.members.len(), DiskCopy::default);
+        let cluster = Arc::clone(ctx.require_cluster()?);
+        Ok(GatheredEvidence { facts, evidence, cluster, files, hasher: self.hasher, _staging: staging })
+    }
+
+    /// `is_whole` is true if a quorum has a member for each host.
+    async fn read_one_host(
+        &self,
+        view: &ClusterView,
+        observed: &HostObservation,
+        is_whole: bool,
+        directory: Option<PathBuf>,
+    ) -> Result<(HostFacts, DiskCopy)> {
+        let mut host = observed.clone();
+        let mut configured_urls = None;
+        if (!is_whole || needs_configured_urls(view, &host))
+            && host.view.process != HostProcessState::Unknown
+            && let Ok(Some(driver)) = find_driver(self.ctx, &host.view.name)
+        {
+            configured_urls = driver.read_peer_urls(self.ctx).await;
+        }
+        if needs_configured_urls(view, &host) {
+            host.peer_urls.clone_from(&configured_urls);
+        }
+        let (reading, files) = match (find_member(&view.members, &host), directory) {
+            (Some(member), _) if is_in_quorum(view, member) => (describe_serving(&host, member), DiskCopy::default()),
+            (member, Some(directory)) => read_host(self.ctx, &host, member, (self.depth, &directory)).await?,
+            (member, None) => (describe_unread(&host, member), DiskCopy::default()),
+        };
+        Ok((HostFacts { observed: observed.clone(), configured_urls, reading }, files))
+    }
+
+    /// Probes the members without a host, and looks for the members that a small cluster has had.
+    async fn add_signs_of_members(&self, facts: &mut RecoveryFacts) {
+        let evidence = infer_observed(facts, self.source);
+        let view = &evidence.view;
+        let mut probes = Vec::new();
+        for member in
+            evidence.members.iter().filter(|it| !it.has_host && !it.is_serving).filter_map(|it| it.view.as_ref())
+        {
+            // A member that hangs would cost a check another timeout.
+            let hangs = self.depth == EvidenceDepth::Quick && view.assess_member(member) == MemberVerdict::Unresponsive;
+            if !hangs && !view.is_not_reached(member) {
+                probes.push(async { Some((member.member.id, probe_peer(self.ctx, &member.member.peer_urls).await?)) });
+            }
+        }
+        facts.peer_ports = join_all(probes).await.into_iter().flatten().collect();
+        if view.members.len() < facts.hosts.len() {
+            let serving = facts
+                .hosts
+                .iter_mut()
+                .filter(|host| host.reading.is_serving && host.observed.view.process != HostProcessState::Unknown);
+            join_all(serving.map(|host| add_removed_members(self.ctx, &mut host.reading))).await;
+        }
+        if has_few_hosts(view, facts.hosts.len()) {
+            facts.profile.has_larger_backup = (self.ctx.has_larger_backup)(self.ctx, view).await;
+        }
+    }
+}
+
+/// Lists the clusters that a host may have data of. A database without a WAL tells its cluster only by its members.
+fn list_clusters(view: &ClusterView, hosts: &[HostFacts], profile: &ProfileFacts) -> Vec<ClusterId> {
+    let mut clusters = vec![view.cluster_id];
+    clusters.extend(profile.pinned);
+    for reading in hosts.iter().map(|host| &host.reading) {
+        let by_members = || reading.copy().map(|copy| NewCluster::compute_id(&list_members_of(copy)));
+        clusters.extend(reading.owner.map(|owner| owner.cluster).or_else(by_members));
+    }
+    clusters
+}
+
+fn describe_unread(host: &HostObservation, member: Option<&MemberView>) -> MemberEvidence {
+    MemberEvidence {
+        has_host: true,
+        owner: find_owner(host),
+        disk: Err("the state directory of this host cannot hold a copy".to_owned()),
+        ..MemberEvidence::without_host(host.view.name.clone(), member)
+    }
+}
+
+/// Reads whom the cluster of a serving member has removed. No request to etcd tells that.
+async fn add_removed_members(ctx: &CallContext<'_>, member: &mut MemberEvidence) {
+    let Ok(Some(driver)) = find_driver(ctx, &member.name) else { return };
+    let Ok(Some(DataCopy { database: Ok(database), .. })) = &mut member.disk else { return };
+    for _ in 0..LIVE_READ_ATTEMPTS {
+        if let Ok(stored) = driver.read_stored_state(ctx).await {
+            database.removed = stored.removed;
+            return;
+        }
+    }
+}
+
+fn describe_serving(host: &HostObservation, member: &MemberView) -> MemberEvidence {
+    let status = member.known_status();
+    MemberEvidence {
+        has_host: true,
+        is_serving: true,
+        process: ProcessFact::Running,
+        owner: status.map(|status| WalMetadata { member: status.member_id, cluster: status.cluster_id }),
+        disk: describe_status(member),
+        ..MemberEvidence::without_host(host.view.name.clone(), Some(member))
+    }
+}
+
+async fn add_serving_log(ctx: &CallContext<'_>, member: &mut MemberEvidence, directory: &Path) {
+    let read = async {
+        let copy = find_driver(ctx, &member.name).ok()??.copy_disk(ctx, CopiedPart::LogEnd, directory).await.ok()?;
+        read_log(copy.wal).await.ok().filter(|log| log.problem.is_none() && log.owner == member.owner)
+    };
+    if let Some(log) = read.await
+        && let Ok(Some(DataCopy { database: Ok(database), log: own, .. })) = &mut member.disk
+        && (log.start..=log.last_index()).contains(&database.applied)
+    {
+        database.is_unused = database.revision.0 <= 1 && log.start == 0;
+        *own = log;
+    }
+}
