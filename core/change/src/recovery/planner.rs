@@ -71,9 +71,9 @@ impl RecoveryRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoneMember {
     /// Those that are not shown to belong to it.
-    pub(crate) other_endpoints: Vec<String>,
+    pub other_endpoints: Vec<String>,
     /// True if a rebuild or a restore has created it.
-    pub(crate) is_rebuilt: bool,
+    pub is_rebuilt: bool,
 }
 
 /// A snapshot that could be restored.
@@ -110,10 +110,10 @@ pub struct BackupCopy {
 pub struct ReplacedData {
     pub clusters: Vec<ClusterId>,
     /// The last term on any disk. A later one shows that the old members have formed a quorum again.
-    pub(crate) term: u64,
+    pub term: u64,
     /// The members whose disks were not compared with the new data.
     #[serde(default)]
-    pub(crate) lost: Vec<String>,
+    pub lost: Vec<String>,
 }
 
 impl ReplacedData {

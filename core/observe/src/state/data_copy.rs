@@ -6,7 +6,7 @@ use etcdsh_base::version::Version;
 use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog};
 
 /// The problem of a WAL without files.
-pub(super) const NO_WAL_FILES: &str = "its files are missing";
+pub const NO_WAL_FILES: &str = "its files are missing";
 
 /// What a valid database says about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]

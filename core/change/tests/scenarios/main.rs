@@ -1,0 +1,121 @@
+//! Plans a recovery from the facts in each file of `tests/scenarios`, and compares the result with its lines that begin with `=>`.
+//! `docs/internals/recovery.md` describes the format. `ETCDSH_UPDATE=1` rewrites those lines.
+
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "this is a test")]
+
+mod facts;
+mod line;
+mod request;
+
+use std::path::Path;
+
+use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use etcdsh_observe::state::cluster_choice::choose_cluster;
+use etcdsh_observe::state::facts::RecoveryFacts;
+use etcdsh_observe::state::inference::{infer_intended, infer_observed};
+use etcdsh_observe::state::states::ClusterDiagnosis;
+
+use self::line::ScenarioLine;
+
+/// Describes the states of the members, and the plan or the refusal.
+fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec<String> {
+    let observed = infer_observed(facts, request.source.as_deref());
+    if choose_cluster(&observed, request.data_choice(), facts.profile.pinned)
+        .is_some_and(|id| id != facts.view.cluster_id)
+    {
+        return vec!["observe another cluster".to_owned()];
+    }
+    let evidence = infer_intended(facts, request.source.as_deref());
+    request.successor = evidence.lineage.find_successor(evidence.view.cluster_id);
+    let diagnosis = ClusterDiagnosis::new(&evidence, request.data_choice());
+    let plan = plan_recovery(&diagnosis, &request);
+    let states: Vec<_> = diagnosis.members.iter().map(|it| format!("{} {}", it.name, it.state)).collect();
+    let mut lines = vec![states.join(", ")];
+    lines.extend(describe_plan(&diagnosis, &plan));
+    for refusal in plan.refusals.iter() {
+        lines.push(format!("refuse with {}", refusal.code));
+        let commands = refusal.remedy.split('`').filter(|part| part.starts_with("cluster recover --"));
+        lines.extend(commands.map(|command| format!("  {command}")));
+    }
+    if lines.len() == 1 {
+        lines.push("nothing to do".to_owned());
+    }
+    lines
+}
+
+fn describe_plan(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan) -> Vec<String> {
+    let join_names = |all: &[usize]| all.iter().map(|at| &*diagnosis.members[*at].name).collect::<Vec<_>>().join(", ");
+    let mut steps = Vec::new();
+    for step in &plan.steps {
+        let label = step.action.target_label(&diagnosis.evidence.view);
+        let names = label.split(" (").next().unwrap();
+        steps.push((step.action.word(), if names.starts_with('m') { names } else { "cluster" }.to_owned()));
+    }
+    let mut lines = Vec::new();
+    for group in steps.chunk_by(|one, other| one.1 == other.1) {
+        lines.push(format!("{}: {}", group[0].1, group.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ")));
+    }
+    if let Some((data, members)) = &plan.new_cluster {
+        let source = match data {
+            NewData::Disk { database, log } => {
+                format!("the database of {} and the WAL of {}", join_names(&[*database]), join_names(&[*log]))
+            }
+            NewData::Backup(_) => "the backup".to_owned(),
+        };
+        lines.push(format!("build {} from {source}", join_names(members)));
+    }
+    if !plan.left_alone.is_empty() {
+        lines.push(format!("leave {} alone", join_names(&plan.left_alone)));
+    }
+    lines
+}
+
+/// Returns the text of a file with the results of today's code.
+fn run_scenario(text: &str) -> String {
+    let mut known = Vec::new();
+    let mut result = Vec::new();
+    for text in text.lines().filter(|line| !line.starts_with("=>")) {
+        result.push(text.to_owned());
+        let Some(line) = ScenarioLine::parse(text) else { continue };
+        let outcome = match line.kind {
+            "cluster" => {
+                known = vec![line];
+                continue;
+            }
+            "recover" => {
+                let facts = facts::build_facts(&known);
+                describe_recovery(&facts, request::build_request(&line, &known))
+            }
+            _ => {
+                known.push(line);
+                continue;
+            }
+        };
+        for line in known.iter().chain([&line]) {
+            line.check_all_read();
+        }
+        result.extend(outcome.iter().map(|line| format!("=> {line}")));
+    }
+    assert!(result.last().is_some_and(|line| line.starts_with("=>")), "the last facts have no command");
+    result.join("\n") + "\n"
+}
+
+#[test]
+fn scenarios_have_their_recorded_results() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/scenarios");
+    let mut paths: Vec<_> = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    assert!(!paths.is_empty());
+    let mut failed = Vec::new();
+    for path in paths {
+        let recorded = std::fs::read_to_string(&path).unwrap();
+        let found =
+            std::panic::catch_unwind(|| run_scenario(&recorded)).unwrap_or_else(|_| panic!("{}", path.display()));
+        if std::env::var_os("ETCDSH_UPDATE").is_some() {
+            std::fs::write(&path, found).unwrap();
+        } else if found != recorded {
+            failed.push(format!("{} now gives:\n{found}", path.display()));
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}

@@ -1,0 +1,56 @@
+//! Builds the request of a recovery from the lines of a scenario.
+
+use etcdsh_change::recovery::planner::{BackupCopy, LoneMember, RecoveryRequest, ReplacedData};
+use etcdsh_observe::state::cluster_choice::JoiningMember;
+
+use crate::line::{ScenarioLine, parse_cluster, parse_id, parse_member, select_lines, to_peer_url};
+
+/// `command` is a line `recover`. The last line `backup` before it counts.
+pub(crate) fn build_request(command: &ScenarioLine<'_>, lines: &[ScenarioLine<'_>]) -> RecoveryRequest {
+    let allowed = command.get_list("--allow", |code| code);
+    let lost = command.get_list("--lost", str::to_owned);
+    let left_out = [lost.clone(), command.get_list("left_out", str::to_owned)].concat();
+    let joining = command.get_list("joining", |text| {
+        let member = parse_member(text);
+        JoiningMember { name: member.name, peer_urls: member.peer_urls, is_voter: !member.is_learner }
+    });
+    let other_endpoints = vec!["http://m2:2379".to_owned(), "http://m3:2379".to_owned()];
+    RecoveryRequest {
+        source: command.get_value("--source"),
+        lost,
+        served_as: command.get("served_as").map(parse_id),
+        left_out: left_out.into_iter().map(|name| (name.clone(), vec![to_peer_url(&name)])).collect(),
+        allows_serving: allowed.contains(&"cluster_serves"),
+        allows_dropped_log: allowed.contains(&"writes_missing"),
+        allows_decrypting: allowed.contains(&"backup_encrypted"),
+        allows_dropped_v2: allowed.contains(&"v2_data"),
+        backup: select_lines(lines, "backup").last().and_then(build_backup),
+        joining,
+        pinned: lines[0].get("pinned").map(parse_cluster),
+        lone: command.has("other_endpoints").then_some(LoneMember { other_endpoints, is_rebuilt: false }),
+        ..RecoveryRequest::default()
+    }
+}
+
+fn build_backup(line: &ScenarioLine<'_>) -> Option<BackupCopy> {
+    if line.has("none") {
+        return None;
+    }
+    let installed_over = line.has("installed_over").then(|| ReplacedData {
+        clusters: line.get_list("installed_over", parse_cluster),
+        term: line.get_value("term").unwrap(),
+        lost: line.get_list("without", str::to_owned),
+    });
+    Some(BackupCopy {
+        file: "backup.db".into(),
+        revision: line.get_revision("revision").unwrap(),
+        index: line.get_value("applied").unwrap(),
+        is_named: line.has("named"),
+        continues_best: line.has("continues_best"),
+        doubt: line.has("doubtful").then(|| "it may lack writes".to_owned()),
+        installed_over,
+        later_log: line.get_value("gets_wal"),
+        dropped_log: line.get_value("lacks_wal").map(|name| (name, "it begins later".to_owned())),
+        needs_decrypting: line.has("encrypted"),
+    })
+}
