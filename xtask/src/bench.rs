@@ -8,6 +8,7 @@ mod follow;
 mod interleave;
 mod keys;
 mod measure;
+mod recovery;
 mod report;
 mod run;
 mod scaling;
@@ -31,7 +32,7 @@ const PAGE: &str = "docs/reference/benchmarks.md";
 /// A name for the command line, and the function that measures one table.
 type BenchSubject = (&'static str, fn(&BenchRun) -> Result<BenchTable>);
 
-const SUBJECTS: [BenchSubject; 8] = [
+const SUBJECTS: [BenchSubject; 9] = [
     ("calls", calls::measure),
     ("reads", keys::measure_reads),
     ("files", files::measure),
@@ -40,6 +41,7 @@ const SUBJECTS: [BenchSubject; 8] = [
     ("backups", backups::measure),
     ("follow", follow::measure),
     ("changes", changes::measure),
+    ("recovery", recovery::measure),
 ];
 
 /// The amount of data and the number of runs.

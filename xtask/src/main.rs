@@ -41,7 +41,7 @@ cargo xtask test [--full] [--part NAME | ARGS]
                                      the parts are checks, backup, changes, hosts, recover, other and timed
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;
-                                     subjects: calls, reads, files, writes, scaling, backups, follow, changes (default: all);
+                                     subjects: calls, reads, files, writes, scaling, backups, follow, changes, recovery (default: all);
                                      with --quick, use tiny data; with --check, a missed target is an error;
                                      with --write, update docs/reference/benchmarks.md
 cargo xtask dependencies [--advisories]
