@@ -13,6 +13,7 @@ use etcdsh_base::wait::PROGRESS_INTERVAL;
 use etcdsh_storage::format::wal::{WalMetadata, find_metadata, parse_name};
 use etcdsh_storage::restore::WAL_SIZE;
 
+use crate::local_copy::link_files;
 use crate::machine::{EtcdProcess, HostMachine, current_timestamp, split_path};
 use crate::{DataOwner, HostError, HostWork};
 
@@ -425,7 +426,12 @@ impl StagedData {
         let from = from.to_string_lossy();
         // tar keeps WAL files sparse.
         let (give, take) = (["tar", "-C", &from, "-cSf", "-", what], ["tar", "-C", &part, "-xof", "-"]);
-        ctx.run_cancellable(async { Ok(self.machine.pipe(&give, &take, &moved).await?) }).await?;
+        // After a failure, tar replaces the links that were made.
+        let is_linked =
+            self.machine.is_direct() && *what == "." && link_files(Path::new(&*from), Path::new(&part)).is_ok();
+        if !is_linked {
+            ctx.run_cancellable(async { Ok(self.machine.pipe(&give, &take, &moved).await?) }).await?;
+        }
         self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
         Ok(self.sync_disk(&part).await?)
     }

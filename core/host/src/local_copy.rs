@@ -1,4 +1,4 @@
-//! Copies a file on this host without reading its holes. Most of a new WAL file is one.
+//! Copies of files within this host, which need no pipe.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -12,7 +12,8 @@ use rustix::io::Errno;
 /// The most bytes that are copied between two reports of progress.
 const PART_BYTES: u64 = 16 << 20;
 
-/// Copies a file, and reports the number of bytes. The time limit is for each part.
+/// Copies a file without reading its holes, and reports the number of bytes. Most of a new WAL file is one.
+/// The time limit is for each part.
 pub(crate) async fn copy_local_file(from: &Path, to: &Path, timeout: Duration, moved: &dyn Fn(u64)) -> io::Result<()> {
     let path = from.to_owned();
     let source = run_blocking(timeout, move || File::open(path)).await?;
@@ -45,6 +46,30 @@ fn copy_next_part(mut source: File, mut target: File, offset: u64) -> io::Result
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         copied => Ok(Some(start + copied)),
     }
+}
+
+/// Fills an empty directory with hard links to the files of another one.
+///
+/// # Errors
+/// They are on different file systems, or a link would lack the SELinux label or the ACL that a new file gets.
+pub(crate) fn link_files(from: &Path, to: &Path) -> io::Result<()> {
+    for directory in [from, to] {
+        if rustix::fs::listxattr(directory, &mut [0_u8; 1][..])? > 0 {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+    }
+    std::fs::set_permissions(to, from.metadata()?.permissions())?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            std::fs::create_dir(&target)?;
+            link_files(&entry.path(), &target)?;
+        } else {
+            std::fs::hard_link(entry.path(), &target)?;
+        }
+    }
+    Ok(())
 }
 
 async fn run_blocking<T: Send + 'static>(

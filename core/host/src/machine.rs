@@ -275,7 +275,7 @@ impl HostMachine {
     }
 
     /// Returns whether programs are started by this process itself, with nothing in between that could print.
-    fn is_direct(&self) -> bool {
+    pub(crate) fn is_direct(&self) -> bool {
         self.host.is_none() && !self.sudo
     }
 

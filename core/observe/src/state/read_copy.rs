@@ -16,6 +16,7 @@ use etcdsh_storage::format::mvcc::for_each_row;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::v2::V2Store;
 use etcdsh_storage::format::wal::{RaftLog, find_applied_lease_change, list_puts, may_put, read_store_requests};
+use futures_util::future::join;
 
 use super::data_copy::{DataCopy, DatabaseFacts, NO_WAL_FILES};
 use crate::call::context::CallContext;
@@ -66,22 +67,29 @@ pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<
     }))
 }
 
+async fn read_own_database(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Result<DatabaseFacts, String>> {
+    match &files.database {
+        Some(path) if DatabaseFile::from(path).is_wrapped() => {
+            Ok(Err("it is compressed or encrypted, so etcd cannot open it until it is unpacked".to_owned()))
+        }
+        Some(path) => read_database(ctx, path).await,
+        None => Ok(Err("the file is missing".to_owned())),
+    }
+}
+
 pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
-    let mut log = read_log(files.wal.clone()).await?;
+    if files.database.is_none() && files.wal.is_none() {
+        return Ok(None);
+    }
+    let (log, database) = join(read_log(files.wal.clone()), read_own_database(ctx, files)).await;
+    let mut log = log?;
+    let mut database = database?;
     if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
         && let Ok(store) = V2Store::parse(&snapshot.store)
     {
         let stored = (store.user_nodes + store.auth_nodes > 0).then_some(snapshot.index);
         log.v2_write = log.v2_write.filter(|index| *index > snapshot.index).or(stored);
     }
-    let mut database = match &files.database {
-        Some(path) if DatabaseFile::from(path).is_wrapped() => {
-            Err("it is compressed or encrypted, so etcd cannot open it until it is unpacked".to_owned())
-        }
-        Some(path) => read_database(ctx, path).await?,
-        None if files.wal.is_none() => return Ok(None),
-        None => Err("the file is missing".to_owned()),
-    };
     // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
     if let (Some(path), None) = (&files.database, &files.wal) {
         let has_no_store =

@@ -211,8 +211,7 @@ fn every_version_starts_with_restored_data(#[values("3.4", "3.5", "3.6", "3.7")]
 }
 
 /// The system calls at which a restore is killed: those that create, sync, rename or remove files.
-const KILL_POINTS: &str =
-    "mkdir,fstatfs,fallocate,ftruncate,copy_file_range,write,fsync,fdatasync,renameat2,unlinkat,rmdir";
+const KILL_POINTS: &str = "mkdir,fstatfs,ftruncate,copy_file_range,write,fsync,fdatasync,renameat2,unlinkat,rmdir";
 
 #[cfg(target_os = "linux")]
 #[test]
