@@ -32,6 +32,7 @@ pub const FREELIST_DAMAGED: &str = "freelist_damaged";
 pub const FUTURE_REVISION: &str = "future_revision";
 pub const GRPC_PROXY: &str = "grpc_proxy";
 pub const HANDSHAKE_TIMEOUT: &str = "handshake_timeout";
+pub const HOST_DATA_DIR: &str = "host_data_dir";
 pub const HOST_MEMBER_ENDED: &str = "host_member_ended";
 pub const HOST_UNREACHABLE: &str = "host_unreachable";
 pub const IDENTITY_MISSING: &str = "identity_missing";

@@ -12,6 +12,7 @@ use etcdsh_base::units::{ByteSize, escape_text};
 use etcdsh_storage::format::wal::parse_name;
 
 use crate::machine::{HostMachine, io_error, split_path};
+use crate::process::{find_exit_cause, quote_log_line};
 use crate::releases::SettingOrigin;
 use crate::sandbox::{end_of_log, find_last_error};
 use crate::{HostError, MemberDriver, SHOWN_LOG_LINES, StartSetting};
@@ -22,8 +23,6 @@ const PIECE: usize = 1024 * 1024;
 const TRAILING_ZERO_PIECES: usize = 2;
 /// The most WAL files that are copied. Each has 64 MB.
 const MAX_SEGMENTS: usize = 4;
-/// The most characters of a log line that are quoted.
-const MAX_QUOTE: usize = 400;
 
 /// Free space and memory of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
@@ -110,13 +109,18 @@ impl MemberDriver {
     /// omitted.
     pub async fn explain_outage(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
         let log = self.read_log(ctx).await?;
+        if !is_responding
+            && let Some((cause, quote)) = find_exit_cause(&log)
+            && let Some(obstacle) = cause.find_obstacle()
+        {
+            return Ok(Some(format!("{}; {}", obstacle.describe(&quote), obstacle.repair)));
+        }
         let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES));
         if known.is_some() || is_responding {
             return Ok(known);
         }
         if let Some(error) = find_last_error(&log) {
-            let quote: String = error.chars().take(MAX_QUOTE).collect();
-            return Ok(Some(format!("last error in the member's log: {}", escape_text(&quote.replace('`', "'")))));
+            return Ok(Some(format!("last error in the member's log: {}", quote_log_line(&error))));
         }
         let reason = self.explain_exit(ctx, end_of_log(&log, 1).pop()).await?;
         Ok(reason.map(|reason| escape_text(&reason).to_string()))

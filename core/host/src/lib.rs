@@ -41,9 +41,9 @@ pub use data_dirs::read_wal_owner;
 pub use disk_copy::{CopiedPart, DiskCopy};
 pub use error::HostError;
 pub use inspect::{DiskFacts, MachineFacts};
-pub use process::ExitCause;
+pub use process::{DataAccess, ExitCause, StartObstacle};
 pub use settings::{StartSetting, defragment_flag, parse_command_line};
-pub use stored_state::StoredState;
+pub use stored_state::{DiskSummary, StoredState};
 pub use wal_tail::EtcdProgram;
 
 use etcdsh_base::caller::CallerContext;
@@ -97,7 +97,7 @@ pub trait HostDriver: Debug + Send + Sync {
     }
 
     /// Copies a data directory from this host next to the member's own, which may be in use meanwhile. No partial copy
-    /// is left.
+    /// is left. The copy may share its files with the source, which must only be deleted afterwards.
     async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
         let dirs = self.resolve_dirs(ctx).await?;
         if let Some(owner) = find_owner_of_missing_dir(self, ctx).await? {
@@ -564,11 +564,23 @@ async fn wait_until_stable(
             _ => WaitStatus::Ready(false),
         })
     };
-    if poll_until(ctx, &format!("{about} has started and keeps running"), timeout.max(STABLE_TIME), check).await? {
-        return Ok(());
+    let what = format!("{about} has started and keeps running");
+    let timed_out = match poll_until(ctx, &what, timeout.max(STABLE_TIME), check).await {
+        Ok(true) => return Ok(()),
+        Ok(false) => None,
+        Err(error) if error.code() == codes::WAIT_TIMEOUT && first.is_none() => Some(error),
+        Err(error) => return Err(error),
+    };
+    let log = driver.read_log(ctx).await.unwrap_or_default();
+    let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.find_obstacle());
+    // The process of a pod can exit before it is ever seen.
+    if let (Some(error), None) = (timed_out, obstacle) {
+        return Err(error);
     }
-    let lines = end_of_log(&driver.read_log(ctx).await.unwrap_or_default(), SHOWN_LOG_LINES);
-    let reason = inspect::find_exit_reason(&lines);
+    let mut lines = end_of_log(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
+    lines.retain(|line| !line.contains("recognized and used environment variable"));
+    let reason =
+        obstacle.map(|it| format!("{}: {}", it.problem, it.repair)).or_else(|| inspect::find_exit_reason(&lines));
     let error = HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into();
     Err(reason.as_deref().into_iter().fold(error, etcdsh_base::Error::with_help))
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use etcdsh_base::caller::CallerContext;
+use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::file::{FileWriteError, StagingDir};
 use etcdsh_base::id::{MemberId, Revision};
@@ -20,7 +21,7 @@ use etcdsh_storage::format::storage_error::{self, StorageError};
 use etcdsh_storage::format::wal;
 
 use crate::data_dirs::MemberDirs;
-use crate::inspect::list_segments_after;
+use crate::inspect::{list_numbered_files, list_segments_after};
 use crate::machine::HostMachine;
 use crate::{HostError, MemberDriver};
 
@@ -48,6 +49,16 @@ pub struct StoredState {
     pub removed: Vec<MemberId>,
 }
 
+/// What the names of a member's files and a few pages of its database show, at any size.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DiskSummary {
+    /// The newest revision in the database. The error is its corruption.
+    pub revision: Result<Revision, String>,
+    /// True if the database has the entries up to the newest Raft snapshot.
+    pub reaches_snapshot: bool,
+    pub has_wal: bool,
+}
+
 impl MemberDirs {
     pub(crate) async fn read_stored_state(&self, ctx: &CallerContext<'_>) -> Result<StoredState> {
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
@@ -64,6 +75,30 @@ impl MemberDriver {
     /// The host cannot be queried, or the database is missing or corrupt.
     pub async fn read_stored_state(&self, ctx: &CallerContext<'_>) -> Result<StoredState> {
         self.resolve_dirs(ctx).await?.read_stored_state(ctx).await
+    }
+
+    /// Reads the summary of a member's disk.
+    ///
+    /// # Errors
+    /// The host cannot be queried.
+    pub async fn read_disk_summary(&self, ctx: &CallerContext<'_>) -> Result<DiskSummary> {
+        let dirs = self.resolve_dirs(ctx).await?;
+        let snap = format!("{}/snap", dirs.member_dir());
+        let names = dirs.machine.list_dir(ctx, &snap).await??.unwrap_or_default();
+        let stored = if names.iter().any(|name| name == "db") {
+            match dirs.read_stored_state(ctx).await {
+                Err(error) if error.code() == codes::HOST_DATA_DIR => Err(error.to_single_line()),
+                stored => Ok(stored?),
+            }
+        } else {
+            Err("its database is missing".to_owned())
+        };
+        let snapshot = names.iter().filter_map(|name| wal::parse_name(name, ".snap")).max().unwrap_or_default().1;
+        Ok(DiskSummary {
+            reaches_snapshot: stored.as_ref().is_ok_and(|stored| stored.applied_index >= snapshot),
+            revision: stored.map(|stored| stored.revision),
+            has_wal: !list_numbered_files(ctx, &dirs.machine, &dirs.wal_dir(), ".wal").await?.is_empty(),
+        })
     }
 
     /// Lists the writes in the member's WAL that its database lacks, as [`wal::list_unapplied_writes`] does. After a kill, the last writes

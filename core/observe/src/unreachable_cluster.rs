@@ -4,7 +4,7 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::event::OperationEvent;
-use etcdsh_base::id::ClusterId;
+use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
 use etcdsh_base::value::to_value;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver, StoredState};
@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use crate::call::context::CallContext;
 use crate::hosts::observe_hosts;
 use crate::members::{ObserveDepth, observe_members};
+use crate::state::gather::UNKNOWN_CLUSTER;
 use crate::view::{ClusterView, HostAccess, HostObservation, MemberFailure, MemberView};
 
 /// The error codes that mean that no member responded.
@@ -85,10 +86,10 @@ pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
 /// Observes a cluster. If no member responds, the view is built from the members' hosts.
 ///
 /// # Errors
-/// No member responds, and the hosts have no member list.
+/// No member responds, and no host can be read.
 pub async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
     match observe_members(ctx, depth).await {
-        Err(error) if is_no_response(&error) => view_of_hosts(ctx).await?.ok_or(error),
+        Err(error) if is_no_response(&error) => read_view(ctx, true).await?.ok_or(error),
         observed => observed,
     }
 }
@@ -99,16 +100,21 @@ pub fn add_known_rows<R: serde::Serialize>(
     error: Error,
     build_row: impl Fn(&ClusterView, &MemberView) -> R,
 ) -> Error {
-    let Some(cluster) = &ctx.cluster else { return error };
-    let Some(list) = cluster.remembered_members().filter(|_| is_no_response(&error)) else { return error };
+    let Some(view) = view_of_earlier_run(ctx, &error) else { return error };
+    error.with_rows(to_value(&view.members.iter().map(|member| build_row(&view, member)).collect::<Vec<_>>()).ok())
+}
+
+/// Builds a view from the members that an earlier run cached, if the error is that none responds.
+pub(crate) fn view_of_earlier_run(ctx: &CallContext<'_>, error: &Error) -> Option<ClusterView> {
+    let cluster = ctx.cluster.as_ref()?;
+    let list = cluster.remembered_members().filter(|_| is_no_response(error))?;
     let failure =
         MemberFailure::without_request(error.code(), "no member responds; this member is known from an earlier run");
     let to_failed_view = |member: Member| MemberView {
         status: member.has_started().then(|| Err(failure.clone())),
         ..build_member_view(member, &[], cluster.profile().tls.is_set())
     };
-    let view = ClusterView::unconfirmed(list.cluster_id, list.members.into_iter().map(to_failed_view).collect());
-    error.with_rows(to_value(&view.members.iter().map(|member| build_row(&view, member)).collect::<Vec<_>>()).ok())
+    Some(ClusterView::unconfirmed(list.cluster_id, list.members.into_iter().map(to_failed_view).collect()))
 }
 
 /// Builds a view from the members' hosts: the newest member list on their disks, and the state of their processes.
@@ -116,6 +122,11 @@ pub fn add_known_rows<R: serde::Serialize>(
 /// # Errors
 /// The host settings in the profile are invalid.
 pub async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<ClusterView>> {
+    read_view(ctx, false).await
+}
+
+/// Without a member list on any disk, a diagnosis `may_assume` one. A change must not.
+async fn read_view(ctx: &CallContext<'_>, may_assume: bool) -> Result<Option<ClusterView>> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.view_of_hosts());
     }
@@ -123,19 +134,40 @@ pub async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<ClusterView>>
     let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
     let names: Vec<String> = drivers.iter().map(|host| host.member_name().to_owned()).collect();
     let HostAccess::Drivers(hosts) = observe_hosts(ctx, &names).await? else { return Ok(None) };
-    let Some(cluster_id) = profile.cluster_id.or_else(|| most_common_cluster(&hosts)) else { return Ok(None) };
+    let cached = ctx.require_cluster()?.remembered_members().filter(|_| may_assume);
+    let cluster_id = profile.cluster_id.or_else(|| most_common_cluster(&hosts));
+    let cluster_id = cluster_id.or(cached.as_ref().map(|list| list.cluster_id)).unwrap_or(UNKNOWN_CLUSTER);
     let has_own_data =
         |host: &HostObservation| matches!(host.view.data, DataOwner::Member { cluster, .. } if cluster == cluster_id);
     let reads =
         drivers.iter().zip(&hosts).filter(|(_, host)| has_own_data(host)).map(|(host, _)| host.read_stored_state(ctx));
     // A start that fails can leave an empty database.
     let stored = join_all(reads).await.into_iter().flatten().filter(|state| !state.members.is_empty());
-    let Some(newest) = stored.max_by_key(|state| state.applied_index) else { return Ok(None) };
-    let is_tls = profile.tls.is_set();
-    let mut members: Vec<_> =
-        name_members(newest, &hosts).into_iter().map(|m| build_member_view(m, &hosts, is_tls)).collect();
+    let members = match stored.max_by_key(|state| state.applied_index) {
+        Some(newest) => name_members(newest, &hosts),
+        None if !may_assume || hosts.iter().all(|host| host.view.process == HostProcessState::Unknown) => {
+            return Ok(None);
+        }
+        None => match cached {
+            Some(list) if list.cluster_id == cluster_id => list.members,
+            _ => assume_members(&hosts),
+        },
+    };
+    let mut members: Vec<_> = members.into_iter().map(|m| build_member_view(m, &hosts, profile.tls.is_set())).collect();
     join_all(members.iter_mut().map(|member| mark_crash_loop(ctx, &drivers, member))).await;
     Ok(Some(ClusterView { hosting: HostAccess::Drivers(hosts), ..ClusterView::unconfirmed(cluster_id, members) }))
+}
+
+/// Returns a member for each host. One without a WAL has its position as its ID.
+fn assume_members(hosts: &[HostObservation]) -> Vec<Member> {
+    let assume = |(number, host): (u64, &HostObservation)| Member {
+        id: if let DataOwner::Member { member, .. } = host.view.data { member } else { MemberId(number) },
+        name: host.view.name.clone(),
+        peer_urls: host.peer_urls.clone().unwrap_or_default(),
+        client_urls: Vec::new(),
+        is_learner: false,
+    };
+    (1..).zip(hosts).map(assume).collect()
 }
 
 /// An installed manifest, or a unit between two starts, counts as running. Without a process, its member is down and
@@ -213,7 +245,7 @@ pub(crate) fn build_member_view(member: Member, hosts: &[HostObservation], is_tl
 
 #[cfg(test)]
 mod tests {
-    use etcdsh_base::id::{MemberId, Revision};
+    use etcdsh_base::id::Revision;
     use etcdsh_host::HostView;
 
     use super::*;

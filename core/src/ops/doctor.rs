@@ -14,6 +14,7 @@ use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
 use etcdsh_observe::diagnosis::{DoctorRow, FindingCode, checks, samples};
 use etcdsh_observe::replay::{Recording, Replay};
 use etcdsh_observe::revision_samples::record_revision;
+use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
 use etcdsh_observe::unreachable_cluster::is_no_response;
 use tokio::time::timeout;
 
@@ -288,8 +289,10 @@ pub(super) async fn read_backups(
     view: &ClusterView,
 ) -> BackupFacts {
     match directory {
-        Some(directory) => read_backup_facts(ctx, &BackupLocation::parse(directory), view).await,
-        None => BackupFacts::NoLocation,
+        Some(directory) if view.cluster_id != UNKNOWN_CLUSTER => {
+            read_backup_facts(ctx, &BackupLocation::parse(directory), view).await
+        }
+        _ => BackupFacts::NoLocation,
     }
 }
 

@@ -210,6 +210,14 @@ impl Operation for HealthOperation {
             .map(|(member, known)| build_health_row(&view, member, &findings, known.outage.clone()))
             .collect();
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
+        if !view.has_quorum() {
+            // One recovery repairs all members, so only the first row describes it.
+            let remedy = format!("; {}", view.suggest_recovery(None));
+            for error in rows.iter_mut().filter_map(|row| row.error.as_mut()).filter(|it| it.ends_with(&remedy)).skip(1)
+            {
+                error.truncate(error.len() - remedy.len());
+            }
+        }
         Ok(rows)
     }
 }
@@ -234,8 +242,12 @@ fn build_health_row(
     let advice = diagnosed
         .filter(|found| found.state != MemberState::Unknown && problem.as_ref().is_none_or(|it| !it.contains('`')));
     // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
-    let advice = advice.filter(|found| found.state != MemberState::Stopped || !view.has_quorum());
+    let advice =
+        advice.filter(|found| found.state != MemberState::Stopped || !view.has_quorum() || found.is_unverified());
+    let why = why.filter(|why| !diagnosed.is_some_and(|found| found.covers_log(why)));
     let (reason, remedy) = advice.map(|found| (found.reason.clone(), found.remedy.clone())).unzip();
+    let reason = reason
+        .or_else(|| diagnosed.filter(|it| it.is_unverified() || it.state.is_blocked()).map(|it| it.reason.clone()));
     // Slow hosts leave no time for a diagnosis.
     let is_undiagnosed = view.diagnosis.is_none() && !member.is_serving() && !view.is_not_reached(member);
     let remedy = remedy.or_else(|| is_undiagnosed.then(|| view.suggest_recovery(None)));

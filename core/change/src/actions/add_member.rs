@@ -140,7 +140,9 @@ impl Action for AddMember {
             |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
         let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
         let mut text = format!("{}\nStart the new member with these settings:\n{lines}", report.describe_voters());
-        if self.learner {
+        // An earlier call may have added it as a voter.
+        let listed = run.added.get().and_then(|id| Some(run.last_view.borrow().get(id)?.member.is_learner));
+        if listed.unwrap_or(self.learner) {
             let name = etcdsh_base::units::quote_argument(&self.name);
             text.push_str(&format!(
                 "\nThe member joins as a learner, which does not vote. Once it runs, run `member promote {name}`."

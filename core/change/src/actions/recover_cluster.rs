@@ -186,6 +186,7 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
         if !matches!(host.read_owner(ctx).await?, DataOwner::Member { cluster, .. } if cluster == cluster_id) {
             return Err(DisksChanged.into());
         }
+        ctx.record_start(name);
         host.start(ctx, None, step.timeout).await?;
         Ok((host.process_id(ctx).await?, host))
     };

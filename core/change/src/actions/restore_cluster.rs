@@ -343,6 +343,7 @@ impl ClusterRestore {
 
     async fn start_members(&self, step: &RunningStep<'_>) -> Result<()> {
         revision_samples::record_cluster_start(step.ctx.caller_dirs(), self.cluster_id)?;
+        self.members.iter().for_each(|member| step.ctx.record_start(&member.spec.name));
         let start = async |member: &RestoreMember| member.require_host()?.start(step.ctx, None, step.timeout).await;
         run_on_all(&self.members, start).await.map(drop)
     }

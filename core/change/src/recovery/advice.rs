@@ -9,7 +9,7 @@ use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFa
 use etcdsh_observe::state::lineage::Successor;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 
-use super::by_hand::{CONFIGURE_HOSTS, list_member_steps, list_quorum_steps, needs_steps_by_hand};
+use super::by_hand::{CONFIGURE_HOSTS, list_quorum_steps, needs_steps_by_hand};
 use super::failed_start::suggest_repair;
 use super::misplaced;
 use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest};
@@ -598,7 +598,7 @@ pub(super) fn refuse_blocked(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let reasons: Vec<_> = blocked.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
-    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(diagnosis, member)).collect();
+    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(member)).collect();
     let remedy = format!(
         "{}. To go on without these members and their data, run {}",
         repairs.join("; "),
@@ -608,7 +608,6 @@ pub(super) fn refuse_blocked(
 }
 
 pub(super) fn refuse_without_best(
-    diagnosis: &ClusterDiagnosis<'_>,
     best: &DiagnosedMember<'_>,
     next: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
@@ -619,11 +618,8 @@ pub(super) fn refuse_without_best(
         best.reason,
         describe_holdings([best, next].into_iter())
     );
-    let remedy = format!(
-        "{}. To go on without those writes, run {}",
-        suggest_repair(diagnosis, best),
-        format_source(request, next)
-    );
+    let remedy =
+        format!("{}. To go on without those writes, run {}", suggest_repair(best), format_source(request, next));
     refusal(RefusalCode::WritesMissing, message, remedy)
 }
 
@@ -711,6 +707,9 @@ pub fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: &Recove
     others.map(warn).collect()
 }
 
+pub(super) const STEPS_BY_HAND: &str = "run `cluster recover --dry-run` before you start any member: it lists the steps by hand. With \
+                                        `hosts` from `profile init`, it also finds the cause";
+
 /// Says what to do about a member that a plan leaves alone.
 pub fn advise_on_member(
     diagnosis: &ClusterDiagnosis<'_>,
@@ -740,7 +739,7 @@ pub fn advise_on_member(
             "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
             quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })
         ),
-        MemberState::DiskFull | MemberState::CannotStart => suggest_repair(diagnosis, member),
+        MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
         MemberState::Waiting if !closed.is_empty() => format!(
             "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
              --listen-peer-urls, the firewall and the peer certificates. For hosts with new addresses, see \"Addresses have changed\" \
@@ -761,9 +760,7 @@ pub fn advise_on_member(
                  settings that `member add` printed, or remove it with `member remove {name}`"
             )
         }
-        _ if needs_steps_by_hand(diagnosis, member) => {
-            format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {}", list_member_steps(diagnosis).join("; "))
-        }
+        _ if needs_steps_by_hand(diagnosis, member) => STEPS_BY_HAND.to_owned(),
         MemberState::Unknown if let Some(remedy) = suggest_for_unknown(diagnosis, member, request) => remedy,
         MemberState::Unknown => format!(
             "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",

@@ -1,36 +1,16 @@
 //! The repair of a member whose last start has failed.
 
 use etcdsh_base::units::quote_argument;
-use etcdsh_observe::state::read_host::START_SPACE;
-use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use etcdsh_observe::state::states::DiagnosedMember;
 
-/// Suggests the repair of a member that cannot start.
-pub(super) fn suggest_repair(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> String {
-    let (name, argument) = (&member.name, quote_argument(&member.name));
-    let correct = format!("correct the settings of {name}, or install the etcd version that it ran before");
-    let start = |member: &DiagnosedMember<'_>| format!("`rolling-restart --members {}`", quote_argument(&member.name));
-    match member.state {
-        MemberState::DiskFull => format!(
-            "free at least {} MB on the disk of {name}, and run `cluster recover` again",
-            START_SPACE / 1_000_000
-        ),
-        _ if member.copy.is_none() => format!("{correct}, and replace its data with `member replace {argument}`"),
-        _ => match diagnosis.find_stopped_ahead(member) {
-            None => format!("{correct}, and start it with {}", start(member)),
-            Some(ahead) if !ahead.state.needs_new_data() => format!(
-                "{correct}, but start it only when {0} is running, because a quorum without {0} would discard newer writes: first {1}{2}, \
-                 then {3}",
-                ahead.name,
-                if ahead.state == MemberState::Frozen { "kill its frozen process and run " } else { "" },
-                start(ahead),
-                start(member)
-            ),
-            Some(ahead) => format!(
-                "{correct}. A quorum would discard the newer writes of {}, so stop etcd on all other members before you start it with {}, \
-                 and then run `cluster recover --dry-run`",
-                ahead.name,
-                start(member)
-            ),
-        },
+/// Suggests the repair of a member that cannot start. Only a recovery knows in which order the members may start.
+pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
+    let obstacle = member.exit.as_ref().and_then(|(cause, _)| cause.find_obstacle());
+    let mut repair = obstacle.map_or("remove the cause that its log shows", |it| it.repair).to_owned();
+    if let Some(access) = &member.details.access {
+        let user = quote_argument(access.user.as_deref().unwrap_or("USER"));
+        let paths = access.directories.iter().map(|path| quote_argument(path)).collect::<Vec<_>>().join(" ");
+        repair += &format!(": `chown -RH {user} {paths} && chmod -R u+rwX {paths}`");
     }
+    format!("on {}, {repair}; then run `cluster recover`", member.name)
 }

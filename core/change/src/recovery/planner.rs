@@ -507,7 +507,7 @@ impl<'d> Planner<'d> {
         let has_all =
             |member: &&DiagnosedMember<'_>| member.copy.zip(best.copy).is_some_and(|(own, best)| own.covers_tail(best));
         let next = others.iter().max_by_key(|member| member.copy.map(DataCopy::position))?;
-        (!has_all(next)).then(|| advice::refuse_without_best(self.diagnosis, best, next, self.request))
+        (!has_all(next)).then(|| advice::refuse_without_best(best, next, self.request))
     }
 
     /// Returns true if a member has files with which it cannot join.

@@ -18,7 +18,9 @@ use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
 use etcdsh_observe::view::ClusterView;
 use futures_util::future::{Either, select};
 
-use super::advice::{advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member};
+use super::advice::{
+    STEPS_BY_HAND, advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member,
+};
 use super::endpoints::find_lone_member;
 use super::failed_start::suggest_repair;
 use super::planner::{LoneMember, RecoveryRequest, plan_recovery};
@@ -49,7 +51,11 @@ fn advise_on_cluster(
         Some(_) if let Some(reason) = describe_successor(&request) => {
             Some(format!("start no member on the data of this cluster, because {reason}; {RECOVER_ADVICE}"))
         }
-        Some(refused) if refused.code == RefusalCode::NoHost => Some(refused.remedy.clone()),
+        Some(refused) if refused.code == RefusalCode::NoHost => Some(STEPS_BY_HAND.to_owned()),
+        // The best copy may be on a disk that was not read.
+        _ if !evidence.view.has_quorum() && evidence.members.iter().any(|it| it.details.summary.is_some()) => {
+            Some(RECOVER_ADVICE.to_owned())
+        }
         Some(refused) if [RefusalCode::NoCopy, RefusalCode::MemberUnknown].contains(&refused.code) => Some(
             "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned(),
         ),
@@ -57,7 +63,7 @@ fn advise_on_cluster(
         None => None,
     };
     let advise = |member: &DiagnosedMember<'_>| match &whole {
-        _ if member.state.is_blocked() => suggest_repair(&diagnosis, member),
+        _ if member.state.is_blocked() => suggest_repair(member),
         Some(_) if member.state == MemberState::Waiting => {
             "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
         }

@@ -235,6 +235,7 @@ impl ModelCluster {
                 owner: copy.as_ref().and_then(|copy| copy.log.owner),
                 disk: if is_read { Ok(copy) } else { Err(String::new()) },
                 exit: host.exit.map(|cause| (cause, String::new())),
+                details: Default::default(),
                 peer_port: None,
                 is_superseded: false,
                 has_own_quorum: false,

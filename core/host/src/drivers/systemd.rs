@@ -107,6 +107,10 @@ impl HostDriver for SystemdDriver {
                 // The guard of an abandoned restore would keep the member from starting.
                 self.remove_restore_guard(ctx).await?;
             }
+            // The pause before an automatic restart can be long.
+            None if !stopped && state.get("SubState").starts_with("auto-restart") => {
+                return self.restart(ctx, timeout).await;
+            }
             None if !stopped => return Ok(()),
             None => {}
         }

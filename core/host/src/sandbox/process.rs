@@ -267,8 +267,14 @@ pub(super) fn read_log_lines(path: &Path, from: u64) -> Vec<String> {
 const START_MESSAGES: [&str; 2] = ["starting an etcd server", "etcdmain: etcd Version:"];
 /// The same after a signal to stop.
 const STOP_MESSAGES: [&str; 2] = ["received signal; shutting down", "signal, shutting down"];
-/// Errors that are printed without a level.
-const FLAG_ERRORS: [&str; 2] = ["\" for flag -", "error verifying flags"];
+
+/// etcd exits after these errors, although their level does not say so.
+fn is_flag_error(line: &str) -> bool {
+    ["flag provided but not defined", "invalid value \"", "invalid boolean value \""]
+        .iter()
+        .any(|it| line.starts_with(it))
+        || ["failed to verify flags", "error verifying flags"].iter().any(|it| line.contains(it))
+}
 
 /// Returns the messages of the last log lines. After a fatal error or panic, they end with the line that names the cause, without
 /// the stack trace.
@@ -283,9 +289,9 @@ pub(crate) fn last_messages(lines: &[String], count: usize) -> Vec<String> {
 pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
     let lines = select_last_process(lines);
     let is_stopped = lines.iter().any(|line| STOP_MESSAGES.iter().any(|mark| line.contains(mark)));
-    let is_error = |line: &&String| {
-        log_level(line).as_deref() == Some("error") || FLAG_ERRORS.iter().any(|mark| line.contains(mark))
-    };
+    // etcd 3.6 logs this at the first start of every member.
+    let is_error =
+        |line: &&String| log_level(line).as_deref() == Some("error") && !line.contains("missing term information");
     let fatal = find_fatal_line(lines).and_then(|at| lines.get(at));
     fatal.or_else(|| lines.iter().rfind(is_error).filter(|_| !is_stopped)).map(|line| log_message(line))
 }
@@ -293,8 +299,7 @@ pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
 /// Returns the message with which etcd has ended itself. The last line of a killed process can be any warning.
 pub(crate) fn find_exit_message(lines: &[String]) -> Option<String> {
     let lines = select_last_process(lines);
-    let about_flags = || lines.last().filter(|line| FLAG_ERRORS.iter().any(|mark| line.contains(mark)));
-    find_fatal_line(lines).and_then(|at| lines.get(at)).or_else(about_flags).map(|line| log_message(line))
+    lines.get(find_fatal_line(lines)?).map(|line| log_message(line))
 }
 
 /// Skips the lines of earlier processes, which do not tell why this one exited.
@@ -307,11 +312,9 @@ fn select_last_process(lines: &[String]) -> &[String] {
 fn find_fatal_line(lines: &[String]) -> Option<usize> {
     let logged = lines.iter().rposition(|line| {
         let is_fatal = matches!(log_level(line).as_deref(), Some("fatal" | "panic"));
-        (is_fatal && !line.contains("execute job failed")) || line.contains("failed to verify flags")
+        (is_fatal && !line.contains("execute job failed")) || is_flag_error(line)
     });
-    let is_crash = |line: &String| {
-        ["panic: ", "fatal error: ", "flag provided but not defined"].iter().any(|mark| line.starts_with(mark))
-    };
+    let is_crash = |line: &String| ["panic: ", "fatal error: "].iter().any(|mark| line.starts_with(mark));
     logged.or_else(|| lines.iter().rposition(is_crash))
 }
 

@@ -166,6 +166,8 @@ pub struct CallContext<'a> {
     pub given: OnceLock<Vec<&'static str>>,
     /// Copies of objects from before this time are not used.
     pub fetched_after: OnceLock<SystemTime>,
+    /// The members that this call has tried to start. Only their logs are known to be from after the operator's last repair.
+    pub tried_starts: Arc<Mutex<Vec<String>>>,
 }
 
 impl<'a> CallContext<'a> {
@@ -192,6 +194,7 @@ impl<'a> CallContext<'a> {
             identity: OnceLock::new(),
             given: OnceLock::new(),
             fetched_after: OnceLock::new(),
+            tried_starts: Arc::default(),
         }
     }
 
@@ -362,7 +365,16 @@ impl CallContext<'_> {
             identity: self.identity.clone(),
             given: OnceLock::new(),
             fetched_after: self.fetched_after.clone(),
+            tried_starts: Arc::clone(&self.tried_starts),
         }
+    }
+
+    pub fn record_start(&self, member: &str) {
+        self.tried_starts.lock().unwrap_or_else(PoisonError::into_inner).push(member.to_owned());
+    }
+
+    pub(crate) fn has_tried_start(&self, member: &str) -> bool {
+        self.tried_starts.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|name| name == member)
     }
 
     /// Returns a context that ignores Ctrl-C, for work that must not stop halfway.

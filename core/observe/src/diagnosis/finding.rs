@@ -200,19 +200,39 @@ pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRo
                 && other.evidence.get("state") == finding.evidence.get("state")
         };
         let alike: Vec<&ClusterFinding> = findings.iter().filter(is_same).collect();
-        if finding.member.is_none() || members < 2 || alike.len() < members {
+        // The version of a member that is down is not known.
+        let is_shared = alike.len() >= members
+            || [FindingCode::VERSION_FAULTY, FindingCode::VERSION_UNSUPPORTED].contains(&finding.code)
+                && alike.iter().all(|other| other.message == finding.message);
+        if finding.member.is_none() || members < 2 || alike.len() < 2 || !is_shared {
             merged.push(finding.clone());
         } else if alike.first().is_some_and(|first| std::ptr::eq(*first, finding)) {
-            merged.push(merge_findings(finding, &alike));
+            merged.push(merge_findings(finding, &alike, members));
         }
     }
     merged.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
+    shorten_repeated_recovery(&mut merged);
     merged.into_iter().map(ClusterFinding::into_row).collect()
 }
 
-fn merge_findings(first: &ClusterFinding, alike: &[&ClusterFinding]) -> ClusterFinding {
+/// One recovery repairs the whole cluster, so only its first finding describes it.
+fn shorten_repeated_recovery(findings: &mut [ClusterFinding]) {
+    let mut described: Vec<(String, FindingCode)> = Vec::new();
+    for finding in findings.iter_mut().filter(|finding| finding.remedy.contains("`cluster recover")) {
+        if let Some((_, code)) = described.iter().find(|(remedy, _)| *remedy == finding.remedy) {
+            finding.remedy = format!("see {code} above for `cluster recover`");
+        } else if finding.member.is_none() {
+            described.push((finding.remedy.clone(), finding.code));
+        }
+    }
+}
+
+fn merge_findings(first: &ClusterFinding, alike: &[&ClusterFinding], members: usize) -> ClusterFinding {
     let member = first.member.as_deref().unwrap_or_default();
-    let message = if alike.iter().all(|other| other.message == first.message) {
+    let message = if alike.len() < members {
+        let names: Vec<_> = alike.iter().filter_map(|other| other.member.as_deref()).collect();
+        format!("{}: {}", names.join(", "), first.message)
+    } else if alike.iter().all(|other| other.message == first.message) {
         format!("all {} members: {}", alike.len(), first.message)
     } else {
         format!("all {} members, for example {member}: {}", alike.len(), first.message)
@@ -281,6 +301,22 @@ pub fn is_nearly_full(size: i64, quota: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recovery_and_version_are_described_once() {
+        let build = |code, member: Option<&str>, remedy: &str| ClusterFinding {
+            member: member.map(str::to_owned),
+            ..ClusterFinding::new(ReleaseSeverity::Error, code, "x", remedy)
+        };
+        let findings = vec![
+            build(FindingCode::NO_QUORUM, None, "run `cluster recover`"),
+            build(FindingCode::MEMBER_UNHEALTHY, Some("c"), "run `cluster recover`"),
+            build(FindingCode::VERSION_FAULTY, Some("a"), "upgrade"),
+            build(FindingCode::VERSION_FAULTY, Some("b"), "upgrade"),
+        ];
+        let rows = build_rows(findings, 3);
+        assert!(rows.len() == 3 && rows[1].remedy.contains("no_quorum") && rows[2].message == "a, b: x");
+    }
 
     #[test]
     fn finding_of_all_members_is_one_row() {

@@ -1,6 +1,7 @@
 //! The states of the members as a part of the observed cluster, with the remedies that the planner has given them.
 
 use etcdsh_base::id::MemberId;
+use etcdsh_host::StartObstacle;
 use serde::{Deserialize, Serialize};
 
 use super::MemberState;
@@ -23,6 +24,24 @@ pub struct MemberAdvice {
     pub state: MemberState,
     pub reason: String,
     pub remedy: String,
+}
+
+/// The end of the reason for a state that comes from the summary of a disk.
+pub(super) const NOT_VERIFIED: &str = "its database and its WAL were not verified";
+
+impl MemberAdvice {
+    pub fn is_unverified(&self) -> bool {
+        self.reason.contains(NOT_VERIFIED)
+    }
+
+    /// Returns true if an explanation from the member's log adds nothing to the reason, or is outdated.
+    pub fn covers_log(&self, explanation: &str) -> bool {
+        if explanation.starts_with(StartObstacle::FAILED) {
+            return self.state.is_blocked() || self.state == MemberState::Stopped;
+        }
+        self.state == MemberState::StaleData
+            || explanation.split_once(": ").is_some_and(|(_, quote)| self.reason.contains(quote))
+    }
 }
 
 /// The remedy for a cluster whose members were not diagnosed.

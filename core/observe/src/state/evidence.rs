@@ -10,6 +10,7 @@ use etcdsh_storage::format::wal::WalMetadata;
 use super::data_copy::DataCopy;
 use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
 use super::lineage::ClusterLineage;
+use super::read_host::HostDetails;
 use crate::view::{ClusterView, MemberFailure, MemberView};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,7 @@ pub struct MemberEvidence {
     pub disk: Result<Option<DataCopy>, String>,
     /// Why its last process has exited, with the words of its log.
     pub exit: Option<(ExitCause, String)>,
+    pub details: HostDetails,
     /// Whether its peer port responds; none if it was not tried.
     pub peer_port: Option<Result<(), String>>,
 }
@@ -87,6 +89,7 @@ impl MemberEvidence {
             has_deleted_database: false,
             disk: Err("the profile has no host for it".to_owned()),
             exit: None,
+            details: HostDetails::default(),
             peer_port: None,
         }
     }

@@ -1,8 +1,9 @@
 //! The state of a member by its process, its ports and its log. Everything here is pure.
 
-use etcdsh_host::ExitCause;
+use etcdsh_host::{DiskSummary, ExitCause};
 
 use super::MemberState;
+use super::advice::NOT_VERIFIED;
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::refusal::MAX_OTHERS_LAG;
 use crate::view::shorten_failure;
@@ -23,6 +24,9 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
     }
     if member.find_access_failure().is_some() {
         return unknown(format!("it is running, but this host cannot connect to it: {}", failure.unwrap_or_default()));
+    }
+    if let Some(found) = member.details.summary.as_ref().and_then(|summary| judge_summary(all, member, summary)) {
+        return found;
     }
     let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
     let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
@@ -54,11 +58,57 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
         (ProcessFact::Frozen, ..) => {
             (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"))
         }
-        (_, _, Some((ExitCause::DiskFull, quote))) => (MemberState::DiskFull, format!("its disk is full ({quote})")),
-        (_, _, Some((ExitCause::Settings, quote))) => (
-            MemberState::CannotStart,
-            format!("its last start failed because of its etcd version or its settings ({quote})"),
-        ),
+        _ if let Some(found) = judge_failed_start(member) => found,
+        _ if let Some(failure) = &member.details.earlier_failure => {
+            (MemberState::Stopped, format!("its data is intact{held}; {failure}, which may have been repaired since"))
+        }
         _ => (MemberState::Stopped, format!("it is stopped, and its data is intact{held}")),
     }
+}
+
+fn judge_failed_start(member: &MemberEvidence) -> Option<(MemberState, String)> {
+    let (cause, quote) = member.exit.as_ref()?;
+    let obstacle = cause.find_obstacle()?;
+    if *cause == ExitCause::DiskFull {
+        return Some((MemberState::DiskFull, format!("{} ({quote})", obstacle.problem)));
+    }
+    let owners = member.details.access.as_ref().map(|it| format!("; the data is owned by {}", it.owners.join(" and ")));
+    Some((MemberState::CannotStart, obstacle.describe(quote) + &owners.unwrap_or_default()))
+}
+
+/// Returns the state of a member of whose disk only a summary was read; none if that is too little.
+fn judge_summary(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+    summary: &DiskSummary,
+) -> Option<(MemberState, String)> {
+    let owner = member.owner.map(|owner| owner.member);
+    let is_own = owner.is_some() && owner == member.view.as_ref().map(|view| view.member.id);
+    let is_removed = all.view.confirmed && owner.is_some_and(|id| all.view.get(id).is_none());
+    let (state, reason) = match (member.process, &summary.revision, &member.exit) {
+        (ProcessFact::Unknown, ..) => return None,
+        _ if is_removed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
+        // Pages that a process writes while they are read look corrupt.
+        (ProcessFact::Running, ..) if is_own => {
+            (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())
+        }
+        (ProcessFact::Frozen, ..) if is_own => (MemberState::Frozen, "its process is frozen".to_owned()),
+        (ProcessFact::Running | ProcessFact::Frozen, ..) => return None,
+        (_, Err(problem), _) => (MemberState::CorruptDatabase, problem.clone()),
+        _ if !summary.has_wal => (MemberState::CorruptWal, "its WAL is missing".to_owned()),
+        _ if let Some(found) = judge_failed_start(member) => found,
+        (_, _, Some((ExitCause::CorruptDatabase, quote))) => {
+            (MemberState::CorruptDatabase, format!("its log shows a corrupt database ({quote})"))
+        }
+        (_, _, Some((ExitCause::CorruptWal | ExitCause::LostSnapshot, quote))) => {
+            (MemberState::CorruptWal, format!("its log shows a corrupt WAL ({quote})"))
+        }
+        (_, _, Some((ExitCause::OtherData, quote))) => {
+            (MemberState::Diverged, format!("its log shows that its data differs ({quote})"))
+        }
+        (_, _, Some((_, quote))) => (MemberState::StaleData, format!("its log shows outdated data ({quote})")),
+        (_, Ok(revision), None) if is_own => (MemberState::Stopped, format!("it is stopped at revision {revision}")),
+        _ => return None,
+    };
+    Some((state, format!("{reason}; {NOT_VERIFIED}")))
 }

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
-use etcdsh_host::{CopiedPart, DataOwner, DiskCopy, ExitCause, HostProcessState, MemberDriver};
+use etcdsh_host::{
+    CopiedPart, DataAccess, DataOwner, DiskCopy, DiskSummary, ExitCause, HostProcessState, MemberDriver,
+};
+use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::restore::WAL_SIZE;
 use futures_util::future::join;
 
@@ -18,16 +21,30 @@ use crate::hosts::find_driver;
 use crate::view::{HostObservation, MemberView};
 
 /// The free space that a member needs to start: etcd allocates its next WAL file in advance.
-pub const START_SPACE: u64 = 2 * WAL_SIZE;
+const START_SPACE: u64 = 2 * WAL_SIZE;
 
 /// A member in a crash loop writes its database at each start.
 const DISK_RETRIES: usize = 4;
 
 /// The most bytes of a member's files that a quick look reads.
 const QUICK_SIZE: u64 = 256 << 20;
+/// The time after which a quick look stops reading them, so that it has time left for their summary.
+const QUICK_COPY_TIME: Duration = Duration::from_secs(10);
 
 const COPIES_NEED_SPACE: &str = "the state directory of this host needs space for the database and the WAL of each member that does not \
                                  serve, because they are copied there for the checks";
+
+/// The facts of a host that only some faults have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct HostDetails {
+    /// Set if a quick look could not read the whole disk.
+    pub summary: Option<DiskSummary>,
+    /// Set if etcd has exited because it may not access its data.
+    pub access: Option<DataAccess>,
+    /// Why a start before this call has failed, if only another start can show whether that was repaired.
+    pub earlier_failure: Option<String>,
+}
 
 /// Reads the process, the log and the disk of a host whose member does not serve.
 ///
@@ -39,7 +56,6 @@ pub(super) async fn read_host(
     member: Option<&MemberView>,
     (depth, directory): (EvidenceDepth, &Path),
 ) -> Result<(MemberEvidence, DiskCopy)> {
-    let limit = if depth == EvidenceDepth::Quick { QUICK_SIZE } else { u64::MAX };
     let mut known = MemberEvidence {
         has_host: true,
         owner: find_owner(host),
@@ -53,35 +69,87 @@ pub(super) async fn read_host(
             if let DataOwner::Unknown(why) = &host.view.data { why.as_str() } else { "its process state is unknown" };
         return Ok((MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default()));
     };
-    let (process, disk) =
-        join(read_process(ctx, &driver, host, &known.peer_urls), read_disk(ctx, &driver, limit, directory)).await;
-    (known.process, known.peer_port) = process;
-    if matches!(known.process, ProcessFact::Stopped | ProcessFact::Restarting) {
-        known.exit = driver.read_exit_cause(ctx).await;
-        // The log still says so after space was freed.
-        if matches!(known.exit, Some((ExitCause::DiskFull, _)))
-            && driver.check_free_space(ctx, 0, START_SPACE).await.is_ok()
-        {
-            known.exit = None;
+    let read = async {
+        if depth != EvidenceDepth::Quick {
+            return Some(read_disk(ctx, &driver, u64::MAX, directory).await);
         }
+        tokio::time::timeout(QUICK_COPY_TIME, read_disk(ctx, &driver, QUICK_SIZE, directory)).await.ok()
+    };
+    let (process, disk) = join(read_process(ctx, &driver, host, &known.peer_urls), Box::pin(read)).await;
+    (known.process, known.peer_port) = process;
+    let mut files = DiskCopy::default();
+    match disk {
+        Some(Ok((copy, copied))) => {
+            known.disk = Ok(copy);
+            files = copied;
+        }
+        Some(Err(error))
+            if depth != EvidenceDepth::Quick && [codes::DISK_FULL, codes::FILE_FAILED].contains(&error.code()) =>
+        {
+            return Err(error.with_help(COPIES_NEED_SPACE));
+        }
+        Some(Err(error)) => known.disk = Err(error.to_single_line()),
+        None => known.disk = Err("reading its files takes too long for a check".to_owned()),
     }
-    if disk.as_ref().is_ok_and(|(copy, files)| copy.is_some() && files.wal.is_none())
-        && host.view.configured_name.is_none()
-    {
+    if known.disk.is_err() && depth == EvidenceDepth::Quick {
+        known.details.summary = driver.read_disk_summary(ctx).await.ok();
+    }
+    if matches!(known.process, ProcessFact::Stopped | ProcessFact::Restarting) {
+        add_exit(ctx, &driver, &mut known, &files, depth).await;
+    }
+    let lacks_wal =
+        known.copy().is_some() && files.wal.is_none() || known.details.summary.as_ref().is_some_and(|it| !it.has_wal);
+    if lacks_wal && host.view.configured_name.is_none() {
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
-    if known.may_run() && disk.as_ref().is_ok_and(|(_, files)| files.database.is_none()) {
+    if known.may_run() && known.disk.is_ok() && files.database.is_none() {
         known.has_deleted_database = driver.check_database_not_deleted(ctx).await.is_err();
     }
-    match disk {
-        Ok((copy, files)) => Ok((MemberEvidence { disk: Ok(copy), ..known }, files)),
-        Err(error)
-            if depth == EvidenceDepth::Full && [codes::DISK_FULL, codes::FILE_FAILED].contains(&error.code()) =>
-        {
-            Err(error.with_help(COPIES_NEED_SPACE))
+    Ok((known, files))
+}
+
+/// Adds why the last process has exited, unless that may be over: the log stays the same after a repair.
+async fn add_exit(
+    ctx: &CallContext<'_>,
+    driver: &MemberDriver,
+    known: &mut MemberEvidence,
+    files: &DiskCopy,
+    depth: EvidenceDepth,
+) {
+    let Some((cause, quote)) = driver.read_exit_cause(ctx).await else { return };
+    let remains = match cause {
+        _ if ctx.has_tried_start(&known.name) => Some(true),
+        ExitCause::DiskFull => match driver.check_free_space(ctx, 0, START_SPACE).await {
+            Ok(()) if driver.lacks_inodes(ctx).await => Some(true),
+            // The free space does not show the quota of a user.
+            Ok(()) if !quote.contains("quota") => Some(false),
+            Err(error) if error.code() == codes::DISK_FULL => Some(true),
+            _ => None,
+        },
+        ExitCause::OldDatabase | ExitCause::LostSnapshot => Some(!fits_snapshot(cause, known, files)),
+        _ => None,
+    };
+    match (remains, cause.find_obstacle()) {
+        (Some(false), _) => {}
+        (None, Some(obstacle)) if depth != EvidenceDepth::Quick => {
+            known.details.earlier_failure = Some(obstacle.describe(&quote));
         }
-        Err(error) => Ok((MemberEvidence { disk: Err(error.to_single_line()), ..known }, DiskCopy::default())),
+        _ => {
+            if cause == ExitCause::Permissions {
+                known.details.access = driver.read_data_access(ctx).await;
+            }
+            known.exit = Some((cause, quote));
+        }
     }
+}
+
+/// Returns true if the file about which etcd has complained is shown to fit the newest Raft snapshot now.
+fn fits_snapshot(cause: ExitCause, known: &MemberEvidence, files: &DiskCopy) -> bool {
+    let Some(copy) = known.copy() else {
+        return cause == ExitCause::OldDatabase && known.details.summary.as_ref().is_some_and(|it| it.reaches_snapshot);
+    };
+    let snapshot = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok()).map_or(0, |it| it.index);
+    copy.database.as_ref().is_ok_and(|database| (copy.log.start..=database.applied).contains(&snapshot))
 }
 
 /// Copies at most `limit` bytes of a member's files into a directory, and reads them.

@@ -531,14 +531,6 @@ impl<'e> ClusterDiagnosis<'e> {
         self.members.iter().find(|member| member.log_copy().is_some_and(is_orphaned))
     }
 
-    /// Finds a member that is not running, and whose last writes the start of another one could discard, by giving a quorum without them.
-    pub fn find_stopped_ahead(&self, member: &DiagnosedMember<'_>) -> Option<&DiagnosedMember<'e>> {
-        let own = member.copy.filter(|_| !self.evidence.view.has_quorum())?;
-        let is_ahead = |it: &&DiagnosedMember<'_>| it.copy.is_some_and(|copy| !own.covers_tail(copy));
-        let ahead = [self.choose_log(), self.get(self.best)].into_iter().flatten().find(is_ahead);
-        ahead.filter(|it| it.state != MemberState::Waiting)
-    }
-
     /// Returns the member whose WAL has the most writes for the database of the best copy.
     pub fn choose_log(&self) -> Option<&DiagnosedMember<'e>> {
         let best = self.get(self.best)?;

@@ -167,13 +167,73 @@ fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
     for (at, member) in [(1, "infra2"), (2, "infra3")] {
         set_flags(cluster, at, &["--no-such-flag"]);
         drop(cluster.call("sandbox break", restart(member)));
-        set_flags(cluster, at, &[]);
     }
-    let report = broken.recover(json!({})).unwrap();
-    let advised: Vec<_> = read_summary(&report).split("--members ").skip(1).map(|rest| &rest[..6]).take(2).collect();
-    assert_eq!(advised, ["infra3", "infra2"], "{report:#}");
-    advised.iter().for_each(|member| drop(cluster.call("rolling-restart", json!({ "members": [member] })).unwrap()));
+    set_flags(cluster, 1, &[]);
+    let error = cluster.call("cluster recover", json!({})).unwrap_err();
+    assert!(error.code() == "writes_missing" && error.help().unwrap().contains("on infra3, correct"), "{error:?}");
+    assert_eq!(cluster.sandbox.member_rows().unwrap()[1].pid, None);
+    set_flags(cluster, 2, &[]);
+    broken.recover(json!({})).unwrap();
     broken.check_recovered();
+}
+
+fn start_and_stop_one(version: &str) -> TestCluster {
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
+    cluster
+}
+
+#[track_caller]
+fn check_health(cluster: &TestCluster, state: &str, text: &str) {
+    let row = cluster.call("health", json!({})).unwrap()[0].take();
+    assert!(row["state"] == state && row["error"].to_string().matches(text).count() == 1, "{row:#}");
+}
+
+#[test]
+fn each_recovery_tries_a_start_and_names_the_newest_cause() {
+    let cluster = start_and_stop_one("3.5");
+    for (flag, cause) in [("--peer-key-file=/none.key", "cannot load"), ("--snapshot-count=x", "rejects its settings")]
+    {
+        set_flags(&cluster, 0, &[flag]);
+        let report = cluster.call("cluster recover", json!({})).unwrap();
+        assert!(report["ok"] == false && read_summary(&report).contains(cause), "{report:#}");
+        check_health(&cluster, "cannot_start", cause);
+    }
+    let findings = cluster.call("doctor", json!({ "sample": "500ms" })).unwrap().to_string();
+    assert!(findings.matches("snapshot-count").count() == 1 && !findings.contains("second sample"), "{findings}");
+    set_flags(&cluster, 0, &[]);
+    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
+    assert_eq!(cluster.run_etcdctl(&["get", "/key"]), "/key\nv\n");
+}
+
+#[test]
+fn health_names_the_state_of_a_member_that_is_too_large_to_verify() {
+    let cluster = start_and_stop_one("3.6");
+    let database = cluster.member("infra1").data_dir().join(DATABASE);
+    std::fs::File::options().write(true).open(&database).unwrap().set_len(8 << 30).unwrap();
+    check_health(&cluster, "stopped", "not verified");
+    // No disk has a member list then.
+    overwrite(&database, 0, &vec![0; 64 << 10]);
+    check_health(&cluster, "corrupt_database", "not verified");
+}
+
+#[test]
+fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let all = ["infra1", "infra2", "infra3"];
+    cluster.kill(&all);
+    all.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
+    cluster.call("sandbox restart", json!({ "wait": "0s" })).unwrap();
+    wait_until("all peer ports are read", || {
+        let rows = cluster.call("cert list", json!({})).map_err(|error| format!("{error:?}"))?;
+        let read = rows.as_array().unwrap().iter().filter(|row| row["usage"] == "peer" && !row["expires"].is_null());
+        if read.count() == 3 { Ok(()) } else { Err(rows.to_string()) }
+    });
+    wait_until("doctor blames the certificates", || {
+        let first = cluster.call("doctor", json!({ "sample": "500ms" })).unwrap()[0].take();
+        if first["remedy"].to_string().contains("peer_cert_expiring") { Ok(()) } else { Err(first.to_string()) }
+    });
 }
 
 /// The last write is on infra2 and in the WAL of infra3, until infra2 goes back to an older disk.

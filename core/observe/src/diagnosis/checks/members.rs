@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_base::units::{escape_text, escape_word, quote_argument};
+use etcdsh_base::units::{escape_text, escape_word};
 use etcdsh_host::HostError;
 use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 
@@ -64,9 +64,11 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
         return;
     }
+    let cause = suggest_for_links(found);
     if may_serve_others(facts) {
         let message = "no member is reachable from this host, although enough etcd processes are running for a quorum";
         let remedy = "check the network connection to the endpoints that `profile show` lists; restart members only if other clients cannot reach them either";
+        let remedy = cause.as_deref().unwrap_or(remedy);
         found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
         return;
     }
@@ -85,7 +87,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message = format!(
             "{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes"
         );
-        let remedy = facts.view.suggest_recovery(None);
+        let remedy = cause.unwrap_or_else(|| suggest_for_quorum(&facts.view));
         found.push(add_numbers(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy)));
     } else if voters > 1 && healthy == quorum && facts.view.voters().all(|m| m.evidence != PeerEvidence::Possible) {
         let message = format!(
@@ -98,6 +100,26 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         };
         found.push(add_numbers(ClusterFinding::new(Warning, FindingCode::NO_TOLERANCE, message, remedy)));
     }
+}
+
+/// The repair of a member that cannot start is in its own finding.
+fn suggest_for_quorum(view: &ClusterView) -> String {
+    let remedy = view.suggest_recovery(None);
+    let mut diagnosed = view.members.iter().filter_map(|member| view.find_diagnosis(member));
+    if diagnosed.any(|it| it.state.is_blocked() && remedy.ends_with(&it.remedy)) {
+        return "repair the members that cannot start, and run `cluster recover`".to_owned();
+    }
+    remedy
+}
+
+/// Names the finding that keeps members from connecting to each other.
+fn suggest_for_links(causes: &[ClusterFinding]) -> Option<String> {
+    let code = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks))))?.code;
+    let names: Vec<_> = causes.iter().filter(|it| it.code == code).filter_map(|it| it.member.as_deref()).collect();
+    let names = names.join(", ");
+    Some(format!(
+        "resolve the finding {code} on {names} first; until then, neither a restart nor a replacement will help"
+    ))
 }
 
 /// Returns whether no member responds to this host, although enough processes run for a quorum.
@@ -119,8 +141,9 @@ fn check_health(
     let (first, verdict) = (facts.view.assess_member(member), facts.newest_view().assess_member(later));
     let severity = if member.member.is_learner { Warning } else { Error };
     let diagnosed = facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown);
+    let outage = known.outage.as_ref().filter(|outage| !diagnosed.is_some_and(|found| found.covers_log(outage)));
     if let Some(found) = diagnosed.filter(|found| found.state.needs_new_data() && !later.is_serving()) {
-        let quote = known.outage.as_ref().map(|outage| format!("; {outage}")).unwrap_or_default();
+        let quote = outage.map(|outage| format!("; {outage}")).unwrap_or_default();
         let message = format!("the member is {first}: {}{quote}", found.reason);
         let severity = if found.state == MemberState::OtherCluster { Error } else { severity };
         let finding = ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, message, &found.remedy);
@@ -142,10 +165,7 @@ fn check_health(
                 "if `change list` shows an unfinished replacement, resume that; otherwise start the member, or remove it with `member remove {name}`"
             )
         } else {
-            format!(
-                "start the member; `member add NAME --peer-urls {}` returns its start settings",
-                quote_argument(&member.member.peer_urls.join(","))
-            )
+            facts.view.suggest_recovery(None)
         };
         return Some(ClusterFinding::new(severity, FindingCode::MEMBER_UNSTARTED, message, remedy));
     }
@@ -164,7 +184,7 @@ fn check_health(
     // The first sample has the longer time limit, so its failure says more.
     let failure = member.first_failure().or_else(|| later.first_failure());
     let why = failure.map_or("no leader is known", |failure| failure.message.as_str());
-    let details = diagnosed.map(|found| &found.reason).into_iter().chain(&known.outage).filter(|it| !it.is_empty());
+    let details = diagnosed.map(|found| &found.reason).into_iter().chain(outage).filter(|it| !it.is_empty());
     let why = details.fold(why.to_owned(), |why, detail| format!("{why}; {detail}"));
     let remedy = suggest_repair(facts, member, causes);
     let finding =
@@ -203,11 +223,10 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
 }
 
 fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> String {
-    if let Some(cause) = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks)))) {
-        let (code, name) = (cause.code, cause.member.as_deref().unwrap_or_default());
-        return format!(
-            "resolve the finding {code} on {name} first; until then, neither a restart nor a replacement will help"
-        );
+    if !facts.view.member_state(member).is_blocked()
+        && let Some(remedy) = suggest_for_links(causes)
+    {
+        return remedy;
     }
     match (facts.view.assess_member(member), &member.status) {
         // The member responds, and this host cannot use the response.

@@ -16,6 +16,7 @@ use etcdsh_host::releases::ReleaseSeverity::{Info, Warning};
 
 use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
 use super::finding::{ClusterFinding, FindingCode, add_conditions, finding_codes};
+use crate::state::gather::UNKNOWN_CLUSTER;
 use crate::view::MemberView;
 
 finding_codes! {
@@ -58,7 +59,8 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         found.push(ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy));
     };
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
-    if facts.later.is_none() || facts.members.iter().any(is_incomplete) {
+    let has_responded = facts.view.members.iter().any(|member| member.known_status().is_some());
+    if has_responded && facts.later.is_none() || facts.members.iter().any(is_incomplete) {
         add(
             "transient problems could not be ruled out: the second sample timed out".to_owned(),
             "run the command again",
@@ -97,7 +99,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             format!("disk latency was not checked for {names}: there were too few writes between the two samples");
         add(message, "run the command while clients are writing, or with a longer `--sample`, such as 1min");
     }
-    if matches!(facts.backups, BackupFacts::NoLocation) {
+    if matches!(facts.backups, BackupFacts::NoLocation) && facts.view.cluster_id != UNKNOWN_CLUSTER {
         add(
             "the age of the backups was not checked: no backup location is known".to_owned(),
             "set `backups` in the profile, or pass `--backups`",

@@ -11,6 +11,7 @@ use crate::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::diagnosis::metrics::ROUND_TRIP;
 use crate::refusal::RefusalCode;
+use crate::state::RECOVER_ADVICE;
 use crate::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::view::MemberView;
 
@@ -56,6 +57,10 @@ pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, h
             _ if has_hosts => {
                 "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
             }
+            codes::HANDSHAKE_TIMEOUT => {
+                "the members may be running: etcd stays silent until it has a quorum. Check the peer certificates with `cert list`, and \
+                 read the logs; with `hosts` from `profile init`, `doctor` does that"
+            }
             codes::TIMEOUT => {
                 "the members may be running: etcd accepts connections and stays silent until it has a quorum. Read their logs, and check \
                  that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
@@ -89,7 +94,10 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
         } else if NO_RESPONSE_CODES.contains(&failure.code) && has_response && !is_reported {
             let message = format!("a configured endpoint does not respond: {}", failure.message);
-            let remedy = "if that host should be a member, run `cluster recover --dry-run`: the member that responds may have started a cluster of its own. Otherwise use the client URLs that `member list` shows as endpoints";
+            let recovery = if facts.has_hosts { facts.view.suggest_recovery(None) } else { RECOVER_ADVICE.to_owned() };
+            let remedy = format!(
+                "if that host should be a member, {recovery}. Otherwise use the client URLs that `member list` shows as endpoints"
+            );
             let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
             found.push(finding.with_evidence("endpoint", endpoint.to_string()));
         }
@@ -138,7 +146,11 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
     let message = format!(
         "the member is running, but nothing is listening at its advertised peer URL {listed}, which new members would connect to"
     );
-    let remedy = format!("advertise the URL that the member listens on with `member update {name} --peer-urls {url}`");
+    let remedy = if facts.view.accepts_writes() {
+        format!("advertise the URL that the member listens on with `member update {name} --peer-urls {url}`")
+    } else {
+        facts.view.suggest_recovery(None)
+    };
     let finding = ClusterFinding::new(severity, FindingCode::PEER_URL_UNREACHABLE, message, remedy);
     Some(finding.refuse_plans(RefusalCode::PeerUrlUnreachable, RefusedPlans::Joins))
 }
@@ -230,7 +242,11 @@ fn check_peer_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> 
     let leaf = presented.chain.first()?;
     let (severity, end) = assess_validity(leaf, facts.now)?;
     let message = format!("the peer certificate {end}");
-    let remedy = "renew the certificate in --peer-cert-file before restarting any member: with an invalid certificate, open peer connections keep working, but new ones are rejected";
+    let remedy = if facts.view.accepts_writes() {
+        "renew the certificate in --peer-cert-file before restarting any member: with an invalid certificate, open peer connections keep working, but new ones are rejected"
+    } else {
+        "renew the certificate in --peer-cert-file, and check the one in --cert-file; etcd reads them without a restart"
+    };
     let finding = add_expiry(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
     let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
     Some(if is_valid { finding } else { finding.refuse_plans(RefusalCode::PeerCertExpired, RefusedPlans::NewLinks) })

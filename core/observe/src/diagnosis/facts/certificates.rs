@@ -1,12 +1,14 @@
 //! The certificates of a cluster, without its other facts.
 
-use etcdsh_base::error::Result;
+use etcdsh_base::codes;
+use etcdsh_base::error::{Error, Result};
 use etcdsh_client::rpc::{CertificateFacts, read_certificate_file};
 use futures_util::future::{join, join_all};
 
 use super::{ClusterFacts, Fact, PeerPort, client_port, gather_ports, read_endpoints, read_port};
 use crate::call::context::CallContext;
-use crate::{ObserveDepth, observe_members};
+use crate::unreachable_cluster::{is_no_response, view_of_earlier_run, view_of_hosts};
+use crate::{ClusterView, ObserveDepth, observe_members};
 
 etcdsh_base::choice! {
     /// What a certificate is used for.
@@ -79,11 +81,10 @@ fn add_own(
     found
 }
 
-/// Reads the certificates of the members and of this client. An expired one may keep the members from being listed; the endpoints are
-/// read then.
+/// Reads the certificates of the members and of this client.
 ///
 /// # Errors
-/// No endpoint presents a certificate or responds.
+/// No member presents a certificate or responds.
 pub async fn gather_certificates(ctx: &CallContext<'_>) -> Result<Vec<FoundCertificate>> {
     if let Some(replay) = ctx.replay() {
         let facts = replay.lock().facts.clone();
@@ -91,32 +92,52 @@ pub async fn gather_certificates(ctx: &CallContext<'_>) -> Result<Vec<FoundCerti
     }
     let cluster = ctx.require_cluster()?;
     let found = match observe_members(ctx, ObserveDepth::Status).await {
-        Ok(view) => {
-            let ports = join_all(view.members.iter().map(|member| read_port(cluster, client_port(cluster, member))));
-            let (facts, ports) = join(gather_ports(ctx, &view), ports).await;
-            let mut facts = facts?;
-            facts.members.iter_mut().zip(ports).for_each(|(known, port)| known.client_port = port);
-            list_of_members(&facts)
-        }
-        Err(error) => {
-            let endpoints = read_endpoints(cluster).await;
-            if endpoints.is_empty() {
-                return Err(error);
-            }
-            ctx.warn(format!(
-                "only the endpoints were read, because the members cannot be listed: {}",
-                error.to_single_line()
-            ));
-            let mut found = Vec::new();
-            for (endpoint, presented) in &endpoints {
-                add_chain(&mut found, Some(endpoint.to_string()), CertificateUse::Server, Ok(&presented.chain));
-            }
-            found
-        }
+        Ok(view) => read_members(ctx, &view).await?,
+        Err(error) => read_without_response(ctx, error).await?,
     };
     let tls = &cluster.profile().tls;
     let [own, authorities] = [("cert", &tls.cert), ("cacert", &tls.cacert)].map(|(setting, path)| {
         path.as_deref().and_then(|path| read_certificate_file(setting, path).ok()).unwrap_or_default()
     });
     Ok(add_own(found, &own, &authorities))
+}
+
+async fn read_members(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Vec<FoundCertificate>> {
+    let cluster = ctx.require_cluster()?;
+    let ports = join_all(view.members.iter().map(|member| read_port(cluster, client_port(cluster, member))));
+    let (facts, ports) = join(gather_ports(ctx, view), ports).await;
+    let mut facts = facts?;
+    facts.members.iter_mut().zip(ports).for_each(|(known, port)| known.client_port = port);
+    Ok(list_of_members(&facts))
+}
+
+/// An expired certificate may keep the members from being listed. Until a started member has a quorum, only its peer port presents one.
+async fn read_without_response(ctx: &CallContext<'_>, error: Error) -> Result<Vec<FoundCertificate>> {
+    let why = error.to_single_line();
+    if is_no_response(&error)
+        && let Some(view) = view_of_hosts(ctx).await?.or_else(|| view_of_earlier_run(ctx, &error))
+    {
+        let found = read_members(ctx, &view).await?;
+        if found.iter().any(|(.., read)| read.is_ok()) {
+            ctx.warn(
+                "no member responds; etcd presents its server certificate only once it has had a quorum".to_owned(),
+            );
+            return Ok(found);
+        }
+    }
+    let endpoints = read_endpoints(ctx.require_cluster()?).await;
+    if endpoints.is_empty() && error.code() == codes::HANDSHAKE_TIMEOUT {
+        return Err(error.with_help(
+            "a member that waits for a quorum presents a certificate only at its peer port; pass the peer URLs with `--endpoints`",
+        ));
+    }
+    if endpoints.is_empty() {
+        return Err(error);
+    }
+    ctx.warn(format!("only the endpoints were read, because the members cannot be listed: {why}"));
+    let mut found = Vec::new();
+    for (endpoint, presented) in &endpoints {
+        add_chain(&mut found, Some(endpoint.to_string()), CertificateUse::Server, Ok(&presented.chain));
+    }
+    Ok(found)
 }
