@@ -17,9 +17,6 @@ const PART_BYTES: u64 = 16 << 20;
 pub(crate) async fn copy_local_file(from: &Path, to: &Path, timeout: Duration, moved: &dyn Fn(u64)) -> io::Result<()> {
     let path = from.to_owned();
     let source = run_blocking(timeout, move || File::open(path)).await?;
-    // Allocated space stops being a hole once the kernel has read ahead into it.
-    #[cfg(target_os = "linux")]
-    rustix::fs::fadvise(&source, 0, None, rustix::fs::Advice::Random)?;
     let target = File::options().write(true).create(true).truncate(true).mode(0o600).open(to)?;
     let length = source.metadata()?.len();
     let mut done = 0;
@@ -40,6 +37,13 @@ fn copy_next_part(mut source: File, mut target: File, offset: u64) -> io::Result
         start => start?,
     };
     let end = seek(&source, SeekFrom::Hole(start))?;
+    // Allocated space stops being a hole once the kernel has read ahead into it.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{Advice, fadvise};
+        let is_near_hole = end.saturating_sub(start) <= PART_BYTES;
+        fadvise(&source, 0, None, if is_near_hole { Advice::Random } else { Advice::Normal })?;
+    }
     source.seek(io::SeekFrom::Start(start))?;
     target.seek(io::SeekFrom::Start(start))?;
     match io::copy(&mut source.take(end.saturating_sub(start).min(PART_BYTES)), &mut target)? {

@@ -14,7 +14,7 @@ use etcdsh_observe::diagnosis::finding::ClusterFinding;
 use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
 use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::observe_servers;
-use etcdsh_observe::state::MemberState;
+use etcdsh_observe::state::{MemberState, RECOVER_ADVICE};
 use etcdsh_observe::unreachable_cluster::{
     add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
 };
@@ -211,14 +211,18 @@ impl Operation for HealthOperation {
             .collect();
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
         if !view.has_quorum() {
-            // One recovery repairs all members, so only the first row describes it.
-            let remedy = format!("; {}", view.suggest_recovery(None));
-            for error in rows.iter_mut().filter_map(|row| row.error.as_mut()).filter(|it| it.ends_with(&remedy)).skip(1)
-            {
-                error.truncate(error.len() - remedy.len());
-            }
+            remove_repeated_remedy(&mut rows, &view.suggest_recovery(None));
+            remove_repeated_remedy(&mut rows, RECOVER_ADVICE);
         }
         Ok(rows)
+    }
+}
+
+/// One recovery repairs all members, so only the first row describes it.
+fn remove_repeated_remedy(rows: &mut [HealthRow], remedy: &str) {
+    let end = format!("; {remedy}");
+    for error in rows.iter_mut().filter_map(|row| row.error.as_mut()).filter(|it| it.ends_with(&end)).skip(1) {
+        error.truncate(error.len() - end.len());
     }
 }
 

@@ -11,6 +11,7 @@ use etcdsh_host::releases::ReleaseSeverity;
 
 use super::checks::SUBJECTS;
 use crate::refusal::RefusalCode;
+use crate::state::RECOVER_ADVICE;
 use crate::view::{ClusterView, MemberView};
 
 /// Code of a finding. Among findings of equal severity, those with a lower rank are listed first.
@@ -219,7 +220,9 @@ pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRo
 fn shorten_repeated_recovery(findings: &mut [ClusterFinding]) {
     let mut described: Vec<(String, FindingCode)> = Vec::new();
     for finding in findings.iter_mut().filter(|finding| finding.remedy.contains("`cluster recover")) {
-        if let Some((_, code)) = described.iter().find(|(remedy, _)| *remedy == finding.remedy) {
+        if let Some((_, code)) = described.iter().find(|(remedy, code)| {
+            *remedy == finding.remedy || *code == FindingCode::NO_QUORUM && finding.remedy == RECOVER_ADVICE
+        }) {
             finding.remedy = format!("see {code} above for `cluster recover`");
         } else if finding.member.is_none() {
             described.push((finding.remedy.clone(), finding.code));

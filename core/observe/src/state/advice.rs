@@ -39,7 +39,9 @@ impl MemberAdvice {
         if explanation.starts_with(StartObstacle::FAILED) {
             return self.state.is_blocked() || self.state == MemberState::Stopped;
         }
+        // What the log says about the database or the data directory of a member with intact data is over.
         self.state == MemberState::StaleData
+            || self.state == MemberState::Stopped && explanation.starts_with("the data")
             || explanation.split_once(": ").is_some_and(|(_, quote)| self.reason.contains(quote))
     }
 }

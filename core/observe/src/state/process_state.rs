@@ -59,9 +59,10 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
             (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"))
         }
         _ if let Some(found) = judge_failed_start(member) => found,
-        _ if let Some(failure) = &member.details.earlier_failure => {
-            (MemberState::Stopped, format!("its data is intact{held}; {failure}, which may have been repaired since"))
-        }
+        _ if let Some(failure) = &member.details.earlier_failure => (
+            MemberState::Stopped,
+            format!("its data is intact{held}; its last start failed ({failure}), and is tried again"),
+        ),
         _ => (MemberState::Stopped, format!("it is stopped, and its data is intact{held}")),
     }
 }

@@ -132,7 +132,7 @@ async fn add_exit(
     match (remains, cause.find_obstacle()) {
         (Some(false), _) => {}
         (None, Some(obstacle)) if depth != EvidenceDepth::Quick => {
-            known.details.earlier_failure = Some(obstacle.describe(&quote));
+            known.details.earlier_failure = Some(obstacle.problem.to_owned());
         }
         _ => {
             if cause == ExitCause::Permissions {

@@ -467,7 +467,7 @@ fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterF
         ByteSize(disk.size),
         etcdsh_base::units::escape_word(&disk.mount)
     );
-    let remedy = "delete other files from the disk, or enlarge it; do not run `defrag` until then";
+    let remedy = "delete other files from the disk, or enlarge it; do not defragment until then";
     let finding = ClusterFinding::new(severity, FindingCode::DISK_ALMOST_FULL, message, remedy);
     Some(finding.with_evidence("available", Value::Size(disk.available)).with_evidence("size", Value::Size(disk.size)))
 }
