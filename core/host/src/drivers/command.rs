@@ -487,7 +487,7 @@ impl CommandDriver {
                 self.check_profile_dirs(ctx).await?;
                 let help = "make sure that the start command runs a binary named etcd with the profile's \
                             `data_dir`; if etcd logs to a file, set `log` to see the cause";
-                Err(error.with_help(help))
+                Err(if error.help().is_some() { error } else { error.with_help(help) })
             }
             started => started,
         }

@@ -85,7 +85,9 @@ fn judge_summary(
 ) -> Option<(MemberState, String)> {
     let owner = member.owner.map(|owner| owner.member);
     let is_own = owner.is_some() && owner == member.view.as_ref().map(|view| view.member.id);
-    let is_removed = all.view.confirmed && owner.is_some_and(|id| all.view.get(id).is_none());
+    // A member that has bootstrapped alone has the same cluster ID, and lacks the others too.
+    let has_most_hosts = all.view.members.len() * 2 > all.members.len();
+    let is_removed = all.view.confirmed && has_most_hosts && owner.is_some_and(|id| all.view.get(id).is_none());
     let (state, reason) = match (member.process, &summary.revision, &member.exit) {
         (ProcessFact::Unknown, ..) => return None,
         _ if is_removed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
