@@ -226,7 +226,11 @@ async fn choose_source(
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {
-        return Err(PlanRefused { operation: step.plan().operation, refusals: plan.refusals }.into());
+        return Err(PlanRefused {
+            operation: step.plan().operation,
+            refusals: plan.render_refusals(&diagnosis, request),
+        }
+        .into());
     }
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
     let detail = match plan.new_cluster {

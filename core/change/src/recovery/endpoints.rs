@@ -5,13 +5,13 @@ use etcdsh_base::error::Result;
 use etcdsh_base::member::ClusterMembership;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_observe::call::context::CallContext;
-use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use etcdsh_observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
 use etcdsh_observe::view::{ClusterView, quorum_of};
 use futures_util::future::{join, join_all};
 
 use super::planner::{LoneMember, RecoveryRequest};
+use super::refusal::RecoveryRefusal;
 
 /// Finds out whether a cluster may not be that of the profile, because most endpoints are not shown to belong to it.
 pub async fn find_lone_member(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<LoneMember> {
@@ -70,7 +70,7 @@ pub async fn refuse_other_servers(
     ctx: &CallContext<'_>,
     gathered: &GatheredEvidence,
     request: &RecoveryRequest,
-) -> Option<StepRefusal> {
+) -> Option<RecoveryRefusal<'static>> {
     let (evidence, has_lost) = (&gathered.evidence, !request.left_out.is_empty());
     if evidence.view.has_quorum() || !has_lost && evidence.members.iter().all(|member| !member.has_host) {
         return None;
@@ -97,11 +97,7 @@ pub async fn refuse_other_servers(
         .filter(|(name, _)| evidence.members.iter().filter(has_process).all(|it| it.name != **name));
     let (answers, ports) = join(ask_other_endpoints(&gathered.cluster, evidence), join_all(unseen.map(probe))).await;
     let signs: Vec<_> = answers.into_iter().map(describe).chain(ports).flatten().collect();
-    let message = format!("a lost member or another cluster may still be running: {}", signs.join("; "));
-    let remedy = "to keep its data, repair its host, the certificates or the login, and run `cluster recover` without options. Otherwise \
-                  stop etcd there, or the proxy that responds in its place, and repeat the command. If the endpoint is wrong, correct \
-                  the profile";
-    (!signs.is_empty()).then(|| refusal(RefusalCode::MemberUnknown, message, remedy))
+    (!signs.is_empty()).then_some(RecoveryRefusal::OtherServers(signs))
 }
 
 /// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they return.

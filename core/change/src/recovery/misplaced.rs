@@ -6,8 +6,9 @@ use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use etcdsh_observe::view::MemberView;
 
-use super::advice::format_source;
+use super::command::format_source;
 use super::planner::RecoveryRequest;
+use etcdsh_observe::state::coverage::DiscardPurpose;
 
 /// Returns the member whose data a host has, if that is not the member of its name.
 fn find_other_owner<'d>(diagnosis: &ClusterDiagnosis<'d>, host: &DiagnosedMember<'_>) -> Option<&'d MemberView> {
@@ -54,7 +55,9 @@ pub(super) fn suggest_for_host(
         || diagnosis.members.iter().filter(|it| it.view.is_some() && find_other_owner(diagnosis, it).is_none());
     let is_uncovered = |it: &&DiagnosedMember<'_>| {
         let own = find_other_owner(diagnosis, it).and(it.valid_copy()).filter(|_| !diagnosis.evidence.is_misnamed(it));
-        own.is_some_and(|own| !placed().filter_map(DiagnosedMember::valid_copy).any(|copy| copy.covers_tail(own)))
+        own.is_some_and(|own| {
+            !placed().filter_map(DiagnosedMember::valid_copy).any(|copy| copy.may_replace(own, DiscardPurpose::Start))
+        })
     };
     let only = diagnosis.members.iter().filter(is_uncovered).max_by_key(|it| it.copy.map(DataCopy::position));
     let steps = match only {

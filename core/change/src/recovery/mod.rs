@@ -1,19 +1,19 @@
-//! The `planner` that leads from the states of the members back to health. `health`, `doctor` and `cluster recover` share it, so their
-//! answers cannot differ.
+//! The `planner` that leads from the states of the members back to health. `health` and `doctor` take their remedies from it too, but
+//! read less than `cluster recover`.
 
 mod advice;
 pub mod by_hand;
+mod command;
 pub mod endpoints;
 mod failed_start;
 mod misplaced;
 pub mod planner;
+pub mod refusal;
 mod remedies;
+mod request;
 #[cfg(test)]
 mod tests;
+pub mod warnings;
 
-pub use advice::{
-    advise_on_member, suggest_for_corrupt_copy, suggest_for_unread_disk, suggest_pinning, warn_of_dropped_tail,
-    warn_of_empty_disks, warn_of_former_members, warn_of_given_up, warn_of_other_clusters, warn_of_return,
-    warn_of_unread_hosts, warn_of_unused_hosts,
-};
+pub use advice::{advise_on_member, suggest_for_corrupt_copy, suggest_for_unread_disk};
 pub use remedies::{add_diagnosis, observe_and_diagnose, refuse_last_copy};

@@ -18,12 +18,11 @@ use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
 use etcdsh_observe::view::ClusterView;
 use futures_util::future::{Either, select};
 
-use super::advice::{
-    STEPS_BY_HAND, advise_on_member, describe_plan, describe_successor, refuse_conflict, suggest_for_former_member,
-};
+use super::advice::{STEPS_BY_HAND, advise_on_member, describe_plan, describe_successor, suggest_for_former_member};
 use super::endpoints::find_lone_member;
 use super::failed_start::suggest_repair;
 use super::planner::{LoneMember, RecoveryRequest, plan_recovery};
+use super::refusal::RecoveryRefusal;
 
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`.
 #[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
@@ -45,7 +44,7 @@ fn advise_on_cluster(
     };
     let is_read = evidence.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
     let is_stray = is_read && !evidence.view.has_quorum() && is_bootstrapped_alone(facts, evidence);
-    let whole = match plan.refusals.first() {
+    let whole = match plan.render_refusals(&diagnosis, &request).first() {
         _ if is_stray => Some(RECOVER_ADVICE.to_owned()),
         // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
         Some(_) if let Some(reason) = describe_successor(&request) => {
@@ -181,7 +180,8 @@ pub async fn refuse_last_copy(
         }
         _ => false,
     });
-    let mut refusal = conflict.map(|conflict| refuse_conflict(&diagnosis, conflict, &RecoveryRequest::default()));
+    let mut refusal = conflict
+        .map(|conflict| RecoveryRefusal::Conflict(conflict.clone()).render(&diagnosis, &RecoveryRequest::default()));
     // `cluster recover` replaces only members.
     let is_former = diagnosis.get(at).is_some_and(|it| it.view.is_none());
     if let Some(refusal) = refusal.as_mut().filter(|it| is_former && it.code == RefusalCode::WritesMissing) {

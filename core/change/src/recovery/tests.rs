@@ -13,11 +13,12 @@ use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation};
 use etcdsh_storage::format::wal::{LogEntry, RaftLog, WalMetadata};
 use rstest::rstest;
 
-use super::planner::{BackupCopy, NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use super::planner::{BackupCopy, NewData, RecoveryRequest, plan_recovery};
 use crate::actions::MemberSelector;
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::guard::approve_plan;
 use crate::{ChangeAction, ChangePlan};
+use etcdsh_observe::refusal::StepRefusal;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -88,6 +89,13 @@ struct ModelCluster {
     next_member: u64,
     /// True while the first leader leads. It remembers the entries that an outdated member has lost.
     has_first_leader: bool,
+}
+
+/// The last plan of a recovery, which is empty or refused.
+#[derive(Debug)]
+struct LastPlan {
+    refusals: Vec<StepRefusal>,
+    left_alone: Vec<usize>,
 }
 
 fn name_host(at: usize) -> String {
@@ -364,16 +372,17 @@ impl ModelCluster {
         }
     }
 
-    /// Plans and carries out rounds like `cluster recover`. Returns the last plan, which is empty or refused.
-    fn recover(&mut self, request: &RecoveryRequest) -> RecoveryPlan {
+    /// Plans and carries out rounds like `cluster recover`.
+    fn recover(&mut self, request: &RecoveryRequest) -> LastPlan {
         for round in 0..self.hosts.len() + 2 {
             let evidence = self.gather_evidence();
             let backup = request.backup.clone().filter(|_| round == 0);
             let diagnosis = ClusterDiagnosis::new(&evidence, request.data_choice());
-            let plan = plan_recovery(&diagnosis, &RecoveryRequest { backup, ..request.clone() });
+            let request = &RecoveryRequest { backup, ..request.clone() };
+            let plan = plan_recovery(&diagnosis, request);
             if plan.steps.is_empty() {
                 assert!(plan.refusals.is_empty() || round == 0, "it refuses after a change: {:?}", plan.refusals);
-                return plan;
+                return LastPlan { refusals: plan.render_refusals(&diagnosis, request), left_alone: plan.left_alone };
             }
             let change = ChangePlan { steps: plan.steps.clone(), ..ChangePlan::new("cluster recover", &evidence.view) };
             approve_plan(change, &evidence.view, &[]).unwrap_or_else(|refused| panic!("{refused:?}\n{:?}", plan.steps));
@@ -455,7 +464,11 @@ fn check_recovery(faults: &[Fault], leader: usize) {
         // The quorum needs the changed member until another one is repaired, and the result says so.
         return assert!(cluster.list_running().all(|(at, disk)| disk.value == 0 || plan.left_alone.contains(&at)));
     }
-    if request.source.is_none() {
+    if let Some(source) = &request.source {
+        let chosen = before.hosts[find_host(source)].disk.unwrap();
+        let writes = if chosen.has_wal { chosen.logged } else { chosen.applied };
+        assert!(result.logged >= writes && result.value == chosen.value, "{result:?} lacks the data of {chosen:?}");
+    } else {
         let valid =
             before.hosts.iter().enumerate().filter(|(at, it)| !is_lost(*at) && it.fault != Fault::HostUnreachable);
         let valid =

@@ -32,7 +32,7 @@ fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec
     let states: Vec<_> = diagnosis.members.iter().map(|it| format!("{} {}", it.name, it.state)).collect();
     let mut lines = vec![states.join(", ")];
     lines.extend(describe_plan(&diagnosis, &plan));
-    for refusal in plan.refusals.iter() {
+    for refusal in plan.render_refusals(&diagnosis, &request) {
         lines.push(format!("refuse with {}", refusal.code));
         let commands = refusal.remedy.split('`').filter(|part| part.starts_with("cluster recover --"));
         lines.extend(commands.map(|command| format!("  {command}")));
@@ -43,7 +43,7 @@ fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec
     lines
 }
 
-fn describe_plan(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan) -> Vec<String> {
+fn describe_plan(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Vec<String> {
     let join_names = |all: &[usize]| all.iter().map(|at| &*diagnosis.members[*at].name).collect::<Vec<_>>().join(", ");
     let mut steps = Vec::new();
     for step in &plan.steps {

@@ -116,7 +116,7 @@ impl DataCopy {
     }
 
     /// Returns true if it also has the later writes of the other copy. The last acknowledged write is usually among those.
-    pub fn covers_tail(&self, other: &DataCopy) -> bool {
+    pub(super) fn covers_tail(&self, other: &DataCopy) -> bool {
         self.has_writes_until(other, other.position().1)
     }
 

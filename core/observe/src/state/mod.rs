@@ -4,7 +4,9 @@
 mod advice;
 pub mod cluster_choice;
 mod compare;
+pub mod coverage;
 pub mod data_copy;
+mod data_state;
 pub mod evidence;
 pub mod facts;
 pub mod gather;

@@ -1,10 +1,10 @@
 //! Gives each member one state, and finds the best copy of the data. Everything here is pure.
 
-use etcdsh_base::codes;
 use etcdsh_base::id::MemberId;
-use etcdsh_host::ExitCause;
 
+use super::coverage::{Coverage, DiscardPurpose};
 use super::data_copy::DataCopy;
+use super::data_state::judge_data;
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use super::process_state::judge_process;
 use crate::refusal::RefusalCode;
@@ -153,128 +153,6 @@ pub struct ClusterDiagnosis<'e> {
     pub given_up: Vec<usize>,
 }
 
-/// Returns the state that the data of a member decide alone.
-fn judge_data(all: &ClusterEvidence, member: &MemberEvidence, is_source: bool) -> Option<(MemberState, String)> {
-    let failure = member.view.as_ref().and_then(|view| view.first_failure());
-    if let Some(cluster) = member.find_other_cluster(all.view.cluster_id) {
-        let held = member
-            .copy()
-            .map(|it| if it.holds_nothing() { "nothing was ever written".to_owned() } else { it.describe() });
-        let held = held.map(|held| format!(" ({held})")).unwrap_or_default();
-        let verb = if member.process == ProcessFact::Running { "runs as" } else { "has the data of" };
-        let which = if member.is_superseded { "the cluster that this one has replaced" } else { "another cluster" };
-        return Some((MemberState::OtherCluster, format!("it {verb} {which}, {cluster}{held}")));
-    }
-    if !member.has_host && failure.is_some_and(|failure| failure.code == codes::CLUSTER_MISMATCH) {
-        return Some((MemberState::OtherCluster, "its endpoint belongs to another cluster".to_owned()));
-    }
-    // Such a process may have the last copy, in files that were deleted or overwritten under it.
-    let status = member.view.as_ref().and_then(|view| view.known_status());
-    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1)
-        || member.has_deleted_database && !all.view.has_quorum();
-    let found = match &member.disk {
-        Err(_) => return None,
-        Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),
-        Ok(None) => (MemberState::NoData, "its data directory has no data".to_owned()),
-        Ok(Some(copy)) => judge_copy(all, member, copy, is_source)?,
-    };
-    Some(match found {
-        (MemberState::NoData | MemberState::CorruptDatabase | MemberState::CorruptWal, reason)
-            if has_data_in_memory =>
-        {
-            (MemberState::Unknown, format!("it is running with data, but {reason}"))
-        }
-        found => found,
-    })
-}
-
-#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
-fn judge_copy(
-    all: &ClusterEvidence,
-    member: &MemberEvidence,
-    copy: &DataCopy,
-    is_source: bool,
-) -> Option<(MemberState, String)> {
-    let holds_data = |it: &MemberEvidence| it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.holds_nothing());
-    let mut own_cluster = all.members.iter().filter(|it| it.find_other_cluster(all.view.cluster_id).is_none());
-    // A member of a quorum with data is catching up.
-    let is_left_empty = copy.holds_nothing()
-        && !member.is_unstarted()
-        && own_cluster.any(holds_data)
-        && !(member.is_serving && all.members.iter().any(|it| it.is_serving && holds_data(it)));
-    // A member that is starting may have created its WAL after its host was inspected.
-    let owner = member.owner.or(copy.log.owner).map(|owner| owner.member);
-    let listed = member.view.as_ref().map(|view| view.member.id);
-    Some(match (&copy.database, &copy.log.problem, &member.exit) {
-        _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),
-        (Ok(_), ..) if member.is_serving => return None,
-        (Err(problem), ..) if member.is_serving => {
-            (MemberState::CorruptDatabase, format!("it serves, but its database is corrupt: {problem}"))
-        }
-        _ if owner != listed && owner.and_then(|id| all.view.get(id)).is_some() => {
-            // A process on a copied data directory gives its own name to that member.
-            let may_be_own = |it: &MemberEvidence| it.view.as_ref().is_none_or(|own| Some(own.member.id) == owner);
-            let original =
-                all.members.iter().find(|it| it.owner == member.owner && it.name != member.name && may_be_own(it));
-            let other =
-                original.map(|it| it.name.clone()).or(owner.map(|id| all.view.member_label(id))).unwrap_or_default();
-            let mut same_id = all.members.iter().filter(|it| it.owner == member.owner).filter_map(MemberEvidence::copy);
-            match same_id.any(|it| it.contradicts(copy)) {
-                // The operator has checked the profile.
-                _ if is_source && listed.is_some() && !member.may_run() && !all.is_misnamed(member) => {
-                    (MemberState::StaleData, format!("its host has the data of {other} ({})", copy.describe()))
-                }
-                true => (
-                    MemberState::OtherCluster,
-                    format!("it is another cluster with the IDs of {other} ({})", copy.describe()),
-                ),
-                false if all.is_misnamed(member) => {
-                    let listed = owner.map(|id| all.view.member_label(id)).unwrap_or_default();
-                    (MemberState::Unknown, format!("its member is listed as {listed}"))
-                }
-                false => (
-                    MemberState::Unknown,
-                    format!("its host has the data of {other}, so `hosts` in the profile may be wrong"),
-                ),
-            }
-        }
-        (Err(problem), ..) => (MemberState::CorruptDatabase, format!("its database is corrupt: {problem}")),
-        (_, Some(problem), _) => (MemberState::CorruptWal, format!("its WAL is corrupt: {problem}")),
-        _ if owner != listed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
-        (Ok(database), ..) if database.applied > copy.log.last_index() => {
-            let (applied, last) = (database.applied, copy.log.last_index());
-            (MemberState::CorruptWal, format!("its WAL ends with entry {last}, but its database has entry {applied}"))
-        }
-        _ if member.has_own_quorum => (
-            MemberState::StaleData,
-            format!(
-                "it has an outdated member list, ran with --force-new-cluster or was bootstrapped without the other hosts, so it can \
-                 elect a second leader ({})",
-                copy.describe()
-            ),
-        ),
-        (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
-            (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
-        }
-        (_, _, Some((ExitCause::LostSnapshot, quote))) => {
-            (MemberState::CorruptWal, format!("its WAL begins after a Raft snapshot that is missing ({quote})"))
-        }
-        (_, _, Some((ExitCause::LostMember, quote))) => {
-            (MemberState::StaleData, format!("its database lacks a member that its WAL has ({quote})"))
-        }
-        (_, _, exit) if copy.find_lone_database().is_some() || matches!(exit, Some((ExitCause::OldDatabase, _))) => {
-            (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
-        }
-        _ => {
-            let (other, held) = (&all.find_log_beside_restored(member)?.name, copy.describe());
-            (
-                MemberState::StaleData,
-                format!("it was restored from a snapshot ({held}), which the log of {other} may not continue"),
-            )
-        }
-    })
-}
-
 impl<'e> ClusterDiagnosis<'e> {
     /// Diagnoses all members.
     pub fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, served_as }: DataChoice<'_>) -> Self {
@@ -304,7 +182,9 @@ impl<'e> ClusterDiagnosis<'e> {
         let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
         diagnosis.prefer_later_logs();
-        source.into_iter().for_each(|source| diagnosis.follow_source(source, served_as));
+        if let Some(source) = source {
+            diagnosis.follow_source(source, served_as);
+        }
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
         diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
@@ -370,7 +250,7 @@ impl<'e> ClusterDiagnosis<'e> {
                     (MemberState::Diverged, format!("its data differs from that of {name}"));
                 // Its later writes are kept only if they can be applied to the chosen data.
                 member.copy = member.copy.filter(|copy| copy.continues(own));
-            } else if member.state.is_blocked() && !own.covers_tail(copy) {
+            } else if member.state.is_blocked() && !own.may_replace(copy, DiscardPurpose::Start) {
                 member.copy = None;
             }
         }
@@ -482,15 +362,17 @@ impl<'e> ClusterDiagnosis<'e> {
         // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
         let is_left_out = |member: &&DiagnosedMember<'_>| {
             member.copy.is_some_and(|copy| match best.is_serving {
-                true => !member.is_serving && !own.covers(copy),
-                false => copy.database.is_ok() && !own.covers(copy) && !copy.continues(own),
+                true => !member.is_serving && !own.may_replace(copy, DiscardPurpose::Replace),
+                false => copy.database.is_ok() && !own.may_replace(copy, DiscardPurpose::Rebuild),
             })
         };
         let (name, at, is_serving) = (best.name.clone(), best.at, best.is_serving);
         let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
         self.best = Some(at);
         // A copy that a majority has outvoted is not among the valid ones, and may still be one of two histories.
-        let is_apart = |at: &usize| members.get(*at).and_then(|it| it.copy).is_some_and(|copy| !copy.covers(own));
+        let is_apart = |at: &usize| {
+            members.get(*at).and_then(|it| it.copy).is_some_and(|copy| own.compare(copy) == Coverage::Forked)
+        };
         if !is_serving && newer.iter().any(is_apart) {
             return Some(self.build_conflict(
                 RefusalCode::HistoriesDiffer,
@@ -524,9 +406,10 @@ impl<'e> ClusterDiagnosis<'e> {
 
     /// Finds a member with a corrupt or outdated database whose WAL has writes that the best copy lacks, and cannot get from any WAL.
     pub fn find_orphaned_log(&self) -> Option<&DiagnosedMember<'e>> {
-        let kept = [self.get(self.best).filter(|best| !best.is_serving)?.copy?, self.choose_log()?.copy?];
+        let database = self.get(self.best).filter(|best| !best.is_serving)?.copy?;
+        let log = self.choose_log()?.copy?;
         let is_orphaned = |copy: &DataCopy| {
-            copy.database.is_err() && !copy.continues(kept[0]) && kept.iter().all(|own| !own.covers(copy))
+            copy.database.is_err() && !database.may_replace(copy, DiscardPurpose::Rebuild) && !log.covers(copy)
         };
         self.members.iter().find(|member| member.log_copy().is_some_and(is_orphaned))
     }
@@ -535,8 +418,10 @@ impl<'e> ClusterDiagnosis<'e> {
     pub fn choose_log(&self) -> Option<&DiagnosedMember<'e>> {
         let best = self.get(self.best)?;
         let own = best.copy?;
-        let has_more = |copy: &DataCopy| {
-            copy.continues(own) && !own.covers_tail(copy) && (!own.covers(copy) || copy.position() > own.position())
+        let has_more = |copy: &DataCopy| match own.compare(copy) {
+            Coverage::Replayable => true,
+            Coverage::LacksTail => copy.continues(own) && copy.position() > own.position(),
+            _ => false,
         };
         let others = self.members.iter().filter(|member| member.copy.is_some_and(has_more));
         others.max_by_key(|member| member.copy.map(DataCopy::position)).or(Some(best))

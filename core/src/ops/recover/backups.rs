@@ -126,7 +126,7 @@ pub(super) async fn explain_choice(
     ctx: &CallContext<'_>,
     backup: &BackupCopy,
     diagnosis: &ClusterDiagnosis<'_>,
-    plan: &RecoveryPlan,
+    plan: &RecoveryPlan<'_>,
 ) {
     if let Some((NewData::Backup(_), _)) = plan.new_cluster {
         if backup.later_log.is_none() && backup.installed_over.is_none() {

@@ -15,11 +15,11 @@ use etcdsh_change::guard::PlanRefused;
 use etcdsh_change::hosts::check_hosts_ready;
 use etcdsh_change::recovery::by_hand::suggest_for_stopped_source;
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
-use etcdsh_change::recovery::{
-    endpoints, suggest_for_corrupt_copy, suggest_for_unread_disk, suggest_pinning, warn_of_dropped_tail,
-    warn_of_empty_disks, warn_of_former_members, warn_of_given_up, warn_of_return, warn_of_unread_hosts,
-    warn_of_unused_hosts,
+use etcdsh_change::recovery::warnings::{
+    warn_of_dropped_tail, warn_of_empty_disks, warn_of_former_members, warn_of_given_up, warn_of_return,
+    warn_of_unread_hosts, warn_of_unused_hosts,
 };
+use etcdsh_change::recovery::{endpoints, suggest_for_corrupt_copy, suggest_for_unread_disk};
 use etcdsh_change::refusals::add_refusals;
 use etcdsh_change::{ChangeAction, ChangeArgs, ChangeOptions, ChangeReport, complete_plan, report_dry_run};
 use etcdsh_observe::call::context::ResumeState;
@@ -191,7 +191,7 @@ impl RecoveryRun {
         let request = RecoveryRequest { pinned, left_out, lone, joining, ..request };
         let refusal = endpoints::refuse_other_servers(ctx, &gathered, &request).await;
         let may_start_by_hand = refusal.is_none() && request.successor.is_none() && request.left_out.is_empty();
-        let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::refused);
+        let recovery = refusal.map_or_else(|| plan_recovery(&diagnosis, &request), RecoveryPlan::from);
         if self.plans.is_empty() && interrupted.is_none() {
             self.check_source(&diagnosis)?;
         }
@@ -207,12 +207,8 @@ impl RecoveryRun {
                     view.cluster_id
                 ));
             }
-            let mut refused = PlanRefused { operation: plan.operation, refusals: recovery.refusals };
-            gathered
-                .evidence
-                .doubted
-                .filter(|_| pinned.is_none())
-                .inspect(|id| suggest_pinning(*id, &mut refused.refusals));
+            let refused =
+                PlanRefused { operation: plan.operation, refusals: recovery.render_refusals(&diagnosis, &request) };
             return if self.options.dry_run {
                 Ok(Some(report_refusal(plan, (&diagnosis, &request), refused, may_start_by_hand)))
             } else {
@@ -326,7 +322,7 @@ impl RecoveryRun {
     }
 
     /// Describes the steps of a plan, unless an earlier round has tried them, or there were too many rounds. Each may archive data.
-    fn check_progress(&mut self, recovery: &RecoveryPlan, evidence: &ClusterEvidence) -> Result<Vec<String>> {
+    fn check_progress(&mut self, recovery: &RecoveryPlan<'_>, evidence: &ClusterEvidence) -> Result<Vec<String>> {
         let describe = |action: &ChangeAction| match action {
             // A member has a new ID after each replacement.
             ChangeAction::RemoveMember(_) => action.word().to_owned(),

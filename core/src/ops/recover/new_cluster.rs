@@ -23,7 +23,7 @@ pub(super) async fn add_steps(
     plan: &mut ChangePlan,
     mut etcd: Option<String>,
     (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
-    (recovery, request): (&RecoveryPlan, &RecoveryRequest),
+    (recovery, request): (&RecoveryPlan<'_>, &RecoveryRequest),
 ) -> Result<Option<ClusterRestore>> {
     let Some((data, members)) = &recovery.new_cluster else { return Ok(None) };
     let view = &gathered.evidence.view;

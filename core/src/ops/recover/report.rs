@@ -9,7 +9,8 @@ use etcdsh_change::recovery::by_hand::{
     CONFIGURE_HOSTS, list_endpoint_steps, list_member_steps, list_quorum_steps, needs_steps_by_hand,
 };
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
-use etcdsh_change::recovery::{advise_on_member, endpoints, warn_of_other_clusters};
+use etcdsh_change::recovery::warnings::warn_of_other_clusters;
+use etcdsh_change::recovery::{advise_on_member, endpoints};
 use etcdsh_change::report::PlannedStep;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
 use etcdsh_client::rpc::AlarmKind;
@@ -49,7 +50,7 @@ impl RecoveryRun {
         &mut self,
         ctx: &CallContext<'_>,
         mut last: ChangeReport,
-        (diagnosis, recovery, request): (&ClusterDiagnosis<'_>, &RecoveryPlan, &RecoveryRequest),
+        (diagnosis, recovery, request): (&ClusterDiagnosis<'_>, &RecoveryPlan<'_>, &RecoveryRequest),
     ) -> Result<ChangeReport> {
         let view = &diagnosis.evidence.view;
         let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
@@ -254,7 +255,7 @@ pub(super) fn report_silence(ctx: &CallContext<'_>, error: Error, run: &Recovery
 pub(super) fn describe_new_cluster(
     pinned: Option<ClusterId>,
     new: &ClusterRestore,
-    recovery: &RecoveryPlan,
+    recovery: &RecoveryPlan<'_>,
 ) -> Vec<String> {
     let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
     let origin = match &recovery.new_cluster {

@@ -1,0 +1,88 @@
+//! The commands that refusals and advice print. Each repeats the options of the request, and adds a decision.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use etcdsh_base::units::quote_argument;
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+
+use super::request::RecoveryRequest;
+
+/// The way back for a cluster of which no host is left.
+pub(super) const RESTORE_ELSEWHERE: &str = "`restore cluster FILE --initial-cluster MEMBERS` for other hosts";
+
+/// A call of `cluster recover`. It is displayed in backticks.
+pub(super) struct RecoverCommand {
+    source: Option<String>,
+    lost: Vec<String>,
+    paths: Vec<(&'static str, PathBuf)>,
+    allow: Vec<RefusalCode>,
+}
+
+impl RecoverCommand {
+    pub(super) fn repeat(request: &RecoveryRequest) -> Self {
+        let given = [
+            (RefusalCode::ClusterServes, request.allows_serving),
+            (RefusalCode::WritesMissing, request.allows_dropped_log),
+            (RefusalCode::BackupEncrypted, request.allows_decrypting),
+            (RefusalCode::V2Data, request.allows_dropped_v2),
+        ];
+        RecoverCommand {
+            source: request.source.clone(),
+            lost: request.lost.clone(),
+            paths: request.paths.clone(),
+            allow: given.into_iter().filter(|(_, is_given)| *is_given).map(|(code, _)| code).collect(),
+        }
+    }
+
+    pub(super) fn with_source(mut self, name: &str) -> Self {
+        self.source = Some(name.to_owned());
+        // It would choose the backup over the source.
+        self.allow.retain(|code| *code != RefusalCode::WritesMissing);
+        self
+    }
+
+    pub(super) fn with_path(mut self, option: &'static str, path: &Path) -> Self {
+        self.paths.retain(|(given, _)| *given != option);
+        self.paths.insert(0, (option, path.to_owned()));
+        self
+    }
+
+    pub(super) fn with_allowed(mut self, code: RefusalCode) -> Self {
+        if !self.allow.contains(&code) {
+            self.allow.push(code);
+        }
+        self
+    }
+}
+
+impl fmt::Display for RecoverCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut options = vec![("--source", self.source.clone().unwrap_or_default()), ("--lost", self.lost.join(","))];
+        options.extend(self.paths.iter().map(|(option, path)| (*option, path.to_string_lossy().into_owned())));
+        options.push(("--allow", self.allow.iter().map(|code| code.word()).collect::<Vec<_>>().join(",")));
+        write!(f, "`cluster recover")?;
+        for (option, value) in options.iter().filter(|(_, value)| !value.is_empty()) {
+            write!(f, " {option} {}", quote_argument(value))?;
+        }
+        write!(f, "`")
+    }
+}
+
+pub(super) fn format_source(request: &RecoveryRequest, member: &DiagnosedMember<'_>) -> String {
+    RecoverCommand::repeat(request).with_source(&member.name).to_string()
+}
+
+pub(super) fn format_lost(
+    diagnosis: &ClusterDiagnosis<'_>,
+    request: &RecoveryRequest,
+    members: &[&DiagnosedMember<'_>],
+) -> String {
+    let mut command = RecoverCommand::repeat(request);
+    command.lost.extend(members.iter().map(|member| member.name.clone()));
+    if diagnosis.members.iter().all(|member| !member.is_voter() || command.lost.contains(&member.name)) {
+        return RESTORE_ELSEWHERE.to_owned();
+    }
+    command.to_string()
+}

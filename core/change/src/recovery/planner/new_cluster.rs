@@ -1,0 +1,103 @@
+//! Plans a new cluster, from the best disk or from a backup.
+
+use etcdsh_observe::state::data_copy::DataCopy;
+use etcdsh_observe::state::evidence::ProcessFact;
+use etcdsh_observe::state::states::{DiagnosedMember, MemberState};
+
+use super::{BackupCopy, NewData, Planner, RecoveryPlan, is_unknown_member, list_reasons};
+use crate::actions::recover_cluster::RecoveryStep;
+use crate::recovery::refusal::RecoveryRefusal;
+
+impl<'d> Planner<'d> {
+    pub(super) fn plan_rebuild(&self) -> RecoveryPlan<'d> {
+        // A member that was wiped and started again is a copy only if the operator says so.
+        let has_data =
+            |log: &&DiagnosedMember<'_>| self.request.source.is_some() || !log.copy.is_some_and(DataCopy::is_blank);
+        let Some((database, log)) = self.diagnosis.best.zip(self.diagnosis.choose_log().filter(has_data)) else {
+            return self.refuse_unread(is_unknown_member).unwrap_or(RecoveryRefusal::NoCopy).into();
+        };
+        let data = NewData::Disk { database, log: log.at };
+        // These may be serving at other endpoints. A quorum that is seen to hold nothing gives way to the members' own data.
+        let unseen = self.count_voters(|it| {
+            it.process == ProcessFact::Running
+                && it.copy.is_some()
+                && !it.is_serving
+                && it.state != MemberState::Unknown
+        });
+        if unseen >= self.quorum && !self.request.allows_serving && self.request.source.is_none() {
+            return RecoveryRefusal::Serving(data).into();
+        }
+        if let Some(refusal) = self.refuse_new_cluster(&data, false) {
+            return refusal.into();
+        }
+        self.plan_new_cluster(data)
+    }
+
+    pub(super) fn plan_restore(&self, backup: &'d BackupCopy) -> RecoveryPlan<'d> {
+        let data = NewData::Backup(Box::new(backup.clone()));
+        let is_resumed = backup.installed_over.is_some();
+        let running = self.count_voters(|it| it.is_serving || it.state == MemberState::Waiting);
+        if running >= self.quorum && !self.request.allows_serving && !is_resumed {
+            return RecoveryRefusal::Serving(data).into();
+        }
+        if let Some(refusal) = self.refuse_new_cluster(&data, is_resumed) {
+            return refusal.into();
+        }
+        if let Some((member, obstacle)) = &backup.dropped_log
+            && !self.request.allows_dropped_log
+        {
+            return RecoveryRefusal::DroppedLog { backup, member, obstacle }.into();
+        }
+        if let Some(member) = &backup.later_log
+            && backup.needs_decrypting
+            && !self.request.allows_decrypting
+        {
+            return RecoveryRefusal::Decrypting { backup, member }.into();
+        }
+        self.plan_new_cluster(data)
+    }
+
+    /// Checks what any new cluster needs. An interrupted run has already passed some of the checks.
+    fn refuse_new_cluster(&self, data: &NewData, is_resumed: bool) -> Option<RecoveryRefusal<'d>> {
+        let blocked = self.select(|member| member.is_voter() && member.state.is_blocked());
+        if !blocked.is_empty() {
+            return Some(RecoveryRefusal::Blocked(blocked));
+        }
+        // A member list from an outdated disk lacks the hosts that have joined later.
+        if let Some(refusal) = self.refuse_unread(|it| is_unknown_member(it) || !is_resumed && it.is_unread_outsider())
+        {
+            return Some(refusal);
+        }
+        // A database has none of the data of the v2 API.
+        let members = self.select(|it| it.copy.is_some_and(|copy| copy.log.v2_write.is_some()));
+        if !members.is_empty() && !self.request.allows_dropped_v2 && !is_resumed {
+            return Some(RecoveryRefusal::V2Data { members, data: data.clone() });
+        }
+        None
+    }
+
+    fn plan_new_cluster(&self, data: NewData) -> RecoveryPlan<'d> {
+        // Without a WAL, the source may be of another cluster, which only has some of the same member IDs.
+        if let Some(source) = self.find_source().filter(|source| source.owner.is_none())
+            && let Some(plan) = self.plan_stop_for_outsider(source)
+        {
+            return plan;
+        }
+        // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
+        let mut stopped = self.select(|it| {
+            it.has_host && (it.view.is_some() || it.state == MemberState::Removed || self.is_joining_voter(it))
+        });
+        stopped.extend(self.list_frozen_lost());
+        stopped.extend(self.list_running_others().into_iter().filter(|it| !self.is_joining_voter(it)));
+        let members = self.select(|it| it.is_voter() || it.has_host && self.is_joining_voter(it));
+        let mut reason = "no old member may run while the disks are read again".to_owned();
+        let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());
+        if !unusable.is_empty() {
+            reason = format!("{reason}; {}", list_reasons(&unusable));
+        }
+        let mut plan = RecoveryPlan::default();
+        plan.add_step(RecoveryStep::fence(&stopped, true), reason);
+        plan.new_cluster = Some((data, members.iter().map(|member| member.at).collect()));
+        plan
+    }
+}

@@ -1,0 +1,278 @@
+//! Plans the starts and the replacements, which keep the cluster and its ID.
+
+use etcdsh_client::rpc::AlarmKind;
+use etcdsh_host::DataOwner;
+use etcdsh_observe::state::coverage::DiscardPurpose;
+use etcdsh_observe::state::data_copy::DataCopy;
+use etcdsh_observe::state::evidence::ProcessFact;
+use etcdsh_observe::state::states::{DiagnosedMember, MemberState};
+
+use super::{Members, Planner, RecoveryPlan, list_reasons};
+use crate::actions::recover_cluster::RecoveryStep;
+use crate::actions::{
+    AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, PromoteMember, RemoveMember,
+    SaveSnapshot, StartMember,
+};
+use crate::recovery::refusal::RecoveryRefusal;
+
+fn list_names(members: &[&DiagnosedMember<'_>]) -> Vec<String> {
+    members.iter().map(|member| member.name.clone()).collect()
+}
+
+fn is_among(member: &DiagnosedMember<'_>, all: &[&DiagnosedMember<'_>]) -> bool {
+    all.iter().any(|it| it.at == member.at)
+}
+
+impl<'d> Planner<'d> {
+    pub(super) fn plan_repair(&self) -> RecoveryPlan<'d> {
+        let mut plan = RecoveryPlan::default();
+        let mut repaired = Vec::new();
+        if self.has_quorum() || self.can_form_quorum() {
+            if let Some(refusal) = self.refuse_without_best() {
+                return refusal.into();
+            }
+            let stopped = self.select(|it| it.view.is_some() && it.state.can_start());
+            let replaced = self.select(|member| self.is_replaced(member));
+            let given_up = self.list_given_up();
+            self.plan_stops(&mut plan, [replaced.clone(), stopped.clone(), given_up.clone()].concat());
+            if self.is_cut_off() {
+                self.plan_starts(&mut plan, Vec::new(), stopped.clone(), true);
+                repaired = stopped;
+            } else {
+                // A member that waits beside a quorum is cut off from it.
+                let running =
+                    self.select(|it| self.is_voting(it) || !self.has_quorum() && it.state == MemberState::Waiting);
+                self.plan_starts(&mut plan, running.clone(), stopped.clone(), self.has_quorum());
+                repaired = [running, stopped].concat();
+                repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
+            }
+            repaired.extend(given_up);
+        }
+        for member in self.select(|it| it.view.is_some() || it.process == ProcessFact::Running) {
+            if !is_among(member, &repaired) {
+                plan.left_alone.push(member.at);
+            }
+        }
+        plan
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.count_voters(|member| self.is_voting(member)) >= self.quorum
+    }
+
+    /// Returns true if enough members run for a quorum, and still have none.
+    fn is_cut_off(&self) -> bool {
+        !self.has_quorum() && self.count_voters(|it| it.state == MemberState::Waiting) >= self.quorum
+    }
+
+    /// Returns true if the start of the stopped members can give a quorum.
+    fn can_form_quorum(&self) -> bool {
+        if !self.is_cut_off() {
+            return self.count_voters(|it| self.is_voting(it) || it.state.can_run()) >= self.quorum;
+        }
+        // Only a start can show which of the running members another one reaches.
+        let stopped = self.count_voters(|it| it.state.can_start());
+        let reachable =
+            self.count_voters(|it| it.state == MemberState::Waiting && !matches!(it.peer_port, Some(Err(_))));
+        // The best copy may be the one that is cut off, so no quorum may be possible without its writes.
+        let electable = self.list_electable();
+        let behind = self.count_voters(|it| it.state.can_run() && !is_among(it, &electable));
+        stopped > 0 && stopped + reachable >= self.quorum && (behind < self.quorum || self.diagnosis.best.is_none())
+    }
+
+    /// Refuses to form a quorum that would discard the last writes of a member that cannot start.
+    fn refuse_without_best(&self) -> Option<RecoveryRefusal<'d>> {
+        let best = self.diagnosis.get(self.diagnosis.best)?;
+        if self.has_quorum() || !best.state.is_blocked() {
+            return None;
+        }
+        let others = self.select(|member| member.is_voter() && member.state.can_run());
+        let next = others.into_iter().max_by_key(|member| member.copy.map(DataCopy::position))?;
+        if next.copy.zip(best.copy).is_some_and(|(own, best)| own.may_replace(best, DiscardPurpose::Start)) {
+            return None;
+        }
+        Some(RecoveryRefusal::BestBlocked { best, next })
+    }
+
+    /// Returns true if the process of a member would do harm, or none of its work.
+    fn must_stop(&self, member: &DiagnosedMember<'_>) -> bool {
+        member.may_run() && (member.state.needs_new_data() || self.has_bad_files(member))
+            || member.state == MemberState::Frozen
+    }
+
+    /// Lists the hosts that stay outside, and run a cluster that this one has replaced, or beside which no quorum may be started.
+    fn list_given_up(&self) -> Members<'d> {
+        let others = if self.has_quorum() { Vec::new() } else { self.list_running_others() };
+        self.select(|it| {
+            it.view.is_none()
+                && (it.is_superseded || is_among(it, &others))
+                && !self.is_replaced(it)
+                && self.must_stop(it)
+        })
+    }
+
+    fn plan_stops(&self, plan: &mut RecoveryPlan<'_>, mut members: Members<'d>) {
+        members.retain(|member| self.must_stop(member));
+        members.extend(self.list_frozen_lost());
+        if !members.is_empty() {
+            plan.add_step(RecoveryStep::fence(&members, false), list_reasons(&members));
+        }
+        members.retain(|it| it.state == MemberState::OtherCluster && it.copy().is_some_and(DataCopy::holds_nothing));
+        if !members.is_empty() {
+            let check = RecoveryStep::CheckUnused { members: list_names(&members) };
+            plan.add_step(check, "another cluster can receive writes until it is stopped");
+        }
+    }
+
+    /// Returns true if a new member could copy wrong data from those that are `serving`.
+    fn may_spread_wrong_data(&self, serving: &[&DiagnosedMember<'_>]) -> bool {
+        let evidence = self.diagnosis.evidence;
+        let voters = || serving.iter().filter(|member| member.is_voter());
+        let all_agree = voters().all(|one| voters().all(|other| evidence.is_same(one.at, other.at) == Some(true)));
+        let has_alarm = evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+        // Without a host, a member that has diverged cannot be stopped.
+        has_alarm && !all_agree || !self.select(|it| it.state == MemberState::Diverged && !it.has_host).is_empty()
+    }
+
+    /// Removes the members with bad data and the lost ones, and lets the former join again. Returns those that do.
+    fn plan_replacements(
+        &self,
+        plan: &mut RecoveryPlan<'_>,
+        serving: &[&DiagnosedMember<'_>],
+        mut replaced: Members<'d>,
+    ) -> Members<'d> {
+        if self.may_spread_wrong_data(serving) {
+            return Vec::new();
+        }
+        // etcd adds no member while a voter is down.
+        let is_down = |it: &DiagnosedMember<'_>| it.is_voter() && !is_among(it, serving);
+        // It admits one learner, and whether another one is promoted or removed is the operator's decision.
+        let is_learner = |it: &DiagnosedMember<'_>| it.view.is_some() && !it.is_voter() && !self.is_joining_voter(it);
+        if !self.select(|it| (is_down(it) || is_learner(it)) && !is_among(it, &replaced)).is_empty() {
+            replaced.clear();
+        }
+        let alarms: Vec<_> =
+            self.diagnosis.evidence.view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::Corrupt).collect();
+        if !replaced.is_empty() || !alarms.is_empty() {
+            plan.add_step(
+                CompareHashes { all: false },
+                "new members copy the leader's data, so it must agree with the others",
+            );
+        }
+        for alarm in alarms {
+            plan.add_step(
+                DisarmAlarm { id: alarm.member_id, kind: alarm.kind },
+                "the members that are running have the same data",
+            );
+        }
+        // A member that has never run keeps its place in the list.
+        let mut removed = replaced.clone();
+        removed.retain(|it| {
+            !it.is_unstarted() || it.owner.map(|owner| owner.member) == it.view.as_ref().map(|view| view.member.id)
+        });
+        removed.extend(self.diagnosis.members.iter().filter(|member| self.is_lost(member)));
+        self.plan_removals(plan, &removed);
+        // etcd admits one learner at a time, so one that has already joined is promoted first.
+        for member in serving.iter().filter(|it| !it.is_voter() && self.is_joining_voter(it)) {
+            self.plan_join(plan, member, false);
+        }
+        replaced.sort_by_key(|member| (!member.is_unstarted(), member.view.is_some() && !member.is_voter()));
+        for member in &replaced {
+            self.plan_join(plan, member, is_among(member, &removed));
+        }
+        replaced
+    }
+
+    fn plan_removals(&self, plan: &mut RecoveryPlan<'_>, members: &[&DiagnosedMember<'_>]) {
+        if members.iter().any(|member| member.view.is_some()) {
+            plan.add_step(
+                SaveSnapshot { path: None, except: None },
+                "keep a copy of the data before anything is removed",
+            );
+        }
+        for member in members {
+            let Some(id) = member.view.as_ref().map(|view| view.member.id) else { continue };
+            plan.add_step(RemoveMember { id }, member.reason.clone());
+            for alarm in &self.diagnosis.evidence.view.alarms {
+                if alarm.member_id == id && alarm.kind != AlarmKind::Corrupt {
+                    plan.add_step(DisarmAlarm { id, kind: alarm.kind }, "etcd keeps the alarms of removed members");
+                }
+            }
+        }
+    }
+
+    /// Returns true if a member has files with which it cannot join.
+    fn has_bad_files(&self, member: &DiagnosedMember<'_>) -> bool {
+        match member.disk {
+            // An unused database is no copy, but etcd would start with its member list and its applied index.
+            Ok(None) => self.diagnosis.evidence.view.host_data(&member.name).is_some_and(|it| *it != DataOwner::None),
+            _ => member.state.needs_new_data(),
+        }
+    }
+
+    /// Returns true if a member gets an empty data directory, or has one and still has to join.
+    fn is_replaced(&self, member: &DiagnosedMember<'_>) -> bool {
+        let is_joining = self.request.joining.iter().any(|joining| joining.name == member.name);
+        let is_voter_missing = self.diagnosis.evidence.view.voters().count().is_multiple_of(2)
+            && self.select(|it| it.view.is_none() && it.process == ProcessFact::Running).len() == 1;
+        member.has_host
+            && match (&member.view, member.state) {
+                (Some(_), MemberState::Unstarted) => is_joining || member.is_voter(),
+                (Some(_), state) => state.needs_new_data(),
+                (None, MemberState::Removed) if is_voter_missing && member.process == ProcessFact::Running => true,
+                (None, state) => is_joining && state.needs_new_data(),
+            }
+    }
+
+    /// Starts the stopped members. Without a quorum, the first ones are just enough for one, so that it cannot form without the best copy.
+    fn plan_starts(
+        &self,
+        plan: &mut RecoveryPlan<'_>,
+        mut running: Members<'d>,
+        mut stopped: Members<'d>,
+        has_quorum: bool,
+    ) {
+        stopped.sort_by_key(|member| (!member.is_voter(), std::cmp::Reverse(member.copy.map(DataCopy::position))));
+        let position =
+            |member: &&DiagnosedMember<'_>| member.copy.filter(|_| member.is_voter()).map(DataCopy::position);
+        let best = running.iter().chain(&stopped).map(position).max().flatten();
+        let missing = self.quorum.saturating_sub(running.iter().filter(|member| member.is_voter()).count());
+        let behind = running.iter().chain(&stopped).filter(|it| it.is_voter() && position(it) < best).count();
+        let count = match has_quorum || behind < self.quorum {
+            true => stopped.len(),
+            false => missing.max(stopped.iter().filter(|member| position(member) == best).count()),
+        };
+        let later = stopped.split_off(count.min(stopped.len()));
+        for group in [stopped, later].into_iter().filter(|group| !group.is_empty()) {
+            running.extend(&group);
+            let serving =
+                running.iter().filter(|it| it.state.can_run()).filter_map(|it| Some(it.view.as_ref()?.member.id));
+            let start = RecoveryStep::StartWithData { members: list_names(&group), serving: serving.collect() };
+            plan.add_step(start, list_reasons(&group));
+        }
+    }
+
+    fn plan_join(&self, plan: &mut RecoveryPlan<'_>, member: &DiagnosedMember<'_>, is_added: bool) {
+        let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
+        let (name, peer_urls) = (member.name.clone(), joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone());
+        let who = MemberSelector::At { name: name.clone(), peer_urls: peer_urls.clone() };
+        if self.has_bad_files(member) {
+            let (id, cluster) =
+                (member.owner.map(|it| it.member), member.find_other_cluster(self.diagnosis.evidence.view.cluster_id));
+            let archive = ArchiveData { name: name.clone(), id, other_cluster: cluster };
+            plan.add_step(archive, "a new member needs an empty data directory; the old one is archived");
+        }
+        if is_added {
+            let add = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
+            plan.add_step(add, "a learner does not vote, so it cannot break quorum while it catches up");
+        }
+        if !member.state.can_run() {
+            plan.add_step(StartMember { name, peer_urls }, "the new member copies the data from the leader");
+        }
+        let is_voter = joining.map_or(member.is_voter() || member.view.is_none(), |joining| joining.is_voter);
+        if is_voter && (is_added || !member.is_voter()) {
+            plan.add_step(PromoteMember { who: who.clone() }, "make the new member a voter when it has caught up");
+        }
+        plan.add_step(AwaitHealthy { who }, "confirm that the new member is healthy");
+    }
+}

@@ -1,0 +1,125 @@
+//! The reasons for which a recovery is refused. They are data until a result or an error is built from them.
+
+mod texts;
+
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::state::lineage::Successor;
+use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember};
+
+use super::planner::{BackupCopy, LoneMember, Members, NewData, RecoveryPlan, RecoveryRequest};
+
+type Member<'d> = &'d DiagnosedMember<'d>;
+
+#[derive(Debug, Clone)]
+pub enum RecoveryRefusal<'d> {
+    /// The profile has no hosts, and the only member knows none of its other endpoints.
+    LoneMember(&'d LoneMember),
+    /// The disks of these members are needed, and the profile has no hosts.
+    NoHosts(Members<'d>),
+    /// These members may still serve, or have newer data.
+    Unread(Members<'d>),
+    /// These signs show a lost member, or a cluster that cannot be stopped.
+    OtherServers(Vec<String>),
+    AllLost,
+    /// Members may have accepted writes since an interrupted run saved its snapshot.
+    LaterWrites {
+        members: Members<'d>,
+        backup: &'d BackupCopy,
+    },
+    Conflict(DataConflict),
+    /// `away` are the members of the successor that are not shown to have the diagnosed cluster, and `unknown` those that may still serve.
+    Replaced {
+        successor: &'d Successor,
+        best: Member<'d>,
+        away: Members<'d>,
+        unknown: Members<'d>,
+    },
+    /// A backup is ahead of the best disk, and is not shown to continue it.
+    DoubtfulBackup {
+        backup: &'d BackupCopy,
+        doubt: &'d str,
+        best: Member<'d>,
+    },
+    /// A WAL has writes that the best database lacks, and cannot get.
+    OrphanedLog {
+        orphaned: Member<'d>,
+        best: Member<'d>,
+    },
+    /// A WAL has writes that the backup lacks, and cannot get.
+    DroppedLog {
+        backup: &'d BackupCopy,
+        member: &'d str,
+        obstacle: &'d str,
+    },
+    /// The backup can get the writes of a WAL only as a decrypted file.
+    Decrypting {
+        backup: &'d BackupCopy,
+        member: &'d str,
+    },
+    NoCopy,
+    /// These data would replace those of a running quorum.
+    Serving(NewData),
+    /// These members of a new cluster could not start.
+    Blocked(Members<'d>),
+    /// The member with the newest writes cannot start, and `next` would be elected.
+    BestBlocked {
+        best: Member<'d>,
+        next: Member<'d>,
+    },
+    V2Data {
+        members: Members<'d>,
+        data: NewData,
+    },
+}
+
+impl RecoveryRefusal<'_> {
+    /// Returns true if its remedy is the list of steps that bring back a quorum by hand.
+    pub fn needs_steps_by_hand(&self, request: &RecoveryRequest) -> bool {
+        let is_replaced = request.successor.as_ref().is_some_and(|(it, has_run)| *has_run || it.is_unfinished_return);
+        matches!(self, Self::LoneMember(_)) || matches!(self, Self::NoHosts(_)) && !is_replaced
+    }
+
+    pub fn render(&self, diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
+        let mut rendered = match self {
+            Self::LoneMember(lone) => {
+                texts::render_without_hosts(diagnosis, request, lone.describe(&diagnosis.evidence.view))
+            }
+            Self::NoHosts(members) => texts::render_no_hosts(diagnosis, members, request),
+            Self::Unread(members) => texts::render_unknown(diagnosis, members, request),
+            Self::OtherServers(signs) => texts::render_other_servers(signs),
+            Self::AllLost => texts::render_all_lost(diagnosis, request),
+            Self::LaterWrites { members, backup } => texts::render_later_writes(members, backup, request),
+            Self::Conflict(conflict) => texts::render_conflict(diagnosis, conflict, request),
+            Self::Replaced { successor, best, away, unknown } => {
+                texts::render_replaced(diagnosis, successor, best, away, unknown, request)
+            }
+            Self::DoubtfulBackup { backup, doubt, best } => texts::render_doubtful_backup(backup, doubt, best, request),
+            Self::OrphanedLog { orphaned, best } => texts::render_orphaned_log(orphaned, best, request),
+            Self::DroppedLog { backup, member, obstacle } => {
+                texts::render_dropped_log(backup, member, obstacle, request)
+            }
+            Self::Decrypting { backup, member } => texts::render_decrypting(backup, member, request),
+            Self::NoCopy => texts::render_no_copy(diagnosis, request),
+            Self::Serving(data) => texts::render_serving(data, diagnosis, request),
+            Self::Blocked(members) => texts::render_blocked(diagnosis, members, request),
+            Self::BestBlocked { best, next } => texts::render_without_best(best, next, request),
+            Self::V2Data { members, data } => texts::render_v2_data(members, data, request),
+        };
+        if let Some(doubted) = diagnosis.evidence.doubted
+            && rendered.code == RefusalCode::MemberUnknown
+            && request.pinned.is_none()
+        {
+            rendered.remedy += &format!(
+                ". Cluster {doubted} is empty or has few of the hosts, so it may have been started by mistake. Only if it is the real one, \
+                 and the other hosts are spare, set `cluster_id = \"{doubted}\"` in the profile instead"
+            );
+        }
+        rendered
+    }
+}
+
+impl RecoveryPlan<'_> {
+    pub fn render_refusals(&self, diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Vec<StepRefusal> {
+        self.refusals.iter().map(|refusal| refusal.render(diagnosis, request)).collect()
+    }
+}

@@ -1,0 +1,466 @@
+//! The message and the remedy of each refusal. Nothing here decides whether a recovery is refused.
+
+use etcdsh_base::units::quote_argument;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::state::lineage::Successor;
+use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
+
+use crate::recovery::advice::{describe_holdings, describe_successor, suggest_for_unknown, suggest_for_unread_disk};
+use crate::recovery::by_hand::{CONFIGURE_HOSTS, list_quorum_steps};
+use crate::recovery::command::{RESTORE_ELSEWHERE, RecoverCommand, format_lost, format_source};
+use crate::recovery::failed_start::suggest_repair;
+use crate::recovery::misplaced;
+use crate::recovery::planner::{BackupCopy, NewData, RecoveryRequest};
+
+pub(super) fn render_conflict(
+    diagnosis: &ClusterDiagnosis<'_>,
+    conflict: &DataConflict,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let at_stake = diagnosis.list_at_stake(conflict);
+    let members = || at_stake.iter().copied();
+    let choices: Vec<_> = members().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
+    let message = format!("{}: {}", conflict.problem, describe_holdings(members()));
+    // Any choice would give up data that may be the right ones.
+    if let Some(unread) = members().find(|it| it.has_host && it.disk.is_err()) {
+        let why = unread.disk.as_ref().err().map_or("", String::as_str);
+        return refusal(conflict.code, format!("{message} ({why})"), suggest_for_unread_disk(&unread.name));
+    }
+    if choices.is_empty() {
+        let members: Vec<_> = members().collect();
+        let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        let remedy = format!(
+            "without a valid database, these data cannot be kept; `wal list DATA_DIR` shows the writes in a WAL. Stop etcd on {}, move \
+             the data directory aside there, and repeat the command. To go on with fewer members instead, run {}",
+            names.join(" and "),
+            format_lost(diagnosis, request, &members)
+        );
+        return refusal(conflict.code, message, remedy);
+    }
+    if members().all(|member| member.is_superseded) {
+        let (old, sources) = (members().collect::<Vec<_>>(), choices.join(" or "));
+        let is_named = request.backup.as_ref().is_some_and(|backup| backup.is_named);
+        let backup = if is_named { "" } else { ", with a backup of it as `--backup`" };
+        let remedy = format!(
+            "these data are from before a rebuild or a restore, and the current cluster has no valid database. To keep its writes, run \
+             {}{backup}. To go back to the old data without them, run {sources}",
+            format_lost(diagnosis, request, &old)
+        );
+        return refusal(conflict.code, message, remedy);
+    }
+    if diagnosis.best.is_none() && members().all(|member| member.state == MemberState::OtherCluster) {
+        return render_only_other_cluster(diagnosis, &at_stake, request);
+    }
+    let only_log =
+        members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
+    let best = diagnosis.get(diagnosis.best).and_then(|best| best.copy);
+    let is_continued = |it: &&DiagnosedMember<'_>| it.copy.zip(best).is_some_and(|(log, best)| log.continues(best));
+    let by_log = only_log.filter(is_continued).map(|it| {
+        let command = RecoverCommand::repeat(request);
+        format!(
+            "to apply the WAL of {} to another database, stop etcd on all members, and run {command}. Otherwise ",
+            it.name
+        )
+    });
+    let is_serving = members().filter(|member| member.is_serving).count() > 1;
+    let keys = if only_log.is_some() {
+        "`wal list DATA_DIR` shows the writes in a WAL"
+    } else if is_serving {
+        "`hash --keys` lists the keys that differ"
+    } else {
+        "`snapshot diff` compares the data directories of two stopped members"
+    };
+    let remedy = format!(
+        "{}choose the member whose data are kept: {}. The data that contradict them are not deleted, but their writes are not in the \
+         cluster afterwards; {keys}",
+        by_log.unwrap_or_default(),
+        choices.join(" or ")
+    );
+    refusal(conflict.code, message, remedy)
+}
+
+/// Refuses to choose another cluster only because no other host has a valid database.
+fn render_only_other_cluster(
+    diagnosis: &ClusterDiagnosis<'_>,
+    others: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let logs =
+        diagnosis.members.iter().filter(|it| it.log_copy().is_some_and(|log| log.log.list_writes().next().is_some()));
+    let backup = request
+        .backup
+        .iter()
+        .map(|it| format!("{} (revision {})", quote_argument(&it.file.to_string_lossy()), it.revision));
+    let left: Vec<_> = backup.chain(logs.map(|it| format!("the WAL of {}", it.name))).collect();
+    let left = if left.is_empty() { String::new() } else { format!(", but there is {}", left.join(", and ")) };
+    let names: Vec<_> = others.iter().map(|member| member.name.as_str()).collect();
+    let sources: Vec<_> = others.iter().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
+    let message = format!(
+        "{}; the other hosts of the profile do not belong to that cluster, and have no valid database{left}",
+        describe_holdings(others.iter().copied())
+    );
+    let remedy = format!(
+        "if it was started by mistake, and its writes can be given up, stop etcd on {}, move the contents of the data directory aside \
+         there, and repeat the command{}. To keep it instead of any other data, run {}",
+        names.join(" and "),
+        if request.backup.is_some() { "" } else { " with a backup as `--backup`" },
+        sources.join(" or ")
+    );
+    refusal(RefusalCode::HistoriesDiffer, message, remedy)
+}
+
+pub(super) fn render_later_writes(
+    members: &[&DiagnosedMember<'_>],
+    backup: &BackupCopy,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let file = quote_argument(&backup.file.to_string_lossy());
+    let message = format!(
+        "an interrupted recovery was installing {file} (revision {}), and members may have writes that it lacks: {}",
+        backup.revision,
+        describe_holdings(members.iter().copied())
+    );
+    let choices: Vec<_> = members.iter().map(|member| format_source(request, member)).collect();
+    let remedy = format!(
+        "keep those writes with {}, or discard them with `restore cluster {file} --allow cluster_serves,other_cluster`",
+        choices.join(" or ")
+    );
+    refusal(RefusalCode::HistoriesDiffer, message, remedy)
+}
+
+pub(super) fn render_unknown(
+    diagnosis: &ClusterDiagnosis<'_>,
+    unknown: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
+    let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
+    let best = diagnosis
+        .get(diagnosis.best)
+        .map(|best| format!("; the best copy here: {}", describe_holdings([best].into_iter())));
+    let message =
+        format!("{names} may still serve or have newer data ({}){}", reasons.join("; "), best.unwrap_or_default());
+    let (responding, silent): (Vec<&DiagnosedMember<'_>>, Vec<_>) =
+        unknown.iter().partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
+    let without_wal = silent.iter().filter(|member| member.may_have_wal_elsewhere);
+    let is_disputed = |member: &DiagnosedMember<'_>| {
+        member.state == MemberState::Diverged
+            || request.source.as_ref().is_some_and(|source| *source != member.name)
+            || diagnosis.members.iter().any(|it| diagnosis.evidence.is_same(it.at, member.at) == Some(false))
+    };
+    let remedy = match responding.first() {
+        _ if let Some(member) = without_wal.max_by_key(|member| member.copy.map(|copy| copy.position())) => format!(
+            "if etcd uses --wal-dir, set `wal_dir` under `hosts` in the profile. If the WAL is lost, run {}",
+            format_source(request, member)
+        ),
+        Some(member) if is_disputed(member) && member.has_host => {
+            format!("if you give up the data of {}, stop its etcd by hand, and run the command again", member.name)
+        }
+        Some(member) if is_disputed(member) => format!(
+            "the profile has no host for {}, so it cannot be stopped. Add it under `hosts`, or correct its `--name` and restart it, and \
+             run the command again",
+            member.name
+        ),
+        Some(member) => format!(
+            "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
+            quote_argument(&member.name)
+        ),
+        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member, request)) => {
+            remedy
+        }
+        None if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
+        None if let Some(member) = silent.iter().find(|it| it.is_unstarted() && !it.has_host) => format!(
+            "{} has no name, so only its peer URLs can tell its host. Set `peer_urls = {:?}` for that host under `hosts` in the \
+             profile, and run the command again. If it has no host any more, run {}; those members must then never start on their \
+             old data",
+            member.name,
+            member.peer_urls,
+            format_lost(diagnosis, request, &silent)
+        ),
+        None => format!(
+            "make the hosts readable{}, and run the command again. If they are gone for good, run {}; those members must then never \
+             start on their old data",
+            if silent.iter().all(|it| it.has_host) { "" } else { " with entries under `hosts` in the profile" },
+            format_lost(diagnosis, request, &silent)
+        ),
+    };
+    refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+pub(super) fn render_no_hosts(
+    diagnosis: &ClusterDiagnosis<'_>,
+    unknown: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
+    let why = if diagnosis.evidence.view.has_quorum() {
+        "the cluster has to be rebuilt"
+    } else {
+        "the cluster has no quorum"
+    };
+    let message = format!("{why}, and the disks of {names} cannot be read without `hosts`");
+    if request.successor.as_ref().is_some_and(|(it, _)| it.is_unfinished_return) {
+        let message =
+            format!("{message}; a recovery has begun to go back to an older cluster, so both may have writes");
+        return refusal(RefusalCode::NoHost, message, format!("start no member by hand, but {CONFIGURE_HOSTS}"));
+    }
+    if let Some(reason) = describe_successor(request) {
+        let remedy = format!(
+            "start no member on the data of this cluster, because {reason}. Stop those that run on these data, and start the other \
+                 cluster. If you have gone back to this one on purpose, {CONFIGURE_HOSTS}"
+        );
+        return refusal(RefusalCode::NoHost, message, remedy);
+    }
+    render_without_hosts(diagnosis, request, message)
+}
+
+pub(super) fn render_without_hosts(
+    diagnosis: &ClusterDiagnosis<'_>,
+    request: &RecoveryRequest,
+    message: String,
+) -> StepRefusal {
+    let steps = list_quorum_steps(diagnosis, request).join("; ");
+    refusal(RefusalCode::NoHost, message, format!("{CONFIGURE_HOSTS}. By hand (on k3s, the unit is k3s): {steps}"))
+}
+
+pub(super) fn render_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
+    let reasons: Vec<_> =
+        diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
+    let blank = diagnosis.get(diagnosis.best);
+    let except = blank.map(|it| format!(" except the empty one of {}", it.name)).unwrap_or_default();
+    let message = format!("no disk has a valid database{except}, and no backup is known ({})", reasons.join("; "));
+    let empty = blank.map(|it| format!(". For a cluster without any data, run {}", format_source(request, it)));
+    let remedy = format!(
+        "pass a backup location or a snapshot with `cluster recover --backup LOCATION`; earlier changes may have saved one in \
+         `snapshots` of the state directory. Without any backup, `snapshot verify DATA_DIR` \
+         shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 and shows no snapshot above index 0, etcd \
+         can recreate the database from the WAL: move `member/snap/db` away, start that member by hand, and repeat the command{}",
+        empty.unwrap_or_default()
+    );
+    refusal(RefusalCode::NoCopy, message, remedy)
+}
+
+pub(super) fn render_serving(
+    data: &NewData,
+    diagnosis: &ClusterDiagnosis<'_>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let command = RecoverCommand::repeat(request).with_allowed(RefusalCode::ClusterServes);
+    let (what, command) = match data {
+        NewData::Disk { .. } => ("a rebuild".to_owned(), command),
+        NewData::Backup(backup) => {
+            (format!("the backup (revision {})", backup.revision), command.with_path("--backup", &backup.file))
+        }
+    };
+    let message = format!("enough members are running for a quorum, and {what} would replace what they serve");
+    if let Some(empty) = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| copy.holds_nothing()))
+    {
+        let remedy = format!(
+            "if they have lost their data, run {command}. To keep the cluster empty, run {}",
+            format_source(&RecoveryRequest { paths: Vec::new(), ..request.clone() }, empty)
+        );
+        return refusal(RefusalCode::ClusterServes, format!("{message}, which is no data at all"), remedy);
+    }
+    let remedy = match diagnosis.evidence.view.members.iter().all(|it| it.known_status().is_none()) {
+        true => format!(
+            "none of them responds here, so first check the endpoints of the profile: with the right ones, less may be needed. If \
+             their clients can do without their latest writes, run {command}"
+        ),
+        false => format!("if their clients can do without their latest writes, run {command}"),
+    };
+    refusal(RefusalCode::ClusterServes, message, remedy)
+}
+
+pub(super) fn render_dropped_log(
+    backup: &BackupCopy,
+    member: &str,
+    obstacle: &str,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let (file, revision) = (quote_argument(&backup.file.to_string_lossy()), backup.revision);
+    let message = format!(
+        "the WAL of {member} may have writes that {file} (revision {revision}) lacks, and they cannot be applied: {obstacle}"
+    );
+    let command =
+        RecoverCommand::repeat(request).with_path("--backup", &backup.file).with_allowed(RefusalCode::WritesMissing);
+    refusal(
+        RefusalCode::WritesMissing,
+        message,
+        format!("`wal list DATA_DIR` on {member} shows them. To go on without them, run {command}"),
+    )
+}
+
+pub(super) fn render_v2_data(
+    members: &[&DiagnosedMember<'_>],
+    data: &NewData,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let names: Vec<_> = members.iter().map(|it| &*it.name).collect();
+    let source = match data {
+        NewData::Disk { database, log } if database == log => members.iter().find(|it| it.at == *database),
+        _ => None,
+    };
+    let by_hand = source.filter(|it| it.state.can_run()).map(|it| {
+        format!(
+            ". To keep them, stop all members, and start {} once with --force-new-cluster, which can lose its last writes; then add the \
+             others again",
+            it.name
+        )
+    });
+    let message = format!(
+        "keys or users were written to {} with the v2 API, and a new cluster would lack them",
+        names.join(" and ")
+    );
+    let command = RecoverCommand::repeat(request).with_allowed(RefusalCode::V2Data);
+    let remedy = format!("to leave them in the archived data, run {command}{}", by_hand.unwrap_or_default());
+    refusal(RefusalCode::V2Data, message, remedy)
+}
+
+pub(super) fn render_decrypting(backup: &BackupCopy, member: &str, request: &RecoveryRequest) -> StepRefusal {
+    let message = format!(
+        "the WAL of {member} has later writes for {}, which is encrypted, and they can be applied only to a decrypted copy",
+        quote_argument(&backup.file.to_string_lossy())
+    );
+    let remedy = format!(
+        "run {}. An unencrypted snapshot with those writes then stays in the state directory, until you delete it",
+        RecoverCommand::repeat(request).with_allowed(RefusalCode::BackupEncrypted)
+    );
+    refusal(RefusalCode::BackupEncrypted, message, remedy)
+}
+
+pub(super) fn render_doubtful_backup(
+    backup: &BackupCopy,
+    doubt: &str,
+    best: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let file = quote_argument(&backup.file.to_string_lossy());
+    let held = describe_holdings([best].into_iter());
+    let message = format!(
+        "{held}; the backup {file} has revision {}, but is not shown to continue that: {doubt}",
+        backup.revision
+    );
+    let restore =
+        RecoverCommand::repeat(request).with_path("--backup", &backup.file).with_allowed(RefusalCode::WritesMissing);
+    let remedy = format!(
+        "keep the data of the disk with {}, or archive them and restore the backup with {}; `wal list DATA_DIR` shows the last writes of the disk",
+        format_source(request, best),
+        restore
+    );
+    refusal(RefusalCode::WritesMissing, message, remedy)
+}
+
+pub(super) fn render_orphaned_log(
+    orphaned: &DiagnosedMember<'_>,
+    best: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let message = format!(
+        "the WAL of {} has no usable database, and may have writes that the best copy lacks and cannot get: {}",
+        orphaned.name,
+        describe_holdings([best].into_iter().chain((orphaned.at != best.at).then_some(orphaned)))
+    );
+    let tried = request.backup.as_ref().map(|backup| {
+        let file = quote_argument(&backup.file.to_string_lossy());
+        format!("{file} (revision {}) is not shown to have or to get them either; ", backup.revision)
+    });
+    let remedy = format!(
+        "{}pass a recent backup with `cluster recover --backup LOCATION`. `wal list DATA_DIR` shows the writes in a WAL. To go on \
+         without those writes, run {}",
+        tried.unwrap_or_default(),
+        format_source(request, best)
+    );
+    refusal(RefusalCode::WritesMissing, message, remedy)
+}
+
+pub(super) fn render_all_lost(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
+    let has_old_data = |it: &&DiagnosedMember<'_>| {
+        it.is_superseded && !request.lost.contains(&it.name) && it.copy().is_some_and(|copy| copy.database.is_ok())
+    };
+    let old = diagnosis.members.iter().find(has_old_data);
+    let back =
+        old.map(|it| format!(", or go back to the data from before the rebuild with {}", format_source(request, it)));
+    let command = RESTORE_ELSEWHERE.to_owned() + &back.unwrap_or_default();
+    refusal(RefusalCode::NoHost, "all voters were declared lost", format!("run {command}"))
+}
+
+pub(super) fn render_replaced(
+    diagnosis: &ClusterDiagnosis<'_>,
+    successor: &Successor,
+    best: &DiagnosedMember<'_>,
+    away: &[&DiagnosedMember<'_>],
+    unknown: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let (old, new, names) = (diagnosis.evidence.view.cluster_id, successor.cluster, successor.members.join(", "));
+    let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
+    let history = match successor.is_unfinished_return {
+        true => format!("an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}"),
+        false => format!("cluster {new} on {names} has replaced cluster {old}"),
+    };
+    let message = format!(
+        "another cluster may have later writes, because {history}: {}",
+        describe_holdings([best].into_iter()) + &states
+    );
+    let command = match unknown {
+        [] => format_source(request, best),
+        _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
+    };
+    let has_new_data = |it: &&&DiagnosedMember<'_>| {
+        it.owner.is_none_or(|owner| owner.cluster == new) && it.copy().is_some_and(|copy| copy.database.is_ok())
+    };
+    let advice = match away.iter().find(has_new_data) {
+        Some(member) => format!("run {}", format_source(request, member)),
+        None => "make its hosts readable and repeat the command, or restore a backup of it with `--backup LOCATION \
+                 --allow writes_missing`"
+            .to_owned(),
+    };
+    let remedy = format!(
+        "for the data of cluster {new}, {advice}. For those of cluster {old}, make sure that the other one is stopped, and run {command}. \
+         The writes of the cluster that you give up are not kept"
+    );
+    refusal(RefusalCode::HistoriesDiffer, message, remedy)
+}
+
+pub(super) fn render_blocked(
+    diagnosis: &ClusterDiagnosis<'_>,
+    blocked: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let reasons: Vec<_> = blocked.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
+    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(member)).collect();
+    let remedy = format!(
+        "{}. To go on without these members and their data, run {}",
+        repairs.join("; "),
+        format_lost(diagnosis, request, blocked)
+    );
+    refusal(RefusalCode::MemberUnknown, format!("a new cluster could not start: {}", reasons.join("; ")), remedy)
+}
+
+pub(super) fn render_without_best(
+    best: &DiagnosedMember<'_>,
+    next: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let message = format!(
+        "{} has the newest writes, but {}: {}",
+        best.name,
+        best.reason,
+        describe_holdings([best, next].into_iter())
+    );
+    let remedy =
+        format!("{}. To go on without those writes, run {}", suggest_repair(best), format_source(request, next));
+    refusal(RefusalCode::WritesMissing, message, remedy)
+}
+
+fn has_database(member: &DiagnosedMember<'_>) -> bool {
+    member.copy.or(member.copy()).is_some_and(|copy| copy.database.is_ok())
+}
+
+pub(super) fn render_other_servers(signs: &[String]) -> StepRefusal {
+    let message = format!("a lost member or another cluster may still be running: {}", signs.join("; "));
+    let remedy = "to keep its data, repair its host, the certificates or the login, and run `cluster recover` without options. Otherwise \
+                  stop etcd there, or the proxy that responds in its place, and repeat the command. If the endpoint is wrong, correct \
+                  the profile";
+    refusal(RefusalCode::MemberUnknown, message, remedy)
+}

@@ -1,0 +1,114 @@
+//! What a recovery is planned with, apart from the members. Journals store it, so each new field needs a default.
+
+use std::path::PathBuf;
+
+use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_observe::state::cluster_choice::JoiningMember;
+use etcdsh_observe::state::lineage::{LostMembers, Successor};
+use etcdsh_observe::state::states::{DataChoice, DiagnosedMember};
+use serde::{Deserialize, Serialize};
+
+/// What the operator has decided, and what an interrupted run has left.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryRequest {
+    /// The member whose data are kept if members contradict each other.
+    pub source: Option<String>,
+    /// The members that will never come back.
+    pub lost: Vec<String>,
+    /// The ID of the source, if it was serving. The writes that it lacks stay given up when it has been stopped.
+    #[serde(default)]
+    pub served_as: Option<MemberId>,
+    /// The lost members, and those that an unfinished rebuild has left out. The data of the latter count again.
+    #[serde(default)]
+    pub left_out: LostMembers,
+    /// The cluster that a rebuild or a restore has put in the place of this one, and whether it has run.
+    #[serde(default)]
+    pub successor: Option<(Successor, bool)>,
+    /// True if a cluster may be replaced although it may be serving.
+    pub allows_serving: bool,
+    /// True if a backup may be restored without the later writes in a WAL.
+    #[serde(default)]
+    pub allows_dropped_log: bool,
+    /// True if an encrypted backup may be written to a disk in plain text.
+    #[serde(default)]
+    pub allows_decrypting: bool,
+    /// True if a new cluster may lack the data of the v2 API.
+    #[serde(default)]
+    pub allows_dropped_v2: bool,
+    pub backup: Option<BackupCopy>,
+    /// The members that an interrupted run has begun to replace.
+    pub joining: Vec<JoiningMember>,
+    /// The `cluster_id` of the profile.
+    #[serde(default)]
+    pub pinned: Option<ClusterId>,
+    #[serde(skip)]
+    pub lone: Option<LoneMember>,
+    /// The options that name files, with their values. Advised commands repeat them.
+    #[serde(skip)]
+    pub paths: Vec<(&'static str, PathBuf)>,
+}
+
+impl RecoveryRequest {
+    pub fn data_choice(&self) -> DataChoice<'_> {
+        DataChoice { source: self.source.as_deref(), lost: &self.lost, served_as: self.served_as }
+    }
+}
+
+/// A cluster of one, in a profile that has no hosts, and more endpoints.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoneMember {
+    /// Those that are not shown to belong to it.
+    pub other_endpoints: Vec<String>,
+    /// True if a rebuild or a restore has created it.
+    pub is_rebuilt: bool,
+}
+
+/// A snapshot that could be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupCopy {
+    pub file: PathBuf,
+    pub revision: Revision,
+    /// The last Raft entry that it is known to have.
+    #[serde(default)]
+    pub index: u64,
+    /// True if the operator has passed it.
+    #[serde(default)]
+    pub is_named: bool,
+    /// True if it is shown to have the data of the best copy.
+    pub continues_best: bool,
+    /// Why it is neither shown to have those data, nor to be of another history.
+    #[serde(default)]
+    pub doubt: Option<String>,
+    /// Set if an interrupted run had begun to install it.
+    pub installed_over: Option<ReplacedData>,
+    /// The member whose database is lost, and whose WAL has later writes for the backup.
+    #[serde(default)]
+    pub later_log: Option<String>,
+    /// Such a member whose writes the backup cannot get, and the reason.
+    #[serde(default)]
+    pub dropped_log: Option<(String, String)>,
+    /// True if it has to be decrypted on a disk to get the writes of `later_log`.
+    #[serde(default)]
+    pub needs_decrypting: bool,
+}
+
+/// The data that a new cluster takes the place of.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedData {
+    pub clusters: Vec<ClusterId>,
+    /// The last term on any disk. A later one shows that the old members have formed a quorum again.
+    pub term: u64,
+    /// The members whose disks were not compared with the new data.
+    #[serde(default)]
+    pub lost: Vec<String>,
+}
+
+impl ReplacedData {
+    pub(super) fn may_have_later_write(&self, member: &DiagnosedMember<'_>) -> bool {
+        let Some(copy) = member.copy() else { return false };
+        let is_old = copy.log.owner.is_none_or(|owner| self.clusters.contains(&owner.cluster));
+        let last = copy.log.list_writes().next().and_then(|index| copy.log.get(index));
+        self.lost.contains(&member.name) && !copy.holds_nothing()
+            || last.is_some_and(|it| !is_old || it.term > self.term)
+    }
+}

@@ -1,0 +1,124 @@
+//! What a plan gives up or leaves behind.
+
+use etcdsh_observe::state::coverage::DiscardPurpose;
+use etcdsh_observe::state::data_copy::DataCopy;
+use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+
+use super::advice::{describe_holdings, join_empty_disks};
+use super::command::format_source;
+use super::planner::{RecoveryPlan, RecoveryRequest};
+
+/// Names the unreadable hosts that the member list lacks.
+pub fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
+    let unread =
+        diagnosis.members.iter().filter(|it| it.is_unread_outsider() && !request.left_out.contains_key(&it.name));
+    let names = unread.map(|member| &*member.name).collect::<Vec<_>>().join(" and ");
+    (!names.is_empty()).then(|| match diagnosis.evidence.view.has_quorum() {
+        true => format!(
+            "the member list lacks {names}, which cannot be read, so any data there were not compared with those of the cluster. Repair \
+             the access, or correct `hosts` in the profile"
+        ),
+        false => format!(
+            "the member list on the disks lacks {names}, which cannot be read. If these disks are older copies, newer data may be there; \
+             otherwise correct `hosts` in the profile"
+        ),
+    })
+}
+
+/// Warns before a new cluster is built without the data of those voters.
+pub fn warn_of_empty_disks(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Option<String> {
+    let names = plan.new_cluster.as_ref().and(join_empty_disks(diagnosis))?;
+    Some(format!(
+        "data of this cluster are missing on {names}. If a volume is only not mounted there, it may have later writes, which are kept \
+         only if it is mounted before the recovery. Once the new cluster exists, never start etcd on that volume"
+    ))
+}
+
+/// Names the hosts without a member that a new cluster leaves out. The replacement of their member may have been interrupted.
+pub fn warn_of_unused_hosts(
+    diagnosis: &ClusterDiagnosis<'_>,
+    members: &[usize],
+    request: &RecoveryRequest,
+) -> Option<String> {
+    let is_unused = |it: &&DiagnosedMember<'_>| it.has_host && it.view.is_none() && !it.has_own_quorum;
+    let is_left_out = |it: &&DiagnosedMember<'_>| !members.contains(&it.at) && !request.left_out.contains_key(&it.name);
+    let names: Vec<_> = diagnosis.members.iter().filter(is_unused).filter(is_left_out).map(|it| &*it.name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "these hosts of the profile had no member, so the new cluster lacks them: {}. To archive the data of one and let it \
+             join, run `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`",
+            names.join(", ")
+        )
+    })
+}
+
+/// Warns of the hosts that are no members, but could form a quorum of their own, unless the operator has chosen that one.
+pub fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Option<String> {
+    let former = diagnosis.members.iter().filter(|it| it.has_own_quorum && it.view.is_none());
+    let names: Vec<_> = former.map(|it| &*it.name).collect();
+    if names.is_empty() || source.is_some_and(|source| names.contains(&source)) {
+        return None;
+    }
+    let names = names.join(" and ");
+    Some(format!(
+        "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
+         `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
+    ))
+}
+
+/// Warns of the writes that the choice of a source gives up.
+pub fn warn_of_given_up(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
+    let source = request.source.as_ref().filter(|_| !diagnosis.given_up.is_empty())?;
+    let held = describe_holdings(diagnosis.given_up.iter().filter_map(|at| diagnosis.members.get(*at)));
+    Some(format!("this recovery gives up the writes that {source} lacks: {held}"))
+}
+
+/// Warns if a quorum is started without the last writes of a WAL. They look like those of a leader that has lost its quorum.
+pub fn warn_of_dropped_tail(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Option<String> {
+    let is_started = plan.new_cluster.is_none() && !plan.steps.is_empty() && !diagnosis.evidence.view.has_quorum();
+    let log = diagnosis.choose_log().filter(|it| is_started && it.state.needs_new_data())?;
+    let mut kept = diagnosis.members.iter().filter(|it| it.is_voter() && it.state.can_run());
+    let is_kept =
+        kept.any(|it| it.copy.zip(log.copy).is_some_and(|(own, tail)| own.may_replace(tail, DiscardPurpose::Start)));
+    (!is_kept).then(|| {
+        format!(
+            "this recovery gives up the last writes in the WAL of {}, which no member with usable data has. They were acknowledged only if \
+             one of those has gone back to an older disk. Until a member is started, you can keep them: stop that one, and move its data \
+             directory aside, so that the cluster is rebuilt",
+            log.name
+        )
+    })
+}
+
+/// Warns that a recovery goes back to the data from before a rebuild or a restore.
+pub fn warn_of_return(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
+    let (successor, _) = request.successor.as_ref().filter(|(_, has_run)| *has_run)?;
+    diagnosis.get(diagnosis.best)?.copy.filter(|copy| !successor.precedes(copy))?;
+    let what = match successor.is_unfinished_return {
+        true => "to which an unfinished recovery had begun to go back, and any writes that it has received since",
+        false => {
+            "which had replaced this one, and its writes. If the revision goes back, restart clients that cache data"
+        }
+    };
+    Some(format!("this recovery gives up cluster {}, {what}", successor.cluster))
+}
+
+/// Warns of the hosts that are no members, and have data of another cluster. Only the operator knows which cluster is the real one.
+pub fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Vec<String> {
+    let is_other = |it: &&DiagnosedMember<'_>| {
+        it.state == MemberState::OtherCluster
+            && it.view.is_none()
+            && !it.is_superseded
+            && !it.copy().is_some_and(DataCopy::holds_nothing)
+    };
+    let others = diagnosis.members.iter().filter(is_other).filter(|_| request.source.is_none());
+    let warn = |it: &DiagnosedMember<'_>| {
+        format!(
+            "{}, and is not a member. If that is the real cluster, do not let {} join, but run {}",
+            describe_holdings([it].into_iter()),
+            it.name,
+            format_source(request, it)
+        )
+    };
+    others.map(warn).collect()
+}

@@ -1,0 +1,142 @@
+//! The state of a member by its database and its WAL. Everything here is pure.
+
+use etcdsh_base::codes;
+use etcdsh_base::id::MemberId;
+use etcdsh_host::ExitCause;
+
+use super::MemberState;
+use super::data_copy::DataCopy;
+use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+
+/// Returns the state that the data of a member decide alone.
+pub(super) fn judge_data(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+    is_source: bool,
+) -> Option<(MemberState, String)> {
+    let failure = member.view.as_ref().and_then(|view| view.first_failure());
+    if let Some(cluster) = member.find_other_cluster(all.view.cluster_id) {
+        let held = member
+            .copy()
+            .map(|it| if it.holds_nothing() { "nothing was ever written".to_owned() } else { it.describe() });
+        let held = held.map(|held| format!(" ({held})")).unwrap_or_default();
+        let verb = if member.process == ProcessFact::Running { "runs as" } else { "has the data of" };
+        let which = if member.is_superseded { "the cluster that this one has replaced" } else { "another cluster" };
+        return Some((MemberState::OtherCluster, format!("it {verb} {which}, {cluster}{held}")));
+    }
+    if !member.has_host && failure.is_some_and(|failure| failure.code == codes::CLUSTER_MISMATCH) {
+        return Some((MemberState::OtherCluster, "its endpoint belongs to another cluster".to_owned()));
+    }
+    // Such a process may have the last copy, in files that were deleted or overwritten under it.
+    let status = member.view.as_ref().and_then(|view| view.known_status());
+    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1)
+        || member.has_deleted_database && !all.view.has_quorum();
+    let found = match &member.disk {
+        Err(_) => return None,
+        Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),
+        Ok(None) => (MemberState::NoData, "its data directory has no data".to_owned()),
+        Ok(Some(copy)) => judge_copy(all, member, copy, is_source)?,
+    };
+    Some(match found {
+        (MemberState::NoData | MemberState::CorruptDatabase | MemberState::CorruptWal, reason)
+            if has_data_in_memory =>
+        {
+            (MemberState::Unknown, format!("it is running with data, but {reason}"))
+        }
+        found => found,
+    })
+}
+
+fn judge_copy(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+    copy: &DataCopy,
+    is_source: bool,
+) -> Option<(MemberState, String)> {
+    let holds_data = |it: &MemberEvidence| it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.holds_nothing());
+    let mut own_cluster = all.members.iter().filter(|it| it.find_other_cluster(all.view.cluster_id).is_none());
+    // A member of a quorum with data is catching up.
+    let is_left_empty = copy.holds_nothing()
+        && !member.is_unstarted()
+        && own_cluster.any(holds_data)
+        && !(member.is_serving && all.members.iter().any(|it| it.is_serving && holds_data(it)));
+    // A member that is starting may have created its WAL after its host was inspected.
+    let owner = member.owner.or(copy.log.owner).map(|owner| owner.member);
+    let listed = member.view.as_ref().map(|view| view.member.id);
+    Some(match (&copy.database, &copy.log.problem, &member.exit) {
+        _ if is_left_empty => (MemberState::NoData, "it has lost its data, and has started again empty".to_owned()),
+        (Ok(_), ..) if member.is_serving => return None,
+        (Err(problem), ..) if member.is_serving => {
+            (MemberState::CorruptDatabase, format!("it serves, but its database is corrupt: {problem}"))
+        }
+        _ if owner != listed
+            && let Some(other) = owner.and_then(|id| all.view.get(id)) =>
+        {
+            judge_misplaced(all, member, copy, other.member.id, is_source)
+        }
+        (Err(problem), ..) => (MemberState::CorruptDatabase, format!("its database is corrupt: {problem}")),
+        (_, Some(problem), _) => (MemberState::CorruptWal, format!("its WAL is corrupt: {problem}")),
+        _ if owner != listed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
+        (Ok(database), ..) if database.applied > copy.log.last_index() => {
+            let (applied, last) = (database.applied, copy.log.last_index());
+            (MemberState::CorruptWal, format!("its WAL ends with entry {last}, but its database has entry {applied}"))
+        }
+        _ if member.has_own_quorum => (
+            MemberState::StaleData,
+            format!(
+                "it has an outdated member list, ran with --force-new-cluster or was bootstrapped without the other hosts, so it can \
+                 elect a second leader ({})",
+                copy.describe()
+            ),
+        ),
+        (_, _, Some((ExitCause::LostEntries(last), quote))) if *last >= copy.log.last_index() => {
+            (MemberState::StaleData, format!("its data directory is an outdated copy ({quote})"))
+        }
+        (_, _, Some((ExitCause::LostSnapshot, quote))) => {
+            (MemberState::CorruptWal, format!("its WAL begins after a Raft snapshot that is missing ({quote})"))
+        }
+        (_, _, Some((ExitCause::LostMember, quote))) => {
+            (MemberState::StaleData, format!("its database lacks a member that its WAL has ({quote})"))
+        }
+        (_, _, exit) if copy.find_lone_database().is_some() || matches!(exit, Some((ExitCause::OldDatabase, _))) => {
+            (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
+        }
+        _ => {
+            let (other, held) = (&all.find_log_beside_restored(member)?.name, copy.describe());
+            (
+                MemberState::StaleData,
+                format!("it was restored from a snapshot ({held}), which the log of {other} may not continue"),
+            )
+        }
+    })
+}
+
+/// Returns the state of a host with the data of `owner`, which is another member than its own.
+fn judge_misplaced(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+    copy: &DataCopy,
+    owner: MemberId,
+    is_source: bool,
+) -> (MemberState, String) {
+    let listed = all.view.member_label(owner);
+    let same_id = || all.members.iter().filter(|it| it.owner == member.owner);
+    // A process on a copied data directory gives its own name to that member.
+    let original =
+        same_id().find(|it| it.name != member.name && it.view.as_ref().is_none_or(|own| own.member.id == owner));
+    let other = original.map_or(&listed, |it| &it.name);
+    // The operator has checked the profile.
+    if is_source && member.view.is_some() && !member.may_run() && !all.is_misnamed(member) {
+        return (MemberState::StaleData, format!("its host has the data of {other} ({})", copy.describe()));
+    }
+    if same_id().filter_map(MemberEvidence::copy).any(|it| it.contradicts(copy)) {
+        return (
+            MemberState::OtherCluster,
+            format!("it is another cluster with the IDs of {other} ({})", copy.describe()),
+        );
+    }
+    if all.is_misnamed(member) {
+        return (MemberState::Unknown, format!("its member is listed as {listed}"));
+    }
+    (MemberState::Unknown, format!("its host has the data of {other}, so `hosts` in the profile may be wrong"))
+}
