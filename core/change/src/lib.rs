@@ -19,6 +19,7 @@ pub mod observe_keys;
 pub mod overrides;
 pub mod recovery;
 pub mod refusals;
+pub mod repair;
 pub mod replay;
 pub mod replay_faults;
 pub mod report;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
+use etcdsh_base::file::FileWriteError;
 use etcdsh_base::version::Version;
 
 use crate::drivers::systemd::parse_version;
@@ -26,6 +27,8 @@ until grep -qs 'published local member' log; do
 done
 until grep -q 'serving' log || [ $left -le 0 ]; do left=$((left - 1)); sleep 0.1; done
 sleep 0.3; kill $pid; wait $pid; exit 0"#;
+
+const DATABASE: &str = "data/member/snap/db";
 
 /// An etcd binary, and the host that has it.
 #[derive(Debug, Clone)]
@@ -49,33 +52,24 @@ impl MemberDriver {
         data: Option<Version>,
     ) -> Result<Vec<EtcdProgram>> {
         let own = self.etcd_version(ctx).await?.and_then(|version| Version::parse(&version));
-        let minor = own.or(data).map(|version| format!("{}.{}", version.major, version.minor));
-        let (machine, directory) = (&self.site().machine, &self.resolve_dirs(ctx).await?.data);
-        let mut paths: Vec<String> = named.map(str::to_owned).into_iter().collect();
-        paths.extend(self.list_programs(ctx).await.unwrap_or_default());
-        paths.push("etcd".to_owned());
-        let mut candidates: Vec<_> = paths
-            .into_iter()
-            .map(|path| EtcdProgram { machine: machine.clone(), path, directory: directory.clone() })
-            .collect();
-        let (here, state) = (HostMachine::new(ctx.caller_dirs(), None), ctx.caller_dirs().state.to_string_lossy());
-        let local = find_etcd_path(minor.as_deref(), ctx.caller_dirs()).map(|path| path.to_string_lossy().into_owned());
-        candidates.extend(local.map(|path| EtcdProgram { machine: here, path, directory: state.into_owned() }));
-        let mut found: Vec<EtcdProgram> = Vec::new();
-        for candidate in candidates {
-            if found.iter().any(|known| known.directory == candidate.directory) {
-                continue;
-            }
-            let done = candidate.machine.run_query(ctx, &["env", &candidate.path, "--version"]).await;
-            let version = done.ok().and_then(|done| Version::parse(&parse_version(&done.stdout_text())?));
-            let fits = |version: Version| {
-                minor.as_ref().is_none_or(|it| *it == format!("{}.{}", version.major, version.minor))
-            };
-            if version.is_some_and(|version| fits(version) || named == Some(&candidate.path)) {
-                found.push(candidate);
-            }
+        let minor = own.or(data).map(format_minor);
+        let directory = self.resolve_dirs(ctx).await?.data.clone();
+        let on_host = ProgramSearch { machine: self.site().machine.clone(), directory, minor: minor.clone() };
+        let mut first = None;
+        if let Some(path) = named {
+            first = on_host.check_named(ctx, path).await;
+        }
+        if first.is_none() {
+            let mut paths = self.list_programs(ctx).await.unwrap_or_default();
+            paths.extend(on_host.list_paths(ctx, &["sh", "-c", "command -v etcd"]).await);
+            first = on_host.find_first(ctx, paths).await;
+        }
+        let here = ProgramSearch::for_this_host(ctx, minor.clone()).find_installed(ctx).await;
+        if first.is_none() {
+            first = on_host.find_in_images(ctx).await;
         }
         ctx.check_cancelled()?;
+        let found: Vec<_> = first.into_iter().chain(here).collect();
         if found.is_empty() {
             let (member, version) = (self.member_name().to_owned(), minor.unwrap_or_else(|| "3".to_owned()));
             return Err(HostError::NoProgram { member, version }.into());
@@ -84,34 +78,132 @@ impl MemberDriver {
     }
 }
 
+fn format_minor(version: Version) -> String {
+    format!("{}.{}", version.major, version.minor)
+}
+
+/// The search for an etcd binary on one host. It runs no script: one that starts a container would ignore the flags, and start the
+/// member itself.
+struct ProgramSearch {
+    machine: HostMachine,
+    directory: String,
+    /// The wanted version, such as 3.5.
+    minor: Option<String>,
+}
+
+impl ProgramSearch {
+    fn for_this_host(ctx: &CallerContext<'_>, minor: Option<String>) -> Self {
+        let directory = ctx.caller_dirs().state.to_string_lossy().into_owned();
+        ProgramSearch { machine: HostMachine::new(ctx.caller_dirs(), None), directory, minor }
+    }
+
+    async fn read_minor(&self, ctx: &CallerContext<'_>, path: &str) -> Option<String> {
+        let done = self.machine.run_query(ctx, &["env", path, "--version"]).await.ok()?;
+        Version::parse(&parse_version(&done.stdout_text())?).map(format_minor)
+    }
+
+    fn build_program(&self, path: &str) -> EtcdProgram {
+        EtcdProgram { machine: self.machine.clone(), path: path.to_owned(), directory: self.directory.clone() }
+    }
+
+    /// Accepts the user's choice, whatever its version is.
+    async fn check_named(&self, ctx: &CallerContext<'_>, path: &str) -> Option<EtcdProgram> {
+        self.read_minor(ctx, path).await.map(|_| self.build_program(path))
+    }
+
+    async fn is_script(&self, ctx: &CallerContext<'_>, path: &str) -> bool {
+        self.machine.read_bytes(ctx, &["head", "-c", "2", "--", path]).await.is_ok_and(|head| head == b"#!")
+    }
+
+    async fn find_first(&self, ctx: &CallerContext<'_>, paths: Vec<String>) -> Option<EtcdProgram> {
+        for path in paths {
+            if !self.is_script(ctx, &path).await
+                && let Some(minor) = self.read_minor(ctx, &path).await
+                && self.minor.as_ref().is_none_or(|wanted| *wanted == minor)
+            {
+                return Some(self.build_program(&path));
+            }
+        }
+        None
+    }
+
+    async fn list_paths(&self, ctx: &CallerContext<'_>, command: &[&str]) -> Vec<String> {
+        let Ok(done) = self.machine.run_query(ctx, command).await else { return Vec::new() };
+        done.stdout_text().lines().map(str::to_owned).collect()
+    }
+
+    async fn find_in_images(&self, ctx: &CallerContext<'_>) -> Option<EtcdProgram> {
+        let stores = ["/var/lib/containerd", "/var/lib/containers", "/var/lib/docker", "/var/lib/rancher"];
+        let test = ["-xdev", "-maxdepth", "12", "-type", "f", "-path", "*/usr/local/bin/etcd"];
+        self.find_first(ctx, self.list_paths(ctx, &[&["find"][..], &stores, &test].concat()).await).await
+    }
+
+    /// Searches the directories of this host in which sandboxes find their etcd.
+    async fn find_installed(&self, ctx: &CallerContext<'_>) -> Option<EtcdProgram> {
+        let mut dirs = ctx.caller_dirs().clone();
+        for directory in std::mem::take(&mut dirs.etcd) {
+            let path = directory.join("etcd");
+            if !path.is_file() || !self.is_script(ctx, &path.to_string_lossy()).await {
+                dirs.etcd.push(directory);
+            }
+        }
+        find_etcd_path(self.minor.as_deref(), &dirs).map(|path| self.build_program(&path.to_string_lossy()))
+    }
+}
+
 impl EtcdProgram {
-    /// Starts etcd with a copy of the data directory `DIRECTORY/data`, and saves the resulting database.
+    /// Finds a binary on this host: the one that the user names, or one for the cluster version of the data.
+    ///
+    /// # Errors
+    /// The user pressed Ctrl-C.
+    pub async fn find_local(
+        ctx: &CallerContext<'_>,
+        named: Option<&str>,
+        data: Option<Version>,
+    ) -> Result<Option<Self>> {
+        let search = ProgramSearch::for_this_host(ctx, data.map(format_minor));
+        let found = if let Some(path) = named {
+            search.check_named(ctx, path).await
+        } else if let Some(installed) = search.find_installed(ctx).await {
+            Some(installed)
+        } else {
+            search.find_in_images(ctx).await
+        };
+        ctx.check_cancelled()?;
+        Ok(found)
+    }
+
+    /// Lets etcd apply the WAL of the local data directory `DIRECTORY/data` to its database.
     ///
     /// # Errors
     /// The host failed, or etcd did not become ready.
-    pub async fn apply_log(
-        &self,
-        ctx: &CallerContext<'_>,
-        directory: &Path,
-        to: &Path,
-        timeout: Duration,
-    ) -> Result<()> {
+    pub async fn apply_log(&self, ctx: &CallerContext<'_>, directory: &Path, timeout: Duration) -> Result<()> {
         let (machine, from) = (&self.machine, directory.to_string_lossy());
+        if machine.is_direct() {
+            return self.run_in(&from, timeout).await;
+        }
+        let result = directory.join("db");
         let apply = async |scratch: &str| {
             let (give, take) = (["tar", "-C", &from, "-cSf", "-", "data"], ["tar", "-C", scratch, "-xof", "-"]);
             machine.run_action(&["chmod", "700", "--", scratch]).await?;
             ctx.run_cancellable(async { Ok(machine.pipe(&give, &take, &|_| {}).await?) }).await?;
-            let tenths = (timeout.as_millis() / 100).to_string();
-            let words = ["sh", "-c", APPLY_SCRIPT, "sh", scratch, &self.path, &tenths];
-            machine.with_timeout(timeout * 2).run_action(&words).await.map_err(|error| match error {
-                HostError::CommandFailed { place, code, output, .. } => {
-                    HostError::CommandFailed { place, command: self.path.clone(), code, output }
-                }
-                error => error,
-            })?;
-            let database = format!("{scratch}/data/member/snap/db");
-            ctx.run_cancellable(machine.download(&database, to, &|_| {})).await
+            self.run_in(scratch, timeout).await?;
+            ctx.run_cancellable(machine.download(&format!("{scratch}/{DATABASE}"), &result, &|_| {})).await
         };
-        machine.run_in_scratch(ctx, &self.directory, apply).await
+        machine.run_in_scratch(ctx, &self.directory, apply).await?;
+        std::fs::rename(&result, directory.join(DATABASE))
+            .map_err(|source| FileWriteError::from_io("rename", &result, source).into())
+    }
+
+    async fn run_in(&self, directory: &str, timeout: Duration) -> Result<()> {
+        let tenths = (timeout.as_millis() / 100).to_string();
+        let words = ["sh", "-c", APPLY_SCRIPT, "sh", directory, &self.path, &tenths];
+        match self.machine.with_timeout(timeout * 2).run_action(&words).await {
+            Ok(_) => Ok(()),
+            Err(HostError::CommandFailed { place, code, output, .. }) => {
+                Err(HostError::CommandFailed { place, command: self.path.clone(), code, output }.into())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 }

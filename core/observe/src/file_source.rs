@@ -21,13 +21,14 @@ use crate::call::context::CallContext;
 pub use crate::file_source::fetch::fetch_file;
 use etcdsh_base::report::Row;
 use etcdsh_base::stream::RowStream;
-use etcdsh_base::units::ByteSize;
+use etcdsh_base::units::{ByteSize, quote_argument};
 use etcdsh_base::wait::{self, PROGRESS_INTERVAL};
 use etcdsh_client::rpc::name_revision_argument;
 use etcdsh_storage::format::archive::{ArchiveKind, DatabaseFile};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::encryption::Identities;
 use etcdsh_storage::format::read_ahead::ReadControl;
+use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::snapshot_stats::read_applied_state;
 use etcdsh_storage::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
 use etcdsh_storage::format::store::{open_store, open_unchecked};
@@ -83,10 +84,49 @@ pub fn find_wal(database: &Path) -> Option<PathBuf> {
 }
 
 /// The help for a WAL with entries that its database lacks.
-pub const START_ONCE_HELP: &str = "etcd applies these requests once the member is part of a quorum again. Copy the \
-    directory first, and never start it beside members that have lost their data. A restore from the database alone may lose \
-    the requests. With etcd 3.4, requests that are still reported \
-    after a start did not change any data";
+pub const UNAPPLIED_HELP: &str = "a restore from the database alone loses these requests; `data-dir repair DATA_DIR` writes a \
+    snapshot that has them. Never start this member beside members that have lost their data";
+
+/// Returns the help for a data directory with corrupt files.
+pub fn suggest_repair(directory: &Path) -> String {
+    format!(
+        "run `data-dir repair {}`, or `member replace` if other members have a quorum",
+        quote_argument(&directory.to_string_lossy())
+    )
+}
+
+/// Checks that a file is not a member's own database that is older than its Raft snapshot. Errors of reading are ignored here,
+/// because the operation itself reports them.
+///
+/// # Errors
+/// The database is older.
+pub fn check_not_outdated(path: &Path) -> Result<()> {
+    let find_outdated = || {
+        let database = find_database(path).ok().filter(|database| database.ends_with("snap/db"))?;
+        let snapshot = SnapFile::find_newest(database.parent()?).0?.index;
+        let state = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?;
+        let applied = state.consistent_index.unwrap_or(0);
+        let directory = if path.is_dir() { path } else { database.parent()?.parent()? };
+        (applied < snapshot).then(|| DatabaseOutdated { directory: directory.to_owned(), applied, snapshot })
+    };
+    find_outdated().map_or(Ok(()), |outdated| Err(outdated.into()))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error(
+    "the database in {} is at entry {applied}, before its Raft snapshot at entry {snapshot}, so a restore would lose the writes that only the WAL has",
+    directory.display()
+)]
+#[info(code = "writes_missing")]
+#[help(
+    "`data-dir repair {}` writes a snapshot with those writes; to restore without them, add `--allow writes_missing`",
+    quote_argument(&directory.to_string_lossy())
+)]
+struct DatabaseOutdated {
+    directory: PathBuf,
+    applied: u64,
+    snapshot: u64,
+}
 
 /// Describes a WAL with entries that its database lacks. etcd does not immediately record an entry that changed nothing, such
 /// as a transaction whose comparison failed.
@@ -109,7 +149,7 @@ pub async fn warn_of_unapplied(ctx: &CallContext<'_>, file: &Path) {
     });
     if let Ok(Some(problem)) = description.await {
         ctx.send_event(&OperationEvent::Warning {
-            message: format!("{}: {problem}; {}", file.display(), START_ONCE_HELP),
+            message: format!("{}: {problem}; {}", file.display(), UNAPPLIED_HELP),
         });
     }
 }
@@ -174,6 +214,21 @@ pub async fn inspect_file<T: Send + 'static>(
     work: impl FnOnce(&BoltFile) -> storage_error::Result<T> + Send + 'static,
 ) -> Result<T> {
     open_and_run(ctx, argument, path, open_unchecked, move |image| Ok(work(image)?)).await
+}
+
+/// Runs work that opens its files itself, with a control that Ctrl-C stops. The progress is shown for the file `shown`.
+///
+/// # Errors
+/// `work` failed.
+pub async fn run_on_files<T: Send + 'static>(
+    ctx: &CallContext<'_>,
+    shown: &Path,
+    work: impl FnOnce(Arc<ReadControl>) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let control = Arc::<ReadControl>::default();
+    let own = Arc::clone(&control);
+    let task = tokio::task::spawn_blocking(move || work(own));
+    report_progress(ctx, &DatabaseFile::from(&shown), &control, task).await.map_err(Error::internal)?
 }
 
 /// Opens a database file.
@@ -338,6 +393,7 @@ fn file_name(path: &Path) -> String {
 #[info(code = "no_database")]
 #[help(if path.join("changes").is_dir(), "the directory contains a continuous backup: add `--at TIME`, or pass a file that `backup list` shows")]
 #[help(if let Some(snapshot) = snapshot, suggest_file(snapshot))]
+#[help(if path.join("member/wal").is_dir(), suggest_repair(path))]
 #[help("pass a snapshot file, or a data directory that contains member/snap/db")]
 struct DatabaseNotFound {
     path: PathBuf,
@@ -386,7 +442,8 @@ pub(crate) fn suggest_snapshot(directory: &Path, source: Error) -> Error {
     }
     match find_snapshots(directory).next() {
         Some(snapshot) => UnusableDataDir { path: directory.to_owned(), snapshot, source }.into(),
-        None => source,
+        None if source.code() == codes::FILE_UNREADABLE => source,
+        None => source.with_help(&suggest_repair(directory)),
     }
 }
 

@@ -1,13 +1,11 @@
 //! The steps of a recovery that act on hosts while the cluster may have no quorum.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
-use etcdsh_base::file::{FileWriteError, StagingDir, sync_dir};
-use etcdsh_base::id::MemberId;
+use etcdsh_base::file::StagingDir;
+use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::units::escape_word;
 use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
@@ -15,7 +13,6 @@ use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::rpc::StatusResponse;
 use etcdsh_host::{DataOwner, EtcdProgram, HostProcessState};
 use etcdsh_observe::call::context::CallContext;
-use etcdsh_observe::file_source;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
@@ -26,9 +23,6 @@ use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use etcdsh_observe::view::{ClusterView, MemberView};
-use etcdsh_storage::format::bolt::BoltFile;
-use etcdsh_storage::format::wal::read_store_requests;
-use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, append_requests, restore_data_dir};
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits};
@@ -37,6 +31,7 @@ use crate::engine::{RunningStep, StepEffect};
 use crate::guard::PlanRefused;
 use crate::hosts::{MemberExited, require_driver, run_on_all};
 use crate::recovery::planner::{NewData, RecoveryRequest, ReplacedData, plan_recovery};
+use crate::repair::{LaterEntries, SnapshotParts, save_with_later_entries};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
@@ -236,17 +231,16 @@ async fn choose_source(
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
         Some((data, _)) if !is_backup && gathered.evidence.fits_plan_for(step.plan().cluster_id) => {
-            let detail = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
-            let saved = read_database(ctx, file).await?.map_err(Error::internal)?;
+            let (revision, detail) = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
             if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())
-                && saved.revision < backup.revision
+                && revision < backup.revision
             {
                 let limit = backup.later_log.as_ref().map(|_| format!("@r{}", backup.revision)).unwrap_or_default();
                 let file = etcdsh_base::units::quote_argument(&format!("{}{limit}", backup.file.display()));
                 return Err(WalBehindChangeLog { file }.into());
             }
-            restore.set_snapshot_revision(saved.revision)?;
-            format!("{detail}; revision {} is saved in {}", saved.revision, file.display())
+            restore.set_snapshot_revision(revision)?;
+            format!("{detail}; revision {revision} is saved in {}", file.display())
         }
         _ => return Err(DisksChanged.into()),
     };
@@ -287,9 +281,9 @@ async fn save_best_copy(
     (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
     data: &NewData,
     (file, etcd): (&Path, Option<&str>),
-) -> Result<String> {
+) -> Result<(Revision, String)> {
     let (ctx, files) = (step.ctx, |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged));
-    let (source, log, mut database, own, mut detail) = match data {
+    let (source, log, database, own, mut detail) = match data {
         NewData::Disk { database, log } => {
             let (source, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or(DisksChanged)?;
             let (path, own) = files(source)?.database.clone().zip(source.copy.cloned()).ok_or(DisksChanged)?;
@@ -299,80 +293,26 @@ async fn save_best_copy(
             let log =
                 diagnosis.members.iter().find(|it| Some(&it.name) == backup.later_log.as_ref()).ok_or(DisksChanged)?;
             let own = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
-            // Without later writes, the backup itself would be taken for a local copy, and be moved.
             log.log_copy().filter(|tail| tail.count_writes_after(&own) > 0).ok_or(DisksChanged)?;
             (log, log, backup.file.clone(), own, format!("{} is the best database", backup.file.display()))
         }
     };
-    let (count, start) = (log.log_copy().ok_or(DisksChanged)?.count_writes_after(&own), own.find_replay_start());
-    // With the same name in each run, the next one removes what a killed one has left.
-    let staging = StagingDir::create_beside(&file.with_file_name("rebuilt"))?;
+    let tail = log.log_copy().ok_or(DisksChanged)?;
+    let count = tail.count_writes_after(&own);
+    let mut later = None;
     if count > 0 {
-        let wal = files(log)?.wal.clone().ok_or(DisksChanged)?;
-        let spec = build_lone_member(&staging.path().join("data"));
-        let create = move |image: &BoltFile| {
-            let requests = read_store_requests(&wal, start)?;
-            append_requests(&spec, &restore_data_dir(image, &spec)?, &requests).map(|()| requests.len() as u64)
-        };
-        let requests = file_source::create_from_file(ctx, "source", &database, create).await?;
-        let size = database.metadata().map_or(0, |file| file.len());
-        let (timeout, mut applied) = (step.timeout + Duration::from_secs(size >> 22), Err(DisksChanged.into()));
-        database = staging.path().join("db");
-        for program in find_programs(ctx, (&source.name, &own), etcd).await? {
-            if applied.is_err() {
-                applied = program.apply_log(ctx, staging.path(), &database, timeout).await;
-            }
-        }
-        applied?;
-        // The copy has one entry of its own before the requests. etcd 3.4 stores its index only with the writes that succeed.
-        let result = read_database(ctx, &database).await?.map_err(Error::internal)?;
-        if result.applied <= requests && result.version.is_none_or(|version| version >= Version::new(3, 5, 0)) {
-            return Err(Error::internal("etcd has not applied all writes of the WAL"));
-        }
+        later = Some(LaterEntries {
+            wal: files(log)?.wal.as_deref().ok_or(DisksChanged)?,
+            indexes: own.find_replay_start() + 1..=tail.log.last_index(),
+            programs: find_programs(ctx, (&source.name, &own), etcd).await?,
+            timeout: step.timeout,
+        });
         detail += &format!(", and etcd applied the later writes in the WAL of {}: {count}", log.name);
     }
-    let length =
-        file_source::read_file(ctx, "source", &database, |image| Ok(image.active_meta().data_length())).await?;
-    let to = file.to_owned();
-    let saved =
-        tokio::task::spawn_blocking(move || keep_as_snapshot(&database, length, &to)).await.map_err(Error::internal)?;
-    saved.map_err(|source| FileWriteError::from_io("write to", file, source))?;
-    Ok(detail)
-}
-
-fn build_lone_member(data_dir: &Path) -> RestoreSpec {
-    // A member without peers never uses its peer URL.
-    let url = "http://127.0.0.1:1".to_owned();
-    RestoreSpec {
-        name: "copy".to_owned(),
-        initial_cluster: vec![("copy".to_owned(), url.clone())],
-        initial_cluster_token: "etcdsh".to_owned(),
-        initial_advertise_peer_urls: vec![url],
-        data_dir: data_dir.to_owned(),
-        wal_dir: None,
-        bump_revision: None,
-        mark_compacted: false,
-        target_version: None,
-        rewrite: false,
-        kept_alarms: KeptAlarms::All,
-        without_auth: false,
-        skip_hash_check: true,
-    }
-}
-
-/// Replaces the preallocated end of a database by its SHA-256, and gives it its final name.
-fn keep_as_snapshot(database: &Path, length: u64, to: &Path) -> std::io::Result<()> {
-    let mut file = std::fs::File::options().read(true).append(true).open(database)?;
-    file.set_len(length)?;
-    let (mut sum, mut buffer) = (aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256), vec![0; 1 << 20]);
-    while let length @ 1.. = std::io::Read::read(&mut file, &mut buffer)? {
-        sum.update(buffer.get(..length).unwrap_or_default());
-    }
-    file.write_all(sum.finish().as_ref())?;
-    file.sync_all()?;
-    std::fs::rename(database, to)
-        .or_else(|_| std::fs::copy(database, to).and_then(|_| std::fs::File::open(to)?.sync_all()))?;
-    to.parent().map_or(Ok(()), sync_dir)
+    let parts =
+        SnapshotParts { base: &database, is_temporary: matches!(data, NewData::Disk { .. }), later, identity: None };
+    let saved = save_with_later_entries(ctx, parts, file).await?;
+    Ok((Revision(saved.revision), detail))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

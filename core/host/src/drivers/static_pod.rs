@@ -205,13 +205,6 @@ impl HostDriver for StaticPodDriver {
 
     /// Reads the version from the tag of the image.
     /// The binary in an image is linked statically, so it runs on the host too.
-    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
-        let stores = ["/var/lib/containerd", "/var/lib/containers", "/var/lib/docker", "/var/lib/rancher"];
-        let test = ["-xdev", "-maxdepth", "12", "-type", "f", "-path", "*/usr/local/bin/etcd"];
-        let done = self.site.machine.run_query(ctx, &[&["find"][..], &stores, &test].concat()).await?;
-        Ok(done.stdout_text().lines().map(str::to_owned).collect())
-    }
-
     async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         // The kubelet would create the directory for root, too.
         let manifest = self.read_manifest(ctx).await?;

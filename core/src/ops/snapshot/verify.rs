@@ -19,11 +19,12 @@ use etcdsh_storage::format::check::{self, FileCheckReport, check_file};
 use etcdsh_storage::format::hashkv::compute_hashkv;
 use etcdsh_storage::format::leases::read_leases;
 use etcdsh_storage::format::mvcc::StoreRevisionRange;
+use etcdsh_storage::format::repair::apply_member_change;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
 use etcdsh_storage::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
 use etcdsh_storage::format::v2::{V2Store, is_v2_store_used};
-use etcdsh_storage::format::wal::{self, ConfChange, ConfChangeKind, WalSummary};
+use etcdsh_storage::format::wal::{self, WalSummary};
 
 use crate::ops::prelude::*;
 use etcdsh_observe::hash::{MemberHasher, NeededMember};
@@ -173,6 +174,9 @@ impl Operation for SnapshotVerify {
             }
             match directory {
                 Some(directory) => {
+                    for finding in findings.iter_mut().filter(|finding| finding.severity == VerifySeverity::Error) {
+                        finding.remedy = Some(file_source::suggest_repair(&directory));
+                    }
                     suggest_snapshot(&mut findings, &directory);
                     findings.extend(check_wal_and_snap(&directory, wal_dir.as_deref(), &checked.records)?);
                 }
@@ -458,8 +462,11 @@ fn find_missing_leases(count: u64) -> Option<SnapshotFinding> {
 const NO_SNAP_FILES_SINCE: Version = Version::new(3, 7, 0);
 
 /// The remedy for a member that cannot start, even if its database is readable.
-const DOES_NOT_START: &str =
-    "etcd cannot start with this data: replace the member with `member replace`, or restore from a snapshot";
+const DOES_NOT_START: &str = "etcd cannot start with this data: run `data-dir repair DATA_DIR`, or `member replace` if other members have a quorum";
+
+/// The remedy for a database that is ahead of its WAL.
+const FILES_DIFFER: &str = "the database and the WAL do not match, for example because only one of them was restored: run \
+                            `data-dir repair DATA_DIR`, or `member replace` if other members have a quorum";
 
 /// Checks the WAL and the `.snap` files of a data directory.
 ///
@@ -537,7 +544,7 @@ fn find_unapplied_entries(wal_dir: &Path, records: &ClusterRecords) -> Option<Sn
         VerifySeverity::Warning,
         "log_ahead",
         file_source::describe_unapplied(count),
-        file_source::START_ONCE_HELP,
+        file_source::UNAPPLIED_HELP,
     ))
 }
 
@@ -555,9 +562,7 @@ fn check_positions(
     let is_whole = log.read_error.as_ref().is_none_or(is_torn);
     if applied > last && is_whole {
         let message = format!("the database has applied entry {applied}, but the WAL ends with entry {last}");
-        let remedy = "the database and the WAL do not match, for example because only one of them was restored: \
-                      replace the member with `member replace`, or restore from a snapshot";
-        found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
+        found.push(new_finding(VerifySeverity::Error, "log_behind", message, FILES_DIFFER));
     }
     let behind = snap.filter(|snap| snap.index > applied);
     if let Some(snap) = behind.filter(|snap| !directory.join(format!("{:016x}.snap.db", snap.index)).exists()) {
@@ -567,9 +572,7 @@ fn check_positions(
     }
     if let Some(term) = records.applied.term.filter(|term| is_whole && *term > log.hard_state.term) {
         let message = format!("the database has raft term {term}, but the WAL has term {}", log.hard_state.term);
-        let remedy = "the database and the WAL do not match: replace the member with `member replace`, or restore \
-                      from a snapshot";
-        found.push(new_finding(VerifySeverity::Error, "log_behind", message, remedy));
+        found.push(new_finding(VerifySeverity::Error, "log_behind", message, FILES_DIFFER));
     }
     found
 }
@@ -664,31 +667,6 @@ fn check_v2_store(
         found.push(new_finding(VerifySeverity::Warning, "members_differ", message, remedy));
     }
     Ok(found)
-}
-
-/// Applies a member change from the WAL, unless etcd rejected it. etcd validates changes when it applies them, so rejected ones stay in the
-/// WAL. Source: `ValidateConfigurationChange` in etcd's `membership/cluster.go`.
-fn apply_member_change(members: &mut BTreeMap<MemberId, Member>, change: ConfChange, stored: &BTreeSet<MemberId>) {
-    let ConfChange { kind, member: id, attributes, .. } = change;
-    let urls = attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default();
-    // The maximum number of learners is a server setting. Learners in the database were accepted.
-    let is_full = kind == ConfChangeKind::AddLearner && !stored.contains(&id);
-    let refuses = |other: &Member| {
-        other.id != id && (is_full && other.is_learner || other.peer_urls.iter().any(|url| urls.contains(url)))
-    };
-    if members.values().any(refuses) {
-        return;
-    }
-    match (kind, members.get_mut(&id), attributes) {
-        (ConfChangeKind::Remove, ..) => drop(members.remove(&id)),
-        (ConfChangeKind::Update, Some(member), _) => member.peer_urls = urls,
-        // Adding an existing learner promotes it.
-        (ConfChangeKind::Add, Some(member), _) => member.is_learner = false,
-        (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(attributes)) => {
-            drop(members.insert(id, attributes))
-        }
-        _ => {}
-    }
 }
 
 /// The range of revisions in a store.

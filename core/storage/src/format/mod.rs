@@ -8,7 +8,7 @@
 //! ([`usage`]), grouped by prefix ([`prefix`]), the leases ([`leases`]), the differences between two stores ([`diff`]),
 //! the WAL ([`wal`]), the `.snap` files with the v2 store ([`snap`], [`v2`]) and the copy of a file ([`copy`]).
 //! Compressed files are unpacked first ([`archive`]), and encrypted ones are read in place ([`encryption`]). A snapshot
-//! and the events after it make another snapshot ([`changes`]).
+//! and the events after it make another snapshot ([`changes`]), and so do the remains of a damaged data directory ([`repair`]).
 //!
 //! The number of reads of a file does not depend on its size. Memory: about 4 MB for the data being read, a bit for each page, up to 24
 //! bytes for each key, and the size of the largest page, which grows with the largest value. Keys are sorted in a fixed amount of memory
@@ -31,6 +31,7 @@ pub mod mvcc;
 pub mod prefix;
 pub mod proto;
 pub mod read_ahead;
+pub mod repair;
 pub mod schema;
 pub mod snap;
 pub mod snapshot_stats;

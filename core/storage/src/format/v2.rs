@@ -191,7 +191,7 @@ const COUNTERS: [&str; 16] = [
 const CREATE_COUNTER: &str = "createSuccess";
 
 /// Encodes the v2 store with these members, which must be in the order of their IDs.
-pub(crate) fn encode_new_store(members: &[Member]) -> String {
+pub(crate) fn encode_store(members: &[Member], removed: &[MemberId]) -> String {
     let count = members.len();
     let mut directories: Vec<(String, String)> = Vec::new();
     let mut events = Vec::new();
@@ -209,7 +209,14 @@ pub(crate) fn encode_new_store(members: &[Member]) -> String {
     events.resize(EVENT_CAPACITY.max(count), "null".to_owned());
     let directories: Vec<(&str, String)> = directories.iter().map(|(id, node)| (id.as_str(), node.clone())).collect();
     let members = encode_node("/0/members", 1, "\"\"", &encode_children(&directories));
-    let zero = encode_node("/0", 0, "\"\"", &encode_children(&[("members", members)]));
+    let mut children = vec![("members", members)];
+    if !removed.is_empty() {
+        let ids: Vec<String> = removed.iter().map(MemberId::to_string).collect();
+        let nodes: Vec<_> =
+            ids.iter().map(|id| (&**id, encode_node(&format!("/0/removed_members/{id}"), 1, "\"\"", "null"))).collect();
+        children.push(("removed_members", encode_node("/0/removed_members", 1, "\"\"", &encode_children(&nodes))));
+    }
+    let zero = encode_node("/0", 0, "\"\"", &encode_children(&children));
     let root = encode_node("/", 0, "\"\"", &encode_children(&[("0", zero), ("1", encode_node("/1", 0, "\"\"", "{}"))]));
     let counters = COUNTERS.map(|name| format!("\"{name}\":{}", if name == CREATE_COUNTER { count } else { 0 }));
     format!(
@@ -347,7 +354,7 @@ mod tests {
     #[test]
     fn store_is_read_back_and_equals_that_of_etcd() {
         let members = [member(0x9, &["http://b:2380", "https://b:2381"]), member(0x1f, &["http://a:2380"])];
-        let json = encode_new_store(&members);
+        let json = encode_store(&members, &[]);
         let store = V2Store::parse(json.as_bytes()).unwrap();
         assert_eq!((store.members.as_slice(), store.user_nodes), (&members[..], 0));
         // The names are in alphabetical order, and the indexes in the order of the IDs.

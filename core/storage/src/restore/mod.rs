@@ -271,20 +271,10 @@ fn write_database(
     Ok(sum)
 }
 
-/// Adds requests to the WAL of a restored data directory as committed entries, so that etcd applies them at its start.
-///
-/// # Errors
-/// The settings are invalid, or the WAL cannot be written.
-pub fn append_requests(spec: &RestoreSpec, restored: &RestoredMember, requests: &[Vec<u8>]) -> Result<()> {
-    let (cluster, path) = (plan_cluster(spec)?, restored.wal_dir.join(FIRST_WAL_NAME));
-    let write = || File::options().write(true).open(&path)?.write_all(&encode_wal(&cluster, requests));
-    write().map_err(io_error("write", &path, "data_dir"))
-}
-
 fn write_wal(mut file: &File, cluster: &NewCluster) -> std::io::Result<()> {
     // The file is sparse, so that copies skip its zeros. etcd allocates the space at its start.
     file.set_len(WAL_SIZE)?;
-    file.write_all(&encode_wal(cluster, &[]))
+    file.write_all(&encode_wal(cluster))
 }
 
 // The changes to the database of a restored member. All other buckets are unchanged: keys, leases, users and roles.
@@ -397,7 +387,7 @@ pub fn raise_revision(revision: i64, bump: u64) -> Result<i64, RestoreError> {
 }
 
 /// Reads all rows of a small bucket. A missing bucket is empty.
-fn read_rows(
+pub(crate) fn read_rows(
     image: &BoltFile,
     name: &[u8],
     take: &mut dyn FnMut(&BoltRow<'_>) -> Result<(), StorageError>,
@@ -434,12 +424,12 @@ fn read_rows(
 // `etcdutl/snapshot/v3_snapshot.go`.
 
 /// The name of the first WAL file.
-const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
+pub(crate) const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
 /// The size that etcd allocates for a WAL file, in bytes.
 pub const WAL_SIZE: u64 = 64_000_000;
 
 /// Encodes the WAL records.
-fn encode_wal(cluster: &NewCluster, requests: &[Vec<u8>]) -> Vec<u8> {
+fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
     let last = cluster.members.len() as u64;
     let mut writer = WalWriter::default();
     writer.push_record(&RecordContent::Checksum(0));
@@ -463,24 +453,12 @@ fn encode_wal(cluster: &NewCluster, requests: &[Vec<u8>]) -> Vec<u8> {
         term: RESTORED_TERM,
         conf_state: Some(conf_state(cluster)),
     }));
-    for (index, data) in (last + 1..).zip(requests) {
-        writer.push_record(&RecordContent::Entry(WalEntry {
-            kind: EntryKind::Normal,
-            term: RESTORED_TERM,
-            index,
-            data,
-        }));
-    }
-    if !requests.is_empty() {
-        let commit = last + requests.len() as u64;
-        writer.push_record(&RecordContent::HardState(HardState { term: RESTORED_TERM, vote, commit }));
-    }
     writer.take_bytes()
 }
 
 fn new_snap_file(cluster: &NewCluster) -> SnapFile {
     let index = cluster.members.len() as u64;
-    let store = v2::encode_new_store(&cluster.members).into_bytes();
+    let store = v2::encode_store(&cluster.members, &[]).into_bytes();
     SnapFile { term: RESTORED_TERM, index, conf_state: conf_state(cluster), store }
 }
 

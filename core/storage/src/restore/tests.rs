@@ -344,7 +344,7 @@ fn wal_of_three_members_equals_that_of_etcdutl() {
     let list = list.map(|(name, url)| (name.to_owned(), url.to_owned()));
     let own = ["http://b:2380", "https://b:2381"].map(str::to_owned);
     let cluster = NewCluster::from_settings("m2", &list, "etcd-cluster", &own).unwrap();
-    let wal = encode_wal(&cluster, &[]);
+    let wal = encode_wal(&cluster);
     // etcdutl 3.5.35 wrote a WAL and a `.snap` file with these lengths and checksums.
     assert_eq!((wal.len(), crc32c::crc32c(&wal)), (528, 0x8f9c_d935));
     let snap = new_snap_file(&cluster);

@@ -30,6 +30,8 @@ const HASH_SIZE: u64 = 32;
 const SECTOR_SIZE: u64 = 512;
 /// The largest number of pages: 1 TiB in pages of 4 KiB. A bit for each takes 32 MiB of memory.
 const MAX_PAGES: u64 = 1 << 28;
+/// The page size on almost every host.
+pub(in crate::format) const DEFAULT_PAGE_SIZE: u32 = 4096;
 /// The first bytes of common archive formats.
 const ARCHIVE_MAGIC: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "gzip"),
@@ -145,6 +147,51 @@ impl BoltFile {
         control: Arc<ReadControl>,
     ) -> Result<Self> {
         let source = source.into();
+        let mut image =
+            Self::open_with_metas(&source, control, &|metas, _| metas.inspect_err(|_| source.mark_corrupt()))?;
+        image.check_length()?;
+        image.stored_hash = image.read_stored_hash()?;
+        Ok(image)
+    }
+
+    /// Opens a member's database as of its last transaction, and as of the one before. Each has only the pages that are left of a
+    /// truncated file. Without a valid meta page, the root is page 0, so that every page counts as free.
+    pub(in crate::format) fn open_transactions(path: &Path, control: &Arc<ReadControl>) -> Result<Vec<Self>> {
+        let open = |previous: Option<MetaPage>| -> Result<Self> {
+            let mut image =
+                Self::open_with_metas(&DatabaseFile::from(&path), Arc::clone(control), &|metas, length| {
+                    let rootless = MetaPage {
+                        page_size: DEFAULT_PAGE_SIZE,
+                        root: 0,
+                        freelist: None,
+                        pages: MAX_PAGES,
+                        transaction: 0,
+                    };
+                    let mut metas = match metas {
+                        Ok(metas) => metas,
+                        Err(problem) if problem.stops_reading() => return Err(problem),
+                        Err(_) => MetaPages { active: rootless, page: 0, other: Err(MetaPageError::Missing) },
+                    };
+                    metas.active = previous.unwrap_or(metas.active);
+                    metas.active.pages = metas.active.pages.min(length / u64::from(metas.active.page_size));
+                    Ok(metas)
+                })?;
+            image.length = image.active_meta().data_length();
+            Ok(image)
+        };
+        let last = open(None)?;
+        match last.meta_pages.other {
+            Ok(previous) => Ok(vec![last, open(Some(previous))?]),
+            Err(_) => Ok(vec![last]),
+        }
+    }
+
+    /// Opens a file with the meta pages that `choose` returns for the stored ones and the length.
+    fn open_with_metas(
+        source: &DatabaseFile,
+        control: Arc<ReadControl>,
+        choose: &dyn Fn(Result<MetaPages>, u64) -> Result<MetaPages>,
+    ) -> Result<Self> {
         let (path, data) = (source.path(), source.data_path());
         let whole = |cause: StorageFileError| StorageError::new(FileLocation::for_file(path), cause);
         let failed = |error| whole(StorageFileError::Read(error));
@@ -161,9 +208,9 @@ impl BoltFile {
         // later.
         let _ = file.unlock();
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
-        let ((file, length), (front, _)) = (PageSource::open(&source, &stamp)?, PageSource::open(&source, &stamp)?);
-        let metas = read_metas(path, &file, length).inspect_err(|_| source.mark_corrupt())?;
-        let mut image = BoltFile {
+        let ((file, length), (front, _)) = (PageSource::open(source, &stamp)?, PageSource::open(source, &stamp)?);
+        let metas = choose(read_metas(path, &file, length), length)?;
+        Ok(BoltFile {
             source: source.clone(),
             file,
             sequential_file: front,
@@ -174,10 +221,7 @@ impl BoltFile {
             stored_hash: None,
             is_hash_verified: AtomicBool::new(false),
             confirmed_stamp: Mutex::new(stamp),
-        };
-        image.check_length()?;
-        image.stored_hash = image.read_stored_hash()?;
-        Ok(image)
+        })
     }
 
     fn read_stored_hash(&self) -> Result<Option<[u8; 32]>> {

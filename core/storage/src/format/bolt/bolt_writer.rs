@@ -450,21 +450,18 @@ pub fn rewrite_database<W: Write + Seek>(
 }
 
 /// Receives the next row of a bucket: its key and its value.
-type RowPusher<'p> = &'p mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
+pub(in crate::format) type RowPusher<'p> = &'p mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
 
-/// Rewrites a database in which some buckets get other rows, any number of them.
-pub(in crate::format) struct DatabaseRewriter<'i, W> {
-    image: &'i BoltFile,
+/// Writes a database bucket by bucket, with any number of rows.
+pub(in crate::format) struct DatabaseBuilder<W> {
     out: BoltWriter<W>,
     /// The rows of the root: the buckets that were written.
     entries: BucketRows,
-    /// The transaction that the file follows; by default that of the original.
-    pub(in crate::format) transaction: u64,
 }
 
-impl<'i, W: Write + Seek> DatabaseRewriter<'i, W> {
-    pub(in crate::format) fn new(image: &'i BoltFile, out: BoltWriter<W>) -> Self {
-        DatabaseRewriter { image, out, entries: BucketRows::new(), transaction: image.active_meta().transaction }
+impl<W: Write + Seek> DatabaseBuilder<W> {
+    pub(in crate::format) fn new(out: BoltWriter<W>) -> Self {
+        DatabaseBuilder { out, entries: BucketRows::new() }
     }
 
     /// Writes a bucket with the rows that `fill` pushes, in the order of their keys.
@@ -479,17 +476,22 @@ impl<'i, W: Write + Seek> DatabaseRewriter<'i, W> {
         Ok(result)
     }
 
-    /// Copies the other buckets, and completes the file.
-    pub(in crate::format) fn finish(self) -> Result<W> {
-        let DatabaseRewriter { image, mut out, mut entries, transaction } = self;
+    /// Copies the buckets of a database that were not written.
+    pub(in crate::format) fn copy_other_buckets(&mut self, image: &BoltFile) -> Result<()> {
         let mut visited = PageSet::new(image.active_meta().pages);
         for bucket in image.read_buckets()? {
-            if !entries.contains_key(&*bucket.name) {
+            if !self.entries.contains_key(&*bucket.name) {
                 let mut tree = TreeWriter::new();
-                copy_bucket(image, None, &bucket, &mut visited, &mut tree, &mut out)?;
-                entries.insert(bucket.name.to_vec(), tree.finish_bucket(&mut out)?.encode_entry());
+                copy_bucket(image, None, &bucket, &mut visited, &mut tree, &mut self.out)?;
+                self.entries.insert(bucket.name.to_vec(), tree.finish_bucket(&mut self.out)?.encode_entry());
             }
         }
+        Ok(())
+    }
+
+    /// Completes the file as the transaction that follows this one.
+    pub(in crate::format) fn finish(self, transaction: u64) -> Result<W> {
+        let DatabaseBuilder { mut out, entries } = self;
         let mut root = TreeWriter::new();
         entries.iter().try_for_each(|(name, entry)| root.push_row(&mut out, name, entry, true))?;
         let root = root.finish_pages(&mut out)?;

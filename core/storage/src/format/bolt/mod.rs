@@ -20,14 +20,16 @@ mod tree_walk;
 mod writing_tests;
 
 pub use bolt_file::BoltError;
+pub(in crate::format) use bolt_file::DEFAULT_PAGE_SIZE;
 pub use bolt_file::{BoltFile, FileStamp, has_database_header};
 pub use bolt_file::{MetaPage, MetaPageError, MetaPages};
 pub use bolt_writer::BoltWriter;
-pub(in crate::format) use bolt_writer::DatabaseRewriter;
 pub use bolt_writer::{AppendedRow, BoltChanges, BucketRows, rewrite_database};
+pub(in crate::format) use bolt_writer::{DatabaseBuilder, RowPusher};
 pub use bolt_writer::{RightmostPath, patch_database};
 pub use page::PageSet;
 pub use survey::check_freelist;
+pub(in crate::format) use survey::visit_free_leaf;
 pub use survey::visit_free_rows;
 pub use survey::{DatabaseVisitor, TreeShape, survey_database};
 pub use tree_walk::{BoltBucket, BucketRoot};

@@ -217,44 +217,53 @@ fn read_entries(
 /// # Errors
 /// The file cannot be read, or the reading was stopped.
 pub fn visit_free_rows(image: &BoltFile, used: &PageSet, mut take: impl FnMut(&[u8], &[u8]) -> bool) -> Result<()> {
-    let size = u64::from(image.active_meta().page_size);
-    let (mut window, mut next) = (ReadWindow::default(), 2);
-    while next < image.active_meta().pages {
-        let page = next;
-        next += 1;
-        if used.contains_page(page) {
-            continue;
-        }
-        if image.read_control().is_stopped() {
-            return Err(StorageError::new(image.page_location(page), StorageFileError::Stopped));
-        }
-        let range = window.load_range(image, None, page * size, size)?;
-        let header = window.loaded_bytes().get(range).and_then(PageHeader::read);
-        let leaf = header.filter(|header| header.flags == LEAF_FLAG);
-        let Some((header, pages)) = leaf.and_then(|header| Some((header, check_extent(image, page, header).ok()?)))
-        else {
-            continue;
-        };
-        // No page is read twice, even if the headers are wrong.
-        next = page + pages;
-        if (page..next).any(|page| used.contains_page(page)) {
-            continue;
-        }
-        let range = window.load_range(image, None, page * size, pages * size)?;
-        let span = window.loaded_bytes().get(range).unwrap_or_default();
-        let mut room = PageSpace::after_elements(span, header.count);
-        for index in (0..header.count).rev() {
-            let Ok(element) = LeafElement::read(span, index) else { break };
-            let row = (span.get(element.key.clone()), span.get(element.value.clone()));
-            let (Some(key), Some(value), Ok(())) =
-                (row.0, row.1, room.take_bytes(element.value.end - element.key.start))
-            else {
-                break;
-            };
-            if !take(key, value) {
-                break;
-            }
-        }
+    let mut window = ReadWindow::default();
+    let mut page = 2;
+    while page < image.active_meta().pages {
+        page = visit_free_leaf(image, used, &mut window, page, &mut take)?;
     }
     Ok(())
+}
+
+/// Does the same for one page, and returns the page that follows it.
+pub(in crate::format) fn visit_free_leaf(
+    image: &BoltFile,
+    used: &PageSet,
+    window: &mut ReadWindow,
+    page: u64,
+    take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+) -> Result<u64> {
+    let size = u64::from(image.active_meta().page_size);
+    if used.contains_page(page) {
+        return Ok(page + 1);
+    }
+    if image.read_control().is_stopped() {
+        return Err(StorageError::new(image.page_location(page), StorageFileError::Stopped));
+    }
+    let range = window.load_range(image, None, page * size, size)?;
+    let header = window.loaded_bytes().get(range).and_then(PageHeader::read);
+    let leaf = header.filter(|header| header.flags == LEAF_FLAG);
+    let Some((header, pages)) = leaf.and_then(|header| Some((header, check_extent(image, page, header).ok()?))) else {
+        return Ok(page + 1);
+    };
+    // No page is read twice, even if the headers are wrong.
+    let next = page + pages;
+    if (page..next).any(|page| used.contains_page(page)) {
+        return Ok(next);
+    }
+    let range = window.load_range(image, None, page * size, pages * size)?;
+    let span = window.loaded_bytes().get(range).unwrap_or_default();
+    let mut room = PageSpace::after_elements(span, header.count);
+    for index in (0..header.count).rev() {
+        let Ok(element) = LeafElement::read(span, index) else { break };
+        let row = (span.get(element.key.clone()), span.get(element.value.clone()));
+        let (Some(key), Some(value), Ok(())) = (row.0, row.1, room.take_bytes(element.value.end - element.key.start))
+        else {
+            break;
+        };
+        if !take(key, value) {
+            break;
+        }
+    }
+    Ok(next)
 }

@@ -14,7 +14,7 @@ use super::{ChangeRecord, LeaseLookup, SegmentError, SegmentFile};
 use crate::codes;
 use crate::error::{Error, Result};
 use crate::file::to_hex;
-use crate::format::bolt::{BoltFile, BoltWriter, BucketRows, DatabaseRewriter, PageSet, TreeWalk};
+use crate::format::bolt::{BoltFile, BoltWriter, BucketRows, DatabaseBuilder, PageSet, TreeWalk};
 use crate::format::data_file::DataFile;
 use crate::format::hashkv::{FileHashKv, RetainedRows, RowTaker, hash_rows};
 use crate::format::mvcc::{KEY_BUCKET, KeyMap, MvccRevision, RowError, RowKey, StoredKeyValue, for_each_row};
@@ -126,10 +126,7 @@ impl PastStore<'_> {
         let retained = self.find_retained_rows(compaction)?;
         let out =
             BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, &mut to), path, self.base.active_meta().page_size)?;
-        let mut database = DatabaseRewriter::new(self.base, out);
-        if is_marked {
-            database.transaction = EXTRACTED_MARK;
-        }
+        let mut database = DatabaseBuilder::new(out);
         let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
         let (mut lookups, mut ordinal) = (Vec::new(), 0);
         let reached = database.write_bucket(KEY_BUCKET, |push| {
@@ -154,7 +151,8 @@ impl PastStore<'_> {
             let rows = self.read_compacted_meta(retained.compacted_revision())?;
             database.write_bucket(b"meta", |push| rows.iter().try_for_each(|(key, value)| push(key, value)))?;
         }
-        drop(database.finish()?);
+        database.copy_other_buckets(self.base)?;
+        drop(database.finish(if is_marked { EXTRACTED_MARK } else { self.base.active_meta().transaction })?);
         self.base.check_unchanged_content()?;
         (snapshot.size, snapshot.sha256) = self.append_hash(&to, path)?;
         Ok(snapshot)

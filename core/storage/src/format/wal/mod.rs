@@ -5,6 +5,7 @@
 
 mod raft_log;
 mod record_content;
+mod scan;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -21,10 +22,13 @@ use record_content::{is_data_write, writes_only};
 
 pub use self::parse_file_name as parse_name;
 pub use raft_log::{LogEntry, RaftLog, find_applied_lease_change, read_store_requests};
+pub(super) use raft_log::{is_store_request, is_write};
 pub use record_content::{
     ConfChange, ConfChangeKind, EntryKind, HardState, RecordContent, WalEntry, WalMetadata, WalSnapshotRecord,
     find_metadata, is_v2_user_request, list_puts, may_put, request_name,
 };
+pub(super) use record_content::{always_puts, is_v2_write, read_cluster_version};
+pub use scan::WalScan;
 
 // The files of a WAL.
 //

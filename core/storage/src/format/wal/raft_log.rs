@@ -39,7 +39,14 @@ pub struct RaftLog {
     pub problem: Option<String>,
 }
 
-fn is_write(entry: &WalEntry<'_>) -> bool {
+/// Returns true if an entry decides what the store contains. An alarm or a compaction makes later requests fail.
+pub(in crate::format) fn is_store_request(entry: &WalEntry<'_>) -> bool {
+    is_write(entry)
+        || entry.kind == EntryKind::Normal
+            && matches!(request_name(entry.data), "alarm" | "compaction" | "lease_checkpoint")
+}
+
+pub(in crate::format) fn is_write(entry: &WalEntry<'_>) -> bool {
     entry.kind == EntryKind::Normal
         && (is_data_write(entry.data) || matches!(request_name(entry.data), "lease_grant" | "lease_revoke"))
 }
@@ -128,13 +135,7 @@ impl RaftLog {
 /// # Errors
 /// The directory has no WAL files, or they cannot be read.
 pub fn read_store_requests(directory: &Path, after: u64) -> Result<Vec<Vec<u8>>> {
-    // An alarm or a compaction makes later requests fail.
-    let is_needed = |entry: &WalEntry<'_>| {
-        is_write(entry)
-            || entry.kind == EntryKind::Normal
-                && matches!(request_name(entry.data), "alarm" | "compaction" | "lease_checkpoint")
-    };
-    let found = collect_entries(directory, after, |entry| is_needed(entry).then(|| entry.data.to_vec()))?;
+    let found = collect_entries(directory, after, |entry| is_store_request(entry).then(|| entry.data.to_vec()))?;
     Ok(found.into_iter().map(|(_, data)| data).collect())
 }
 

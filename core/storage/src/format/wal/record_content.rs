@@ -17,6 +17,11 @@ use crate::format::schema::ConfState;
 use crate::format::snap::{read_conf_state, write_conf_state};
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
+use crate::version::Version;
+
+/// The record type of an entry, and the highest type.
+pub(super) const ENTRY_RECORD: u64 = 2;
+pub(super) const LAST_RECORD_TYPE: u64 = 5;
 
 /// The content of a WAL record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -406,6 +411,30 @@ pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
     puts.into_iter().any(|put| list_parts(put, 1).eq([key]) && list_parts(put, 2).all(|own| own == value))
 }
 
+/// Returns whether a request puts a key whatever the store contains: it has no comparison, and only puts of a key and a value.
+pub(in crate::format) fn always_puts(data: &[u8]) -> bool {
+    let is_plain = |put: &[u8]| read_fields(put).flatten().all(|field| field.number <= 2);
+    let is_plain_txn = |txn: &[u8]| {
+        list_parts(txn, 1).next().is_none()
+            && list_parts(txn, 2).next().is_some()
+            && list_parts(txn, 2).all(|operation| list_parts(operation, 2).any(is_plain))
+    };
+    match request_name(data) {
+        "put" => list_parts(data, 4).any(is_plain),
+        "txn" => list_parts(data, 6).any(is_plain_txn),
+        _ => false,
+    }
+}
+
+/// Returns the cluster version that an entry sets.
+pub(in crate::format) fn read_cluster_version(entry: &WalEntry<'_>) -> Option<Version> {
+    let text = match read_v2_request(entry) {
+        Some((b"PUT", b"/0/version")) => list_parts(entry.data, 4).next()?,
+        _ => list_parts(list_parts(entry.data, 1300).next()?, 1).next()?,
+    };
+    Version::parse(std::str::from_utf8(text).ok()?)
+}
+
 /// Returns the ID of the lease that a request grants or revokes, and true for a grant.
 pub(super) fn read_lease_change(data: &[u8]) -> Option<(u64, bool)> {
     let read_id = |request, number| {
@@ -460,7 +489,7 @@ pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
 }
 
 /// Returns whether an entry writes a key or a user of the v2 API. A health check of etcd 3.4 only reads there.
-pub(super) fn is_v2_write(entry: &WalEntry<'_>) -> bool {
+pub(in crate::format) fn is_v2_write(entry: &WalEntry<'_>) -> bool {
     read_v2_request(entry).is_some_and(|(method, path)| matches!(method, b"PUT" | b"POST") && !path.starts_with(b"/0/"))
 }
 
