@@ -62,6 +62,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::role::RoleRevoke>>(),
     make_entry::<ChangeOperation<ops::role::RoleDelete>>(),
     make_entry::<ops::wal::WalList>(),
+    make_entry::<ops::data_dir::DataDirRepair>(),
     make_entry::<ops::snapshot::SnapshotSave>(),
     make_entry::<ops::snapshot::SnapshotStatus>(),
     make_entry::<ops::snapshot::verify::SnapshotVerify>(),

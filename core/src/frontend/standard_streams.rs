@@ -51,7 +51,7 @@ impl StandardStreams {
                         given.insert(name, "/dev/stdout");
                         continue;
                     }
-                    (_, "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
+                    (_, "dir" | "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
                         return refuse("must be a directory, but - means standard input or output");
                     }
                     ("member replace" | "space recover", "snapshot") => {
@@ -59,7 +59,7 @@ impl StandardStreams {
                             "must be a file, not -: it is the safety snapshot that is saved before the change",
                         );
                     }
-                    ("report", "path") => return refuse("cannot be standard output"),
+                    ("report", "path") | ("data-dir repair", "file") => return refuse("cannot be standard output"),
                     ("snapshot save", "path") => {
                         streams.writes_output = true;
                         given.insert(name, "/dev/stdout");

@@ -7,6 +7,7 @@ pub(crate) mod can;
 pub(crate) mod cert;
 pub(crate) mod change;
 pub(crate) mod compact;
+pub(crate) mod data_dir;
 pub(crate) mod defrag;
 pub(crate) mod delete;
 pub(crate) mod doctor;

@@ -52,6 +52,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("backup", "Save, list and copy backups; point-in-time recovery"),
             ("snapshot", "Save, verify, compare and restore snapshot files"),
             ("restore", "Restore a whole cluster from a backup"),
+            ("data-dir", "Repair the damaged files of a stopped member"),
             ("wal", "Inspect the write-ahead log of a member"),
         ],
     ),

@@ -9,7 +9,8 @@ use super::planner::{BackupCopy, LoneMember, RecoveryRequest};
 
 pub const CONFIGURE_HOSTS: &str = "write `hosts` with `profile init` (except on k3s), and run `cluster recover`";
 
-const RESTORE_DATA_DIR: &str = "snapshot restore plan DATA_DIR --skip-hash-check --data-dirs restored";
+const REPAIR_DATA_DIR: &str = "data-dir repair DATA_DIR repaired.db";
+const RESTORE_REPAIRED: &str = "snapshot restore plan repaired.db --data-dirs restored";
 
 const REMOVE_FORCE_FLAG: &str = "on every host, remove --force-new-cluster and ETCD_FORCE_NEW_CLUSTER from the settings of etcd, if they \
                                  are there: a member that starts with them shuts the others down";
@@ -38,6 +39,16 @@ pub fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryReq
             format!("run `systemctl stop etcd` on every host, follow `snapshot restore plan {file}`, and keep all old directories"),
         ];
     }
+    if let [only] = diagnosis.members.as_slice()
+        && only.state == MemberState::Unknown
+    {
+        return vec![
+format!("on {}, read the log of etcd, and if etcd is not running, run `snapshot verify DATA_DIR`", only.name),
+"if the data is damaged, stop etcd, and run `data-dir repair DATA_DIR --in-place`, with `--backup BACKUP` if you have one".to_owned(),
+"if the data is missing, follow `snapshot restore plan BACKUP`".to_owned(),
+"start etcd, but never on an empty data directory, and run `health`".to_owned(),
+];
+    }
     // `snapshot verify` finds nothing wrong with the data of another cluster, or with outdated ones.
     let (unusable, others): (Vec<_>, Vec<_>) =
         diagnosis.members.iter().filter(|member| member.is_voter()).partition(|member| member.state.needs_new_data());
@@ -63,8 +74,8 @@ pub fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryReq
 /// Says how to keep the data of a member that does not serve.
 pub fn suggest_for_stopped_source(name: &str) -> String {
     format!(
-        "to read its disk, {CONFIGURE_HOSTS}. By hand: run `systemctl stop etcd` on every host, follow `{RESTORE_DATA_DIR}` on {name}, \
-         and keep all old directories. That loses the writes that only other members have, and the last ones, which only its WAL has"
+        "to read its disk, {CONFIGURE_HOSTS}. By hand: run `systemctl stop etcd` on every host, run `{REPAIR_DATA_DIR}` on {name}, \
+         follow `{RESTORE_REPAIRED}`, and keep all old directories. That loses the writes that only other members have"
     )
 }
 
@@ -113,10 +124,11 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
          and never on an empty data directory. Keep the clients away until `quorum` shows at least the highest `revision` of any disk \
          that counts"
     );
-    // A corrupt WAL hides its last index, and the restore takes only the database.
-    let choose = "if there are fewer, or the revision stays lower, run `systemctl stop etcd` on every host, and choose the database with the \
-                  highest `revision` that is not corrupt; a corrupt WAL does no harm. Compare it with a copy of each other valid one \
-                  (DATA_DIR/member/snap/db) by `snapshot verify FILE --against COPY`, and stop here if the histories have diverged";
+    let choose = format!(
+        "if there are fewer, or the revision stays lower, run `systemctl stop etcd` and `{REPAIR_DATA_DIR}` on every host, and choose \
+         the database `repaired.db` with the highest `revision`; of equal ones, prefer one that is `complete`. Compare it with each other one by \
+         `snapshot verify FILE --against COPY`, and stop here if the histories have diverged"
+    );
     let named = backup.map(|it| format!(" ({} has revision {})", it.file.display(), it.revision)).unwrap_or_default();
     let backup = format!(
         "if a backup has a higher revision than the started cluster or the chosen database{named}, compare it by `snapshot verify BACKUP` \
@@ -126,12 +138,12 @@ fn list_start_steps(hosts: &[String], foreign: &str, quorum: &str, backup: Optio
          only the backup has a key"
     );
     let rebuild = format!(
-        "if you have chosen a database, follow `{RESTORE_DATA_DIR}` on its host, or for a backup `snapshot restore plan BACKUP`, and keep \
-         all old directories. That loses the last writes, which only a WAL has, and which only `cluster recover` with `hosts` keeps"
+        "if you have chosen a database, follow `{RESTORE_REPAIRED}`, or for a backup `snapshot restore plan BACKUP`, and keep all old \
+         directories. For the only member of a cluster, `data-dir repair DATA_DIR --in-place` does all of that"
     );
     let again = "in any case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps \
                  for the others";
-    checks.chain([REMOVE_FORCE_FLAG, &start, choose, &backup, &rebuild, again].map(str::to_owned)).collect()
+    checks.chain([REMOVE_FORCE_FLAG, &start, &choose, &backup, &rebuild, again].map(str::to_owned)).collect()
 }
 
 /// Returns true if a member has no host driver, and may need new data.

@@ -5,4 +5,5 @@ mod disk;
 pub(crate) mod formats;
 pub(crate) mod offline;
 mod read_only_inputs;
+mod repair;
 mod snapshot;

@@ -61,5 +61,5 @@ fn steps_by_hand_lead_to_the_disk_with_the_later_writes() {
     let steps = run_without_hosts(&broken.cluster, "cluster recover --dry-run --source infra1").stdout;
     assert!(steps.find("pass that member as `--source`").expect(&steps) < steps.find("snapshot save").unwrap());
     let output = run_without_hosts(&broken.cluster, "cluster recover --dry-run --source infra3");
-    assert!(output.stderr.contains("restore plan DATA_DIR"), "{output:?}");
+    assert!(output.stderr.contains("data-dir repair DATA_DIR"), "{output:?}");
 }

@@ -5,7 +5,7 @@ mod newer_data;
 pub mod plan;
 pub(crate) mod recovered;
 mod report;
-mod revision;
+pub(crate) mod revision;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +25,8 @@ choice! {
     pub enum MemberRestoreRefusalCode {
         /// A peer URL of the new cluster is in use.
         MemberAnswers = "member_answers",
+        /// The database of a data directory is older than its Raft snapshot.
+        WritesMissing = "writes_missing",
     }
 }
 
@@ -60,7 +62,7 @@ args! {
         scrub_auth: bool,
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
-        /// Checks to override: member_answers.
+        /// Checks to override: member_answers, writes_missing.
         allow: Vec<MemberRestoreRefusalCode>,
     }
 }
@@ -158,6 +160,9 @@ impl Operation for SnapshotRestore {
         let cluster = plan_cluster(&spec)?;
         if !args.allow.contains(&MemberRestoreRefusalCode::MemberAnswers) {
             check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
+        }
+        if !args.allow.contains(&MemberRestoreRefusalCode::WritesMissing) {
+            file_source::check_not_outdated(&args.file)?;
         }
         file_source::warn_of_unapplied(ctx, &args.file).await;
         let point = ctx.find_point_in_time(&args.file);
@@ -295,7 +300,7 @@ fn parse_initial_cluster(entries: &[String]) -> Result<Vec<(String, String)>, Ba
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// Returns a unique token: members of two clusters with the same token could mix.
-fn generate_token() -> String {
+pub(crate) fn generate_token() -> String {
     format!("etcdsh-{:016x}", etcdsh_base::random::random_number())
 }
 

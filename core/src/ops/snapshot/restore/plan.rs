@@ -37,6 +37,8 @@ choice! {
         OtherCluster = "other_cluster",
         /// Unreachable members have newer data on disk than the snapshot.
         NewerData = "newer_data",
+        /// The database of a data directory is older than its Raft snapshot.
+        WritesMissing = "writes_missing",
     }
 }
 
@@ -67,7 +69,7 @@ args! {
         skip_hash_check: bool,
         /// Timeout for each step on a member's host, and for all members to become healthy.
         wait: ElapsedTime = "2min",
-        /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data.
+        /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data, writes_missing.
         allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
@@ -296,7 +298,8 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         done => return done,
     };
     warn_of_losses(ctx, &args.file).await;
-    let plan = Box::pin(run(Args { hosts: false, data_dirs: None, ..args })).await;
+    let allow = [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing]].concat();
+    let plan = Box::pin(run(Args { hosts: false, data_dirs: None, allow, ..args })).await;
     // The advice is for a manual restore.
     let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
     Err(refusal.with_refused_plan(plan))
@@ -358,6 +361,9 @@ impl PlannedRestore {
         let given_bump = parse_bump(args.bump_revision)?;
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
         let (old, unreachable_error) = observe_old_cluster(ctx, &args).await?;
+        if !args.allow.contains(&RestoreRefusalCode::WritesMissing) && ctx.resume_state().is_none() {
+            file_source::check_not_outdated(&args.file)?;
+        }
         let checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
         check_corruption(ctx, &args, &checked)?;

@@ -42,8 +42,8 @@ struct KnownRevision {
 
 /// A recommended revision bump with its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RevisionBump {
-    pub(super) by: u64,
+pub(crate) struct RevisionBump {
+    pub(crate) by: u64,
     pub(super) reason: String,
     /// The known number of revisions that the old cluster was ahead of the snapshot.
     pub(super) ahead: u64,
@@ -109,7 +109,7 @@ pub(super) fn list_origin_names(file: &Path, backup: Option<&RestoreSource>, sha
 }
 
 /// Warns that the restore could not be recorded. The restored data is complete.
-pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
+pub(crate) fn warn_not_recorded(error: &Error) -> OperationEvent {
     let message = format!(
         "the restore could not be recorded ({}). If you restore this cluster again, set `--bump-revision` above its current revision",
         error.to_single_line()
@@ -118,7 +118,7 @@ pub(super) fn warn_not_recorded(error: &Error) -> OperationEvent {
 }
 
 /// Recommends a bump from all locally known revisions of a snapshot's cluster.
-pub(super) fn recommend_for_snapshot(
+pub(crate) fn recommend_for_snapshot(
     ctx: &CallContext<'_>,
     backup: Option<RestoreSource>,
     snapshot: Revision,
