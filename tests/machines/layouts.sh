@@ -1,6 +1,6 @@
 #!/bin/bash
 # Sets etcd up on a test machine with the paths and settings of an installer. It runs on that machine, from a directory
-# with the certificates and the ssh key.
+# with etcdctl, the certificates and the ssh key.
 #
 #   layouts.sh reset                  removes etcd's setup and data, and etcdsh's profiles and state
 #   layouts.sh kubespray|debian|kubeadm   starts one of three members
@@ -103,12 +103,19 @@ kubeadm)
     install_pair kit-server $tls/server.{crt,key}
     install_pair kit-member $tls/peer.{crt,key}
     install_pair kit-client $tls/healthcheck-client.{crt,key}
+    # As with kubeadm, each node lists only itself and the earlier ones, and the first one bootstraps the cluster alone.
+    members=$(for m in $(seq "$n"); do echo "infra$m=https://[fd99::$m]:2380"; done | paste -sd,) state=()
+    if [ "$n" != 1 ]; then
+        state=(initial-cluster-state=existing)
+        timeout 120 sh -c 'until "$@"; do sleep 1; done' sh "$kit/etcdctl" --endpoints 'https://[fd99::1]:2379' --cacert $tls/ca.crt \
+            --cert $tls/peer.crt --key $tls/peer.key member add "$host" --peer-urls "$url:2380"
+    fi
     # One node has other paths inside its container.
     [ "$n" != 3 ] || { tls=/mnt data=/srv; }
     printf '%s\n' "name=$host" "data-dir=$data" "advertise-client-urls=$url:2379" "listen-client-urls=https://[::1]:2379,$url:2379" \
         {listen,initial-advertise}"-peer-urls=$url:2380" {,peer-}{client-cert-auth=true,trusted-ca-file=$tls/ca.crt} \
         cert-file=$tls/server.crt key-file=$tls/server.key peer-cert-file=$tls/peer.crt peer-key-file=$tls/peer.key \
-        'initial-cluster=infra1=https://[fd99::1]:2380,infra2=https://[fd99::2]:2380,infra3=https://[fd99::3]:2380' |
+        "initial-cluster=$members" "${state[@]}" |
         start_pod /etc/kubernetes/manifests/etcd.yaml /var/lib/etcd:$data /etc/kubernetes/pki/etcd:$tls
     ;;
 k3s)

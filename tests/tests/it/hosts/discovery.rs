@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::pages::work_tree_root;
-use etcdsh_tests::{ProgramOutput, find_program, get_column, wait_until, wait_until_within};
+use etcdsh_tests::{ProgramOutput, find_etcd, find_program, get_column, wait_until, wait_until_within};
 use serde_json::Value as Json;
 
 const CONFIG: &str = "~/.config/etcdsh/config.toml";
@@ -22,7 +22,10 @@ impl EtcdNodes {
         let kit = machines.home.path().join("machines/programs/usr/local/kit");
         std::fs::create_dir(&kit).unwrap();
         let sources = ["packaging/config.toml", "tests/machines/layouts.sh"].map(|path| work_tree_root().join(path));
-        for file in sources.into_iter().chain([find_program("etcdsh"), machines.home.path().join("machines/key")]) {
+        let etcdctl = find_etcd("3.6")?.program("etcdctl");
+        for file in
+            sources.into_iter().chain([find_program("etcdsh"), etcdctl, machines.home.path().join("machines/key")])
+        {
             std::fs::copy(&file, kit.join(file.file_name().unwrap())).unwrap();
         }
         if machines.try_shell(1, "/usr/local/kit/etcdsh --version").stderr.contains("GLIBC") {
