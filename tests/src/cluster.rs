@@ -52,6 +52,34 @@ impl TestCluster {
         Some(TestCluster { sandbox, dirs, tools, caller })
     }
 
+    /// Starts one member and adds the others one at a time, as kubeadm does. Each keeps the `--initial-cluster` of its first start,
+    /// so without its data the first one bootstraps a cluster with the original ID.
+    pub fn grow(minor: &str, options: SandboxOptions) -> Option<Self> {
+        let SandboxOptions { members, wait, .. } = options;
+        let cluster = Self::start(minor, SandboxOptions { members: 1, ..options })?;
+        let first = cluster.profile();
+        let change_members = |args: &[&str]| {
+            wait_until("etcd accepts the change", || {
+                run_command(cluster.etcdctl_for_profile(&first).arg("member").args(args), "")
+            })
+        };
+        let mut initial_cluster = vec![format!("infra1={}", cluster.member("infra1").peer_url())];
+        for number in 2..=members {
+            let name = format!("infra{number}");
+            let url = cluster.find_free_peer_url();
+            let added = change_members(&["add", &name, "--learner", "--peer-urls", &url]);
+            initial_cluster.push(format!("{name}={url}"));
+            let joined = shared_runner().block_on(cluster.sandbox.join_member(&name, &initial_cluster.join(","), wait));
+            joined.unwrap_or_else(|error| panic!("{name} did not join: {error:?}"));
+            change_members(&["promote", added.split_whitespace().nth(1).expect("a member ID")]);
+            let own = cluster.profile_of_members(&[&name]);
+            wait_until("the new voter serves", || {
+                run_command(cluster.etcdctl_for_profile(&own).args(["get", "/"]), "")
+            });
+        }
+        Some(cluster)
+    }
+
     /// Returns the profile `sandbox`.
     pub fn profile(&self) -> Profile {
         self.caller.profile(&[("profile", "sandbox")]).expect("the sandbox's profile")

@@ -25,6 +25,7 @@ mod rpc_calls;
 pub mod s3;
 mod shared_cluster;
 mod skip;
+mod supervisor;
 mod tables;
 mod upgradable;
 mod versions;
@@ -41,6 +42,7 @@ pub use restored_cluster::{MemberConfig, RestoredCluster, single_member_restore}
 pub use rpc_calls::record_rpc_calls;
 pub use shared_cluster::SharedCluster;
 pub use skip::{can_mount_or_skip, probe_or_skip, report_skip};
+pub use supervisor::MemberSupervisor;
 pub use tables::{get_column, get_row};
 pub use upgradable::UpgradableCluster;
 pub use versions::{VersionSetup, is_full_run, run_on_versions, select_versions};

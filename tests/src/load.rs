@@ -7,9 +7,11 @@ mod history;
 mod metrics;
 mod sampler;
 mod samples;
+mod steady_client;
 mod writer;
 
 pub use checker::{WriteCheckSummary, check_writes};
 pub use sampler::AvailabilitySampler;
 pub use samples::{AvailabilityReport, MemberOutage};
+pub use steady_client::{SentPut, SteadyClient};
 pub use writer::{FLOOR, LoadWriter, WriteLog, WriteOutcome, WriteRecord};

@@ -56,6 +56,7 @@ impl HostDriver for SandboxDriver {
         Ok(match self.member_row()?.map(|row| row.state) {
             // A paused process still has its files and ports open.
             Some(ProcessState::Running | ProcessState::Paused) => HostProcessState::Running,
+            Some(ProcessState::Exited) if self.sandbox.is_supervised()? => HostProcessState::Running,
             Some(ProcessState::Exited | ProcessState::Stopped) | None => HostProcessState::Stopped,
         })
     }

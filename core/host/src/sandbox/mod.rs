@@ -192,6 +192,26 @@ impl Sandbox {
         names.iter().map(|name| self.member(name)?.to_row()).collect()
     }
 
+    /// Starts the members that have exited, but not those that were stopped. A supervisor calls this at intervals, so from now on the
+    /// host driver expects such members to start again.
+    pub async fn restart_exited(&self) -> Result<()> {
+        let mut session = self.lock_and_load().await?;
+        if !std::mem::replace(&mut session.state.supervised, true) {
+            session.save_state()?;
+        }
+        for name in session.member_names() {
+            if ProcessState::from(session.member(&name)?.condition()) == ProcessState::Exited {
+                session.save_exit_codes(std::slice::from_ref(&name))?;
+                session.spawn_member(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_supervised(&self) -> Result<bool> {
+        Ok(self.load_state()?.supervised)
+    }
+
     /// Sets the etcd for the next start of one member, or of all.
     pub async fn set_etcd(&self, member: Option<&str>, wanted: &str) -> Result<()> {
         let program = process::find_etcd(Some(wanted), &self.dirs)?;

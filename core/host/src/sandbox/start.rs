@@ -132,6 +132,7 @@ impl Sandbox {
         let mut state = SandboxState {
             tls: options.tls,
             detached: options.detached,
+            supervised: false,
             environment: options.environment.clone(),
             token: format!("{}-{}", self.name, chrono::Utc::now().timestamp_micros()),
             flags: options.flags.clone(),

@@ -27,6 +27,9 @@ pub(super) const STATE_FILE: &str = "state.json";
 pub(super) struct SandboxState {
     pub(super) tls: bool,
     pub(super) detached: bool,
+    /// True if a supervisor restarts the members that exit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) supervised: bool,
     /// The cluster token. It is unique, so that members of two sandboxes never join each other.
     pub(super) token: String,
     /// Additional etcd flags for all members.

@@ -1,12 +1,12 @@
 //! Every combination of faults on the members of a cluster. `ETCDSH_RECOVER_SEED` chooses the order of the members, the leader, the
-//! version, whether the cluster was restored before, and which members are started on their bad data.
+//! version, whether the cluster was restored before, which half of the clusters is live, and which members are started on their bad data.
 
 use std::sync::Mutex;
 
 use etcdsh_tests::ETCD_VERSIONS;
 use serde_json::json;
 
-use super::faults::{BrokenCluster, Fault, MemberFault};
+use super::faults::{BrokenCluster, ClusterSetup, Fault, MemberFault};
 use super::oracle::{Expected, expect_outcome};
 
 const FAULTS: [Fault; 10] = [
@@ -54,29 +54,36 @@ fn run_case(number: usize, kinds: &[Fault]) {
         .map(|(at, kind)| MemberFault { kind: *kind, is_started: roll((number, at), 3) == 0 })
         .collect();
     faults.rotate_left(roll((number, "order"), kinds.len()));
-    let (version, leader) =
-        (ETCD_VERSIONS[roll((number, "version"), ETCD_VERSIONS.len())], roll((number, "leader"), kinds.len()));
-    let expected = expect_outcome(&faults);
-    let is_restored = roll((number, "restored"), 2) == 0;
-    println!("case {number}: etcd {version}, restored {is_restored}, leader {}, {faults:?}: {expected:?}", leader + 1);
-    let start_cluster = if is_restored { BrokenCluster::start_restored } else { BrokenCluster::start };
-    let Some(broken) = start_cluster(version, leader, &faults) else { return };
+    let version = ETCD_VERSIONS[roll((number, "version"), ETCD_VERSIONS.len())];
+    let setup = ClusterSetup {
+        leader: roll((number, "leader"), kinds.len()),
+        is_restored: roll((number, "restored"), 2) == 0,
+        is_live: roll((number / 2, "live"), 2) == number % 2,
+    };
+    let expected = expect_outcome(setup, &faults);
+    println!("case {number}: etcd {version}, {setup:?}, {faults:?}: {expected:?}");
+    let Some(mut broken) = BrokenCluster::start_as(version, setup, &faults) else { return };
     let start = std::time::Instant::now();
     match broken.recover(json!({})) {
         Ok(report) => {
+            println!("case {number}: {}", report["summary"]);
             assert!(expected != Expected::Refusal && report["ok"] == true, "{report:#}");
+            broken.client.stop();
             broken.check_recovered();
             println!("case {number}: recovered in {:.0?}", start.elapsed());
         }
         Err(refusal) => {
             let is_refusal =
                 ["data_differs", "histories_differ", "writes_missing", "cluster_serves"].contains(&refusal.code());
-            assert!(expected != Expected::Recovery && is_refusal, "{}\n{:?}", refusal.to_single_line(), refusal.help());
+            println!("case {number}: {}\n{:?}", refusal.to_single_line(), refusal.help());
+            assert!(expected != Expected::Recovery && is_refusal, "{} was not expected", refusal.code());
+            let chosen = broken.read_chosen_data(&refusal);
             let report = broken
                 .follow_refusal(&refusal)
-                .unwrap_or_else(|error| panic!("{:?}\n{}", refusal.help(), error.to_single_line()));
+                .unwrap_or_else(|error| panic!("{}\n{:?}", error.to_single_line(), error.help()));
             assert_eq!(report["ok"], true, "{report:#}");
-            broken.read_healthy_keys();
+            broken.client.stop();
+            broken.check_chosen(&chosen);
             println!(
                 "case {number}: refused with {}, and recovered with the override in {:.0?}",
                 refusal.code(),
@@ -107,7 +114,12 @@ fn run_cases(members: usize, is_wanted: impl Fn(usize) -> bool) {
             });
         }
     });
-    assert_eq!(failed.into_inner().unwrap(), [0; 0], "repeat them with ETCDSH_RECOVER_CASES");
+    let seed = read_variable("ETCDSH_RECOVER_SEED").unwrap_or_default();
+    assert_eq!(
+        failed.into_inner().unwrap(),
+        [0; 0],
+        "repeat them with ETCDSH_RECOVER_SEED={seed} and ETCDSH_RECOVER_CASES"
+    );
 }
 
 #[test]
