@@ -12,15 +12,13 @@ use crate::log::{ChangeLog, ChangeLogs, RecoveryRoute};
 use crate::metadata::{
     BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp,
 };
+use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 
 pub struct BackupCatalog {
     pub location: BackupLocation,
     pub snapshots: SnapshotListing,
     pub logs: ChangeLogs,
 }
-
-/// The smallest step between two revisions that counts as the revision bump of a restore.
-pub(crate) const MIN_REVISION_BUMP: i64 = 1_000_000;
 
 /// The backups of one cluster, for as long as its revisions follow each other.
 pub struct BackupHistory<'c> {

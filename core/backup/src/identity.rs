@@ -18,10 +18,11 @@ use etcdsh_storage::format::history_digest::{HistoryDigest, HistoryMatch};
 use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
 
 use super::prelude::*;
-use crate::catalog::{BackupCatalog, BackupHistory, MIN_REVISION_BUMP, list_recorded_sources};
+use crate::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
 use crate::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, ReplayedEvents, TipMatch};
 use crate::log::{ChangeLog, time_text};
 use crate::metadata::BackupFile;
+use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 
 /// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all of them.
 const MAX_REPLAY_DISTANCE: i64 = 20_000;

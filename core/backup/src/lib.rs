@@ -24,6 +24,7 @@ pub mod gaps;
 pub mod hints;
 pub mod history_map;
 pub mod identity;
+pub mod last_states;
 pub mod log;
 mod losses;
 pub mod metadata;

@@ -4,17 +4,20 @@
 //! history can have another cluster ID than the running one, and can have begun after it. A later backup never accepts a loss.
 
 use etcdsh_base::caller_dirs::CallerDirs;
-use etcdsh_observe::state::gather::RAISED_REVISION;
 
 use super::prelude::*;
-use crate::catalog::{BackupCatalog, BackupHistory, MIN_REVISION_BUMP, list_recorded_sources};
+use crate::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
 use crate::identity::{ClusterOrigin, HistoryId};
 use crate::metadata::BackupFile;
+use etcdsh_observe::state::lineage::{MIN_REVISION_BUMP, is_revision_raised};
 
 impl BackupHistory<'_> {
     fn is_restored(&self) -> bool {
         !self.list_restore_sources().is_empty()
-            || self.backups.iter().any(|it| it.metadata.revision.0 > RAISED_REVISION)
+            || self
+                .backups
+                .iter()
+                .any(|it| it.metadata.raft_index.is_some_and(|index| is_revision_raised(it.metadata.revision, index)))
     }
 }
 
@@ -58,7 +61,7 @@ impl BackupCatalog {
             let is_same_cluster = match old.cluster_id == own.cluster_id {
                 true => old.find_origin().is_same(&origin),
                 // A revision bump shows a restore whose source was not found.
-                false => is_in_place && end.0 > 1 && revision - end.0 < MIN_REVISION_BUMP,
+                false => is_in_place && end.0 > 1 && (revision - end.0 < MIN_REVISION_BUMP || !own.is_restored()),
             };
             let has_ended = old.has_ended_before(&own)
                 || old.find_first_time() == own.find_first_time()

@@ -333,7 +333,7 @@ pub fn is_location(path: &Path) -> bool {
 }
 
 /// Like [`is_location`], and makes sure that no object has this name: the snapshots of k3s have no extension.
-async fn is_backup_location(ctx: &CallContext<'_>, path: &Path) -> Result<bool> {
+pub async fn is_backup_location(ctx: &CallContext<'_>, path: &Path) -> Result<bool> {
     if !is_location(path) || ctx.replay().is_some() {
         return Ok(false);
     }

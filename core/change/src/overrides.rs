@@ -23,6 +23,8 @@ const RECOVER: &[RefusalCode] = &[
     SpaceNotFree,
     BackupEncrypted,
     V2Data,
+    CheckFailed,
+    AddressesChanged,
 ];
 
 /// Returns the codes that can refuse an operation. One that continues or reverts another change has them all.
@@ -45,7 +47,7 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
             LINKS,
             JOIN,
             REPLACE,
-            &[MemberHealthy, NotAMember, NotAVoter, HistoriesDiffer, WritesMissing],
+            &[MemberHealthy, NotAMember, NotAVoter, HistoriesDiffer, WritesMissing, CheckFailed],
         ],
         "rolling-restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART],
         "defrag" => &[MEMBERS, DOWNTIME, LINKS, RESTART, DEFRAGMENT],

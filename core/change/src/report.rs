@@ -15,6 +15,7 @@ use etcdsh_observe::state::MemberState;
 use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, to_i64};
 
 use crate::{ChangePlan, PlanStep};
+use etcdsh_observe::diagnosis::describe_wrong_cluster;
 
 etcdsh_base::choice! {
     /// The state of the cluster as a whole.
@@ -86,9 +87,13 @@ impl QuorumReport {
             view.members.iter().filter(has_failed).partition(|m| view.is_waiting_for_quorum(m));
         let list_names = |members: &[&MemberView]| members.iter().map(|m| m.member.display_name()).collect();
         let (healthy_voters, quorum) = (to_i64(view.working_voters()), to_i64(view.quorum_size()));
+        let wrong = view
+            .members
+            .iter()
+            .find_map(|m| Some(format!("{}: {}", m.member.display_name(), describe_wrong_cluster(view, m)?)));
         let verdict = if healthy_voters < quorum {
             QuorumVerdict::NoQuorum
-        } else if down.is_empty() && view.orphaned_alarms().next().is_none() {
+        } else if down.is_empty() && wrong.is_none() && view.orphaned_alarms().next().is_none() {
             QuorumVerdict::Healthy
         } else {
             QuorumVerdict::Degraded
@@ -100,7 +105,7 @@ impl QuorumReport {
         };
         let severity = match verdict {
             QuorumVerdict::Healthy => None,
-            QuorumVerdict::Degraded if view.alarms.is_empty() && down.iter().all(is_harmless) => {
+            QuorumVerdict::Degraded if view.alarms.is_empty() && wrong.is_none() && down.iter().all(is_harmless) => {
                 Some(ReleaseSeverity::Warning)
             }
             _ => Some(ReleaseSeverity::Error),
@@ -122,7 +127,7 @@ impl QuorumReport {
             .filter(|(_, state, m)| *state != MemberState::Healthy && (view.diagnosis.is_some() || has_failed(m)));
         QuorumReport {
             states: Value::Record(states.map(|(name, state, _)| (name, Value::from(state.word()))).collect()),
-            reason: named.reduce(|all, next| format!("{all}; {next}")),
+            reason: named.chain(wrong).reduce(|all, next| format!("{all}; {next}")),
             cluster_id: view.cluster_id,
             healthy: verdict == QuorumVerdict::Healthy,
             verdict,

@@ -138,6 +138,10 @@ etcdsh_base::choice! {
         UpgradeBlocked = "upgrade_blocked",
         /// The voters that remain are not connected to each other.
         PeerLinkDown = "peer_link_down",
+        /// A check that protects data cannot run, for example because a disk, a record or the backups cannot be read.
+        CheckFailed = "check_failed",
+        /// The members have new peer URLs, and only a rebuild can tell them to each other.
+        AddressesChanged = "addresses_changed",
     }
 }
 
@@ -145,8 +149,8 @@ impl RefusalCode {
     /// Returns whether the remedy of such a refusal names its override, if it has one.
     pub fn is_of_recovery(self) -> bool {
         use RefusalCode::{
-            BackupEncrypted, ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown, NoCopy, NoHost, V2Data,
-            WritesMissing,
+            AddressesChanged, BackupEncrypted, CheckFailed, ClusterServes, DataDiffers, HistoriesDiffer, MemberUnknown,
+            NoCopy, NoHost, V2Data, WritesMissing,
         };
         matches!(
             self,
@@ -159,6 +163,8 @@ impl RefusalCode {
                 | ClusterServes
                 | BackupEncrypted
                 | V2Data
+                | CheckFailed
+                | AddressesChanged
         )
     }
 

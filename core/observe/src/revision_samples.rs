@@ -140,7 +140,7 @@ pub fn find_revision_older_than(dirs: &CallerDirs, view: &ClusterView, age: Dura
 }
 
 /// Returns the last recorded revision of a cluster, with its time.
-pub(crate) fn find_last_sample(dirs: &CallerDirs, cluster: ClusterId) -> Option<(UtcTimestamp, Revision)> {
+pub fn find_last_sample(dirs: &CallerDirs, cluster: ClusterId) -> Option<(UtcTimestamp, Revision)> {
     read_samples(dirs, cluster).last().map(|last| (UtcTimestamp(last.time), Revision(last.revision)))
 }
 

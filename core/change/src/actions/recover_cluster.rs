@@ -6,18 +6,16 @@ use async_trait::async_trait;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::{MemberId, Revision};
-use etcdsh_base::units::escape_word;
+use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::rpc::StatusResponse;
-use etcdsh_host::{DataOwner, EtcdProgram, HostProcessState};
+use etcdsh_host::{DataOwner, DiskCopy, EtcdProgram, HostProcessState};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
-use etcdsh_observe::state::gather::GatheredEvidence;
-use etcdsh_observe::state::gather::gather_evidence;
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
@@ -30,8 +28,9 @@ use crate::engine::lock::write_while;
 use crate::engine::{RunningStep, StepEffect};
 use crate::guard::PlanRefused;
 use crate::hosts::{MemberExited, require_driver, run_on_all};
-use crate::recovery::planner::{NewData, RecoveryRequest, ReplacedData, plan_recovery};
-use crate::repair::{LaterEntries, SnapshotParts, save_with_later_entries};
+use crate::recovery::planner::{KnownState, NewData, RecoveryRequest, ReplacedData, plan_recovery};
+use crate::repair::{LaterEntries, SnapshotParts, find_complete_base, save_with_later_entries};
+use etcdsh_observe::state::gather::{EvidenceDepth, GatheredEvidence, gather_evidence};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
@@ -217,7 +216,8 @@ async fn choose_source(
     etcd: Option<&str>,
 ) -> Result<StepEffect> {
     let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
-    let gathered = gather_evidence(ctx, request.data_choice(), request.pinned, &request.joining).await?;
+    let gathered =
+        gather_evidence(ctx, request.data_choice(), request.pinned, &request.joining, EvidenceDepth::Full).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {
@@ -232,13 +232,7 @@ async fn choose_source(
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
         Some((data, _)) if !is_backup && gathered.evidence.fits_plan_for(step.plan().cluster_id) => {
             let (revision, detail) = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
-            if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())
-                && revision < backup.revision
-            {
-                let limit = backup.later_log.as_ref().map(|_| format!("@r{}", backup.revision)).unwrap_or_default();
-                let file = etcdsh_base::units::quote_argument(&format!("{}{limit}", backup.file.display()));
-                return Err(WalBehindChangeLog { file }.into());
-            }
+            check_reaches_backups(request, revision)?;
             restore.set_snapshot_revision(revision)?;
             format!("{detail}; revision {revision} is saved in {}", file.display())
         }
@@ -257,6 +251,24 @@ async fn choose_source(
     Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(replaced))]))
 }
 
+/// Checks that the data with the writes of the WAL have come as far as the backups. Not every write adds a revision.
+fn check_reaches_backups(request: &RecoveryRequest, revision: Revision) -> Result<(), WalBehindChangeLog> {
+    if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())
+        && revision < backup.revision
+    {
+        let limit = backup.later_log.as_ref().map(|_| format!("@r{}", backup.revision)).unwrap_or_default();
+        return Err(WalBehindChangeLog { file: quote_argument(&format!("{}{limit}", backup.file.display())) });
+    }
+    if let Some(KnownState { file: Some(file), revision: known, .. }) = &request.history.highest
+        && revision < *known
+        && !request.accepts_missing_writes()
+        && !request.backup.as_ref().is_some_and(|backup| backup.is_named && backup.later_log.is_some())
+    {
+        return Err(WalBehindChangeLog { file: quote_argument(&file.to_string_lossy()) });
+    }
+    Ok(())
+}
+
 /// The field in the result of [`RecoveryStep::ChooseSource`] that has a [`ReplacedData`] as JSON.
 pub const REPLACED_DATA: &str = "replaced_data";
 
@@ -266,10 +278,10 @@ pub const REPLACED_DATA: &str = "replaced_data";
 /// There is none.
 pub async fn find_programs(
     ctx: &CallContext<'_>,
-    (member, copy): (&str, &DataCopy),
+    member: &str,
+    version: Option<Version>,
     etcd: Option<&str>,
 ) -> Result<Vec<EtcdProgram>> {
-    let version = copy.database.as_ref().ok().and_then(|database| database.version);
     // A cluster has the version 3.0 until all of its members have been seen.
     let version = version.filter(|version| *version >= Version::new(3, 1, 0));
     require_driver(ctx, member)?.find_programs(ctx, etcd, version).await
@@ -289,6 +301,10 @@ async fn save_best_copy(
             let (path, own) = files(source)?.database.clone().zip(source.copy.cloned()).ok_or(DisksChanged)?;
             (source, log, path, own, format!("the database of {} is the best copy", source.name))
         }
+        NewData::Repaired { disk } => {
+            let member = diagnosis.get(Some(*disk)).ok_or(DisksChanged)?;
+            return save_repaired_copy(step, &member.name, files(member)?, file, etcd).await;
+        }
         NewData::Backup(backup) => {
             let log =
                 diagnosis.members.iter().find(|it| Some(&it.name) == backup.later_log.as_ref()).ok_or(DisksChanged)?;
@@ -304,7 +320,8 @@ async fn save_best_copy(
         later = Some(LaterEntries {
             wal: files(log)?.wal.as_deref().ok_or(DisksChanged)?,
             indexes: own.find_replay_start() + 1..=tail.log.last_index(),
-            programs: find_programs(ctx, (&source.name, &own), etcd).await?,
+            programs: find_programs(ctx, &source.name, own.database.as_ref().ok().and_then(|it| it.version), etcd)
+                .await?,
             timeout: step.timeout,
         });
         detail += &format!(", and etcd applied the later writes in the WAL of {}: {count}", log.name);
@@ -313,6 +330,44 @@ async fn save_best_copy(
         SnapshotParts { base: &database, is_temporary: matches!(data, NewData::Disk { .. }), later, identity: None };
     let saved = save_with_later_entries(ctx, parts, file).await?;
     Ok((Revision(saved.revision), detail))
+}
+
+/// Saves what `data-dir repair` makes of a disk, which must be complete.
+async fn save_repaired_copy(
+    step: &RunningStep<'_>,
+    member: &str,
+    files: &DiskCopy,
+    file: &Path,
+    etcd: Option<&str>,
+) -> Result<(Revision, String)> {
+    let ctx = step.ctx;
+    let scratch = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+    let base = find_complete_base(ctx, files, scratch.path()).await?.ok_or(DisksChanged)?;
+    let later = LaterEntries {
+        wal: files.wal.as_deref().ok_or(DisksChanged)?,
+        indexes: base.indexes,
+        programs: find_programs(ctx, member, base.identity.version, etcd).await?,
+        timeout: step.timeout,
+    };
+    let parts =
+        SnapshotParts { base: &base.database, is_temporary: true, later: Some(later), identity: Some(base.identity) };
+    let saved = save_with_later_entries(ctx, parts, file).await?;
+    if saved.revision < base.seen_revision {
+        return Err(RepairIncomplete { member: member.to_owned() }.into());
+    }
+    Ok((Revision(saved.revision), format!("the data of {member} were repaired with the method {}", base.method)))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error(
+    "the WAL of {member} ends before its damaged database does, so the members were stopped, and no data were replaced"
+)]
+#[info(code = "writes_missing", member)]
+#[help(
+    "on its host, run `data-dir repair DATA_DIR FILE --allow writes_missing`, and then `cluster recover --backup FILE` here"
+)]
+struct RepairIncomplete {
+    member: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -27,8 +27,7 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hash::{DataConsistency, compare_members};
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::refusal::RefusalCode;
-use etcdsh_observe::state::gather::RAISED_REVISION;
-use etcdsh_observe::state::lineage::Successor;
+use etcdsh_observe::state::lineage::{DEFAULT_REVISION_BUMP, Successor};
 use etcdsh_observe::state::rebuilds::record_new_cluster;
 use etcdsh_observe::view::ClusterView;
 use etcdsh_observe::{file_source, revision_samples};
@@ -286,7 +285,7 @@ impl ClusterRestore {
     fn record_as_successor(&self, ctx: &CallContext<'_>) -> Result<()> {
         let members = self.members.iter().map(|member| member.spec.name.clone()).collect();
         let is_raised =
-            self.members.iter().all(|member| member.spec.bump_revision >= Some(RAISED_REVISION.unsigned_abs()));
+            self.members.iter().all(|member| member.spec.bump_revision >= Some(DEFAULT_REVISION_BUMP.unsigned_abs()));
         let new = Successor {
             cluster: self.cluster_id,
             members,

@@ -7,7 +7,7 @@ use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFa
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 
 use super::by_hand::needs_steps_by_hand;
-use super::command::format_lost;
+use super::command::{format_lost, format_rejoin};
 use super::failed_start::suggest_repair;
 use super::misplaced;
 use super::planner::{NewData, RecoveryPlan, RecoveryRequest};
@@ -81,14 +81,6 @@ pub fn suggest_for_unread_disk(name: &str) -> String {
     )
 }
 
-pub(super) fn suggest_for_former_member(name: &str) -> String {
-    format!(
-        "`wal list DATA_DIR` shows its last writes. To archive its data and go on without them, add `writes_missing` to `--allow`; to \
-         keep its data instead of the cluster's, run `cluster recover --source {}`",
-        quote_argument(name)
-    )
-}
-
 /// Says which cluster has replaced the diagnosed one in a rebuild or a restore.
 pub(super) fn describe_successor(request: &RecoveryRequest) -> Option<String> {
     let (new, _) = request.successor.as_ref().filter(|(it, has_run)| *has_run && !it.is_unfinished_return)?;
@@ -104,7 +96,7 @@ pub fn advise_on_member(
     member: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
 ) -> String {
-    let (name, view) = (quote_argument(&member.name), &diagnosis.evidence.view);
+    let view = &diagnosis.evidence.view;
     let waiting = diagnosis.members.iter().filter(|it| it.is_voter() && it.state == MemberState::Waiting);
     let is_cut_off = waiting.count() >= view.quorum_size();
     // Without a quorum, a member that waits for one has no fault of its own.
@@ -123,15 +115,14 @@ pub fn advise_on_member(
         _ if let Some(remedy) = misplaced::suggest_for_pair(diagnosis, member) => remedy,
         _ if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member, request) => remedy,
         MemberState::Waiting | MemberState::Unknown if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
-        _ if member.view.is_none() => format!(
-            "it is not a member: stop it. To archive its data and let it join, then run `member replace {name} --peer-urls {} --allow not_a_member,data_in_use`",
-            quote_argument(&if member.peer_urls.is_empty() { "URL".to_owned() } else { member.peer_urls.join(",") })
-        ),
+        _ if member.view.is_none() && !request.rejoin.contains(&member.name) => {
+            format!("it is not a member: stop it, or archive its data and let it join with {}", format_rejoin(diagnosis, &[member]))
+        }
         MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
         MemberState::Waiting if !closed.is_empty() => format!(
             "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
-             --listen-peer-urls, the firewall and the peer certificates. For hosts with new addresses, see \"Addresses have changed\" \
-             in the manual",
+             --listen-peer-urls, the firewall and the peer certificates. If the hosts have new addresses, set their `peer_urls` under \
+             `hosts` in the profile, and run `cluster recover`",
             closed.join("; ")
         ),
         MemberState::Waiting if !obstacles.is_empty() && !is_cut_off && !view.has_quorum() => {
@@ -145,7 +136,8 @@ pub fn advise_on_member(
         MemberState::Unstarted => {
             format!(
                 "if `change list` shows an unfinished replacement, resume that. Otherwise start the member with the \
-                 settings that `member add` printed, or remove it with `member remove {name}`"
+                 settings that `member add` printed, or remove it with {}",
+format_lost(diagnosis, request, &[member])
             )
         }
         _ if needs_steps_by_hand(diagnosis, member) => STEPS_BY_HAND.to_owned(),

@@ -16,6 +16,7 @@ pub(super) const RESTORE_ELSEWHERE: &str = "`restore cluster FILE --initial-clus
 pub(super) struct RecoverCommand {
     source: Option<String>,
     lost: Vec<String>,
+    rejoin: Vec<String>,
     paths: Vec<(&'static str, PathBuf)>,
     allow: Vec<RefusalCode>,
 }
@@ -27,10 +28,13 @@ impl RecoverCommand {
             (RefusalCode::WritesMissing, request.allows_dropped_log),
             (RefusalCode::BackupEncrypted, request.allows_decrypting),
             (RefusalCode::V2Data, request.allows_dropped_v2),
+            (RefusalCode::CheckFailed, request.allows_unchecked),
+            (RefusalCode::AddressesChanged, request.allows_new_addresses),
         ];
         RecoverCommand {
             source: request.source.clone(),
             lost: request.lost.clone(),
+            rejoin: request.rejoin.clone(),
             paths: request.paths.clone(),
             allow: given.into_iter().filter(|(_, is_given)| *is_given).map(|(code, _)| code).collect(),
         }
@@ -59,7 +63,11 @@ impl RecoverCommand {
 
 impl fmt::Display for RecoverCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut options = vec![("--source", self.source.clone().unwrap_or_default()), ("--lost", self.lost.join(","))];
+        let mut options = vec![
+            ("--source", self.source.clone().unwrap_or_default()),
+            ("--lost", self.lost.join(",")),
+            ("--rejoin", self.rejoin.join(",")),
+        ];
         options.extend(self.paths.iter().map(|(option, path)| (*option, path.to_string_lossy().into_owned())));
         options.push(("--allow", self.allow.iter().map(|code| code.word()).collect::<Vec<_>>().join(",")));
         write!(f, "`cluster recover")?;
@@ -83,6 +91,32 @@ pub(super) fn format_lost(
     command.lost.extend(members.iter().map(|member| member.name.clone()));
     if diagnosis.members.iter().all(|member| !member.is_voter() || command.lost.contains(&member.name)) {
         return RESTORE_ELSEWHERE.to_owned();
+    }
+    command.to_string()
+}
+
+/// Returns the command that restores a backup in place of whatever the members have.
+pub(super) fn format_restore(request: &RecoveryRequest, file: &Path, needs_identity: bool) -> String {
+    let mut command = RecoverCommand::repeat(request);
+    if needs_identity {
+        command = command.with_path("--identity", Path::new("KEY_FILE"));
+    }
+    command
+        .with_path("--backup", file)
+        .with_allowed(RefusalCode::ClusterServes)
+        .with_allowed(RefusalCode::WritesMissing)
+        .to_string()
+}
+
+/// Returns the command that archives the data of some hosts, and lets them join. It follows a recovery, so it repeats none of its options.
+pub(super) fn format_rejoin(diagnosis: &ClusterDiagnosis<'_>, hosts: &[&DiagnosedMember<'_>]) -> String {
+    let mut command = RecoverCommand::repeat(&RecoveryRequest::default());
+    command.rejoin = hosts.iter().map(|host| host.name.clone()).collect();
+    // Only the choice of a source gives up data that are not shown to be a part of the cluster's.
+    let has_other_data =
+        |host: &&DiagnosedMember<'_>| host.copy.is_none() && host.copy().is_some_and(|copy| !copy.holds_nothing());
+    if hosts.iter().any(has_other_data) {
+        command.source = diagnosis.get(diagnosis.best).map(|best| best.name.clone());
     }
     command.to_string()
 }

@@ -3,9 +3,11 @@
 
 mod advice;
 pub mod by_hand;
+pub mod cluster_advice;
 mod command;
 pub mod endpoints;
 mod failed_start;
+mod last_copy;
 mod misplaced;
 pub mod planner;
 pub mod refusal;
@@ -16,4 +18,5 @@ mod tests;
 pub mod warnings;
 
 pub use advice::{advise_on_member, suggest_for_corrupt_copy, suggest_for_unread_disk};
-pub use remedies::{add_diagnosis, observe_and_diagnose, refuse_last_copy};
+pub use last_copy::{check_replacement, refuse_last_copy};
+pub use remedies::{add_diagnosis, observe_and_diagnose};

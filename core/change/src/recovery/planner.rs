@@ -8,7 +8,9 @@ use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 
 use super::refusal::RecoveryRefusal;
-pub use super::request::{BackupCopy, LoneMember, RecoveryRequest, ReplacedData};
+pub use super::request::{
+    BackupCopy, KnownHistory, KnownState, LoneMember, RecoveryRequest, RepairableDisk, ReplacedData,
+};
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::{ChangeAction, PlanStep};
 
@@ -20,19 +22,19 @@ pub fn plan_recovery<'d>(diagnosis: &'d ClusterDiagnosis<'d>, request: &'d Recov
         Planner::refuse_all_lost,
         Planner::finish_interrupted_install,
         Planner::stop_for_other_quorum,
+        Planner::restore_over_other_clusters,
         Planner::refuse_conflict,
+        Planner::repair_newest_disk,
         Planner::restore_better_backup,
         Planner::refuse_outdated_best_copy,
+        Planner::refuse_missing_writes,
+        Planner::rebuild_at_new_addresses,
         Planner::rebuild_without_quorum,
         Planner::refuse_unlisted_member,
         Planner::stop_second_quorum,
     ];
-    for rule in rules {
-        if let Some(plan) = rule(&planner) {
-            return plan;
-        }
-    }
-    planner.plan_repair()
+    let plan = rules.iter().find_map(|rule| rule(&planner)).unwrap_or_else(|| planner.plan_repair());
+    planner.refuse_unchecked(&plan).unwrap_or(plan)
 }
 
 /// The rules, in their order.
@@ -69,6 +71,20 @@ impl<'d> Planner<'d> {
         self.plan_stop_for_outsider(self.find_source().filter(|source| source.has_own_quorum)?)
     }
 
+    /// No disk of this cluster has a valid database, and the operator prefers a backup to the clusters that run in its place.
+    fn restore_over_other_clusters(&self) -> Option<RecoveryPlan<'d>> {
+        let backup = self.request.backup.as_ref()?;
+        let mut members =
+            self.diagnosis.conflict.as_ref()?.members.iter().filter_map(|at| self.diagnosis.members.get(*at));
+        let is_chosen = backup.is_named && self.request.allows_dropped_log && self.request.allows_serving;
+        if !is_chosen
+            || !members.all(|it| it.state == MemberState::OtherCluster || it.copy.is_some_and(DataCopy::holds_nothing))
+        {
+            return None;
+        }
+        Some(self.plan_restore(backup))
+    }
+
     /// Only the operator can choose between copies that contradict each other.
     fn refuse_conflict(&self) -> Option<RecoveryPlan<'d>> {
         let mut conflict = self.diagnosis.conflict.clone();
@@ -84,6 +100,15 @@ impl<'d> Planner<'d> {
             return Some(refusal.into());
         }
         Some(RecoveryRefusal::Conflict(conflict).into())
+    }
+
+    /// A damaged database with a whole WAL has more than any valid one.
+    fn repair_newest_disk(&self) -> Option<RecoveryPlan<'d>> {
+        let disk = self.diagnosis.get(self.diagnosis.evidence.find(&self.request.repairable.as_ref()?.member))?;
+        if let Some(refusal) = self.refuse_replaced_cluster(disk) {
+            return Some(refusal.into());
+        }
+        Some(self.plan_from_disk(NewData::Repaired { disk: disk.at }))
     }
 
     /// Nothing is lost with the disks if a backup has all that they have, and more.
@@ -112,6 +137,39 @@ impl<'d> Planner<'d> {
         if refusals.is_empty() { None } else { Some(RecoveryPlan { refusals, ..RecoveryPlan::default() }) }
     }
 
+    /// The cluster has had writes that the best copy lacks. Repairs beside a quorum change nothing about that choice, so they go ahead,
+    /// and so does a start if the backup cannot be read. The result then reports the loss.
+    fn refuse_missing_writes(&self) -> Option<RecoveryPlan<'d>> {
+        let best = self.diagnosis.get(self.diagnosis.best)?;
+        if !self.request.has_open_loss() {
+            return None;
+        }
+        if !self.needs_rebuild() && (self.has_quorum() || self.request.backup.is_none()) {
+            let repair = self.plan_repair();
+            if !repair.steps.is_empty() || !repair.left_alone.is_empty() {
+                return None;
+            }
+        }
+        let unread = if self.needs_rebuild() { self.refuse_unread(is_unknown_member) } else { None };
+        Some(unread.unwrap_or(RecoveryRefusal::MissingWrites { best }).into())
+    }
+
+    /// Members find each other by the peer URLs in their list, and only a quorum can change that list.
+    fn rebuild_at_new_addresses(&self) -> Option<RecoveryPlan<'d>> {
+        let moved = list_moved_voters(self.diagnosis);
+        if moved.is_empty() || self.needs_rebuild() {
+            return None;
+        }
+        if self.request.allows_new_addresses {
+            return Some(self.plan_rebuild());
+        }
+        // Only a running member shows that its old URL no longer leads to it.
+        if moved.iter().all(|member| member.peer_port.is_none()) {
+            return None;
+        }
+        Some(RecoveryRefusal::AddressesChanged(moved).into())
+    }
+
     /// Only a quorum can change the members, so without enough usable voters the best copy gets a new cluster.
     fn rebuild_without_quorum(&self) -> Option<RecoveryPlan<'d>> {
         if self.needs_rebuild() { Some(self.plan_rebuild()) } else { None }
@@ -135,6 +193,36 @@ impl<'d> Planner<'d> {
         );
         Some(plan)
     }
+
+    /// This applies to the plan of any rule. A check that could not run has not passed, so nothing is discarded on its account.
+    fn refuse_unchecked(&self, plan: &RecoveryPlan<'d>) -> Option<RecoveryPlan<'d>> {
+        if self.request.allows_unchecked || plan.steps.is_empty() {
+            return None;
+        }
+        // The start of a cluster that has been replaced gives up the newer one.
+        let archives = plan.steps.iter().any(|step| matches!(step.action, ChangeAction::ArchiveData(_)));
+        if let Some(problem) = &self.diagnosis.evidence.lineage.problem
+            && (archives || plan.new_cluster.is_some() || !self.has_quorum())
+        {
+            return Some(RecoveryRefusal::RecordUnreadable(problem).into());
+        }
+        // The raised revision of a rebuild would hide for good that a backup had more.
+        if let Some(problem) = &self.request.history.problem
+            && matches!(plan.new_cluster, Some((NewData::Disk { .. } | NewData::Repaired { .. }, _)))
+            && !self.request.accepts_missing_writes()
+        {
+            return Some(RecoveryRefusal::BackupsUnreadable(problem).into());
+        }
+        None
+    }
+}
+
+/// Lists the voters that can run, if there is no quorum, all of them have new peer URLs, and none responds at its old ones.
+pub fn list_moved_voters<'d>(diagnosis: &'d ClusterDiagnosis<'d>) -> Vec<&'d DiagnosedMember<'d>> {
+    let voters: Members<'d> = diagnosis.members.iter().filter(|it| it.is_voter() && it.state.can_run()).collect();
+    let have_moved =
+        voters.iter().all(|it| !it.is_serving && it.new_peer_urls.is_some() && it.peer_port != Some(Ok(())));
+    if have_moved && voters.len() > 1 { voters } else { Vec::new() }
 }
 
 /// The data of a new cluster.
@@ -144,6 +232,10 @@ pub enum NewData {
     Disk {
         database: usize,
         log: usize,
+    },
+    /// What a repair makes of the damaged database and the WAL of the member at this position.
+    Repaired {
+        disk: usize,
     },
     Backup(Box<BackupCopy>),
 }
@@ -215,29 +307,29 @@ impl<'d> Planner<'d> {
         self.select(|member| member.is_voter() && is_wanted(member)).len()
     }
 
-    /// Returns true if a member votes in the quorum that is serving, and stays there.
+    /// Returns true if a member votes in the quorum that is serving.
     fn is_voting(&self, member: &DiagnosedMember<'_>) -> bool {
         let view = &self.diagnosis.evidence.view;
         member.state.is_serving()
+            || self.is_failing(member)
             || member.view.as_ref().is_some_and(|own| view.accepts_writes() && view.is_not_reached(own))
     }
 
     /// Returns whether a backup has come further than any disk; none if no disk holds anything.
     fn is_ahead(&self, backup: &BackupCopy) -> Option<bool> {
-        let best = self.diagnosis.get(self.diagnosis.best)?.copy.filter(|it| !it.holds_nothing())?;
+        self.diagnosis.find_best_with_data()?;
         let log = self.diagnosis.choose_log()?.copy?;
-        let later = i64::try_from(log.count_writes_after(best)).unwrap_or(i64::MAX);
-        let has_revision =
-            best.database.as_ref().is_ok_and(|it| backup.revision.0 > it.revision.0.saturating_add(later));
+        let has_revision = backup.revision > self.diagnosis.estimate_revision()?;
         // Not every write has a revision, so the index can tell more.
         Some(has_revision || backup.index > log.position().1)
     }
 
-    /// Returns true if a backup has all that any disk has, and more.
+    /// Returns true if a backup has all that any disk has and more, or the operator has chosen it.
     fn is_better(&self, backup: &BackupCopy) -> bool {
-        let is_chosen = backup.is_named && self.request.allows_dropped_log;
-        backup.later_log.is_some()
-            || self.is_ahead(backup).is_none_or(|is_ahead| backup.continues_best && (is_ahead || is_chosen))
+        let is_preferred = backup.is_named && self.request.allows_dropped_log;
+        backup.is_chosen
+            || backup.later_log.is_some()
+            || self.is_ahead(backup).is_none_or(|is_ahead| backup.continues_best && (is_ahead || is_preferred))
     }
 
     /// Lists the members that can run, and have every write that is known to be committed.
@@ -257,6 +349,15 @@ impl<'d> Planner<'d> {
         let is_best_blocked = self.diagnosis.get(self.diagnosis.best).is_some_and(|best| best.state.is_blocked());
         let has_disks = self.diagnosis.best.is_some();
         self.count_voters(has_data) < self.quorum || has_disks && !is_best_blocked && self.list_electable().is_empty()
+    }
+
+    /// Returns true if a member serves from a corrupt database beside a healthy one. The quorum needs its vote until it is removed.
+    fn is_failing(&self, member: &DiagnosedMember<'_>) -> bool {
+        member.is_serving
+            && member.has_host
+            && member.state == MemberState::CorruptDatabase
+            && self.diagnosis.evidence.view.alarms.is_empty()
+            && self.count_voters(|it| it.state.is_serving()) > 0
     }
 
     fn find_source(&self) -> Option<&'d DiagnosedMember<'d>> {
@@ -286,6 +387,12 @@ impl<'d> Planner<'d> {
         }
         if self.diagnosis.members.iter().all(|member| !member.has_host) {
             return Some(RecoveryRefusal::NoHosts(unread));
+        }
+        // A member without a name may belong to a host that has no member.
+        if unread.iter().all(|member| member.state == MemberState::Unstarted)
+            && self.diagnosis.members.iter().all(|it| it.view.is_some())
+        {
+            return Some(RecoveryRefusal::NeverStarted(unread));
         }
         Some(RecoveryRefusal::Unread(unread))
     }

@@ -7,6 +7,7 @@ use etcdsh_observe::state::lineage::Successor;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember};
 
 use super::planner::{BackupCopy, LoneMember, Members, NewData, RecoveryPlan, RecoveryRequest};
+use etcdsh_observe::state::small_cluster::DoubtedCluster;
 
 type Member<'d> = &'d DiagnosedMember<'d>;
 
@@ -56,6 +57,18 @@ pub enum RecoveryRefusal<'d> {
         backup: &'d BackupCopy,
         member: &'d str,
     },
+    /// The cluster has had writes that the best copy lacks.
+    MissingWrites {
+        best: Member<'d>,
+    },
+    /// These voters have no host, and are not known to have run.
+    NeverStarted(Members<'d>),
+    /// These voters have new peer URLs, and cannot find each other.
+    AddressesChanged(Members<'d>),
+    /// Nothing shows whether the cluster has been replaced, for this reason.
+    RecordUnreadable(&'d str),
+    /// Nothing shows whether a backup has more than the disks, for this reason.
+    BackupsUnreadable(&'d str),
     NoCopy,
     /// These data would replace those of a running quorum.
     Serving(NewData),
@@ -99,13 +112,25 @@ impl RecoveryRefusal<'_> {
                 texts::render_dropped_log(backup, member, obstacle, request)
             }
             Self::Decrypting { backup, member } => texts::render_decrypting(backup, member, request),
+            Self::MissingWrites { best } => texts::render_missing_writes(best, request),
+            Self::NeverStarted(members) => texts::render_never_started(diagnosis, members, request),
+            Self::AddressesChanged(members) => texts::render_new_addresses(members, request),
+            Self::RecordUnreadable(problem) => texts::render_unchecked(
+                "the record of earlier rebuilds",
+                "this cluster may have been replaced",
+                problem,
+                request,
+            ),
+            Self::BackupsUnreadable(problem) => {
+                texts::render_unchecked("the backups", "they may have writes that the disks lack", problem, request)
+            }
             Self::NoCopy => texts::render_no_copy(diagnosis, request),
             Self::Serving(data) => texts::render_serving(data, diagnosis, request),
             Self::Blocked(members) => texts::render_blocked(diagnosis, members, request),
             Self::BestBlocked { best, next } => texts::render_without_best(best, next, request),
             Self::V2Data { members, data } => texts::render_v2_data(members, data, request),
         };
-        if let Some(doubted) = diagnosis.evidence.doubted
+        if let Some(DoubtedCluster { id: doubted, had_more_members: false }) = diagnosis.evidence.doubted
             && rendered.code == RefusalCode::MemberUnknown
             && request.pinned.is_none()
         {

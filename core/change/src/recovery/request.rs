@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_base::version::Version;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::lineage::{LostMembers, Successor};
 use etcdsh_observe::state::states::{DataChoice, DiagnosedMember};
@@ -35,8 +36,24 @@ pub struct RecoveryRequest {
     /// True if a new cluster may lack the data of the v2 API.
     #[serde(default)]
     pub allows_dropped_v2: bool,
+    /// True if data may be discarded although a check could not run.
+    #[serde(default)]
+    pub allows_unchecked: bool,
+    /// True if the cluster may be rebuilt to give its members their new peer URLs.
+    #[serde(default)]
+    pub allows_new_addresses: bool,
+    /// The hosts that the operator wants to be members again. Those that are not yet are in `joining` too.
+    #[serde(default)]
+    pub rejoin: Vec<String>,
     pub backup: Option<BackupCopy>,
-    /// The members that an interrupted run has begun to replace.
+    #[serde(skip)]
+    pub history: KnownHistory,
+    #[serde(skip)]
+    pub repairable: Option<RepairableDisk>,
+    /// The empty hosts that count as members only because no disk has a list, and that the backup does not know.
+    #[serde(skip)]
+    pub spare_hosts: Vec<String>,
+    /// The hosts that have to become members, such as those whose replacement was interrupted.
     pub joining: Vec<JoiningMember>,
     /// The `cluster_id` of the profile.
     #[serde(default)]
@@ -48,7 +65,46 @@ pub struct RecoveryRequest {
     pub paths: Vec<(&'static str, PathBuf)>,
 }
 
+/// What the metadata of the backups, and earlier runs on this host, show the cluster has had.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KnownHistory {
+    /// The states with writes that the best copy lacks, the highest revision first.
+    pub missing: Vec<KnownState>,
+    /// The backup with the highest revision. Only the applied WAL shows for certain whether a rebuild reaches it.
+    pub highest: Option<KnownState>,
+    /// Why the backups could not be compared.
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KnownState {
+    /// None if this host has only recorded the revision.
+    pub file: Option<PathBuf>,
+    pub revision: Revision,
+    /// True if it is encrypted, and the call has no key.
+    pub needs_identity: bool,
+}
+
+/// A disk without a usable database, of which `data-dir repair` would keep every write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RepairableDisk {
+    pub member: String,
+    /// The highest revision that the result can have.
+    pub revision: Revision,
+    pub version: Option<Version>,
+}
+
 impl RecoveryRequest {
+    /// Returns true if the operator has chosen the data, and thereby given up what only a backup has.
+    pub fn accepts_missing_writes(&self) -> bool {
+        self.source.is_some() || self.allows_dropped_log
+    }
+
+    /// Returns true if the best copy lacks writes that the operator has not given up.
+    pub fn has_open_loss(&self) -> bool {
+        !self.history.missing.is_empty() && !self.accepts_missing_writes()
+    }
+
     pub fn data_choice(&self) -> DataChoice<'_> {
         DataChoice { source: self.source.as_deref(), lost: &self.lost, served_as: self.served_as }
     }
@@ -76,6 +132,9 @@ pub struct BackupCopy {
     pub is_named: bool,
     /// True if it is shown to have the data of the best copy.
     pub continues_best: bool,
+    /// True if it has writes that the best copy lacks, and the operator has chosen it over those of the disks.
+    #[serde(default)]
+    pub is_chosen: bool,
     /// Why it is neither shown to have those data, nor to be of another history.
     #[serde(default)]
     pub doubt: Option<String>,
@@ -90,6 +149,25 @@ pub struct BackupCopy {
     /// True if it has to be decrypted on a disk to get the writes of `later_log`.
     #[serde(default)]
     pub needs_decrypting: bool,
+}
+
+impl BackupCopy {
+    /// Returns a backup that was not compared with any disk.
+    pub fn new(file: PathBuf, revision: Revision, index: u64) -> Self {
+        BackupCopy {
+            file,
+            revision,
+            index,
+            is_named: false,
+            continues_best: false,
+            is_chosen: false,
+            doubt: None,
+            installed_over: None,
+            later_log: None,
+            dropped_log: None,
+            needs_decrypting: false,
+        }
+    }
 }
 
 /// The data that a new cluster takes the place of.

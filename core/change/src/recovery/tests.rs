@@ -234,8 +234,6 @@ impl ModelCluster {
                 (view.members.iter().find(|it| it.member.name == name_host(at)), host.fault != Fault::HostUnreachable);
             let copy = host.disk.as_ref().filter(|_| is_read).map(build_copy);
             MemberEvidence {
-                name: name_host(at),
-                view: own.cloned(),
                 peer_urls: vec![format!("http://10.0.0.{at}:2380")],
                 has_host: true,
                 is_serving: own.is_some_and(|own| own.is_serving()),
@@ -243,13 +241,7 @@ impl ModelCluster {
                 owner: copy.as_ref().and_then(|copy| copy.log.owner),
                 disk: if is_read { Ok(copy) } else { Err(String::new()) },
                 exit: host.exit.map(|cause| (cause, String::new())),
-                details: Default::default(),
-                peer_port: None,
-                is_superseded: false,
-                has_own_quorum: false,
-                is_unlisted: false,
-                may_have_wal_elsewhere: false,
-                has_deleted_database: false,
+                ..MemberEvidence::without_host(name_host(at), own)
             }
         };
         let read = |(at, host): (usize, &ModelHost)| {
@@ -345,6 +337,7 @@ impl ModelCluster {
             assert!(is_stopped || request.lost.contains(&name_host(at)), "{} may serve the old cluster", name_host(at));
         }
         let (writes, value) = match data {
+            NewData::Repaired { .. } => panic!("the model repairs no database"),
             NewData::Backup(_) => (BACKUP, 0),
             NewData::Disk { database, log } => {
                 let (database, log) = (self.hosts[*database].disk.unwrap(), self.hosts[*log].disk.unwrap());
@@ -408,7 +401,10 @@ fn add_override(request: &mut RecoveryRequest, remedy: &str) -> bool {
         match option.split_once(' ').unwrap() {
             ("source", name) => request.source = Some(name.to_owned()),
             ("lost", names) => request.lost = names.split(',').map(str::to_owned).collect(),
-            ("allow", "cluster_serves") => request.allows_serving = true,
+            ("allow", codes) => {
+                request.allows_serving = codes.contains("cluster_serves");
+                request.allows_dropped_log = codes.contains("writes_missing");
+            }
             other => assert_eq!(other.0, "backup"),
         }
     }
@@ -418,18 +414,7 @@ fn add_override(request: &mut RecoveryRequest, remedy: &str) -> bool {
 fn check_recovery(faults: &[Fault], leader: usize) {
     let (mut cluster, has) = (ModelCluster::new(faults, leader), |fault| faults.contains(&fault));
     let before = cluster.clone();
-    let backup = BackupCopy {
-        file: "b.db".into(),
-        revision: Revision(2),
-        index: 0,
-        is_named: false,
-        continues_best: true,
-        doubt: None,
-        installed_over: None,
-        later_log: None,
-        dropped_log: None,
-        needs_decrypting: false,
-    };
+    let backup = BackupCopy { continues_best: true, is_named: true, ..BackupCopy::new("b.db".into(), Revision(2), 0) };
     let mut request = RecoveryRequest { backup: Some(backup), ..RecoveryRequest::default() };
     let mut plan = cluster.recover(&request);
     let is_away = |fault: &Fault| matches!(fault, Fault::HostUnreachable | Fault::CannotStart);

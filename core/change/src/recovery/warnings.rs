@@ -5,8 +5,9 @@ use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 
 use super::advice::{describe_holdings, join_empty_disks};
-use super::command::format_source;
-use super::planner::{RecoveryPlan, RecoveryRequest};
+use super::command::{format_rejoin, format_source};
+use super::planner::{RecoveryPlan, RecoveryRequest, list_moved_voters};
+use super::refusal::RecoveryRefusal;
 
 /// Names the unreadable hosts that the member list lacks.
 pub fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
@@ -34,36 +35,19 @@ pub fn warn_of_empty_disks(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan
     ))
 }
 
-/// Names the hosts without a member that a new cluster leaves out. The replacement of their member may have been interrupted.
-pub fn warn_of_unused_hosts(
-    diagnosis: &ClusterDiagnosis<'_>,
-    members: &[usize],
-    request: &RecoveryRequest,
-) -> Option<String> {
-    let is_unused = |it: &&DiagnosedMember<'_>| it.has_host && it.view.is_none() && !it.has_own_quorum;
-    let is_left_out = |it: &&DiagnosedMember<'_>| !members.contains(&it.at) && !request.left_out.contains_key(&it.name);
-    let names: Vec<_> = diagnosis.members.iter().filter(is_unused).filter(is_left_out).map(|it| &*it.name).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "these hosts of the profile had no member, so the new cluster lacks them: {}. To archive the data of one and let it \
-             join, run `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`",
-            names.join(", ")
-        )
-    })
-}
-
 /// Warns of the hosts that are no members, but could form a quorum of their own, unless the operator has chosen that one.
-pub fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, source: Option<&str>) -> Option<String> {
-    let former = diagnosis.members.iter().filter(|it| it.has_own_quorum && it.view.is_none());
+pub fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
+    let source = request.source.as_deref();
+    let former = diagnosis
+        .members
+        .iter()
+        .filter(|it| it.has_own_quorum && it.view.is_none() && !request.rejoin.contains(&it.name));
     let names: Vec<_> = former.map(|it| &*it.name).collect();
     if names.is_empty() || source.is_some_and(|source| names.contains(&source)) {
         return None;
     }
     let names = names.join(" and ");
-    Some(format!(
-        "never start {names} on the old data, which could form a second cluster. To archive those data and let a host join, run \
-         `member replace NAME --peer-urls URL --allow not_a_member,data_in_use`"
-    ))
+    Some(format!("never start {names} on the old data, which could form a second cluster"))
 }
 
 /// Warns of the writes that the choice of a source gives up.
@@ -121,4 +105,62 @@ pub fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: &Recove
         )
     };
     others.map(warn).collect()
+}
+
+/// Names the hosts of the profile that stay outside the cluster, with the command that takes them in.
+pub fn describe_outsiders(
+    diagnosis: &ClusterDiagnosis<'_>,
+    plan: &RecoveryPlan<'_>,
+    request: &RecoveryRequest,
+) -> Option<String> {
+    let mut hosts = Vec::new();
+    for host in diagnosis.members.iter().filter(|it| it.has_host && it.view.is_none() && it.state.needs_new_data()) {
+        let joins = request.joining.iter().any(|it| it.name == host.name)
+            || plan.steps.iter().any(|step| step.action.host_name() == Some(&host.name));
+        // Another cluster may be the real one, and has its own warning.
+        let is_rival = host.state == MemberState::OtherCluster
+            && !host.is_superseded
+            && !host.copy().is_some_and(DataCopy::holds_nothing);
+        if !joins && !is_rival && !plan.left_alone.contains(&host.at) {
+            hosts.push(host);
+        }
+    }
+    if hosts.is_empty() {
+        return None;
+    }
+    let names: Vec<_> = hosts.iter().map(|host| &*host.name).collect();
+    let which = if hosts.iter().all(|host| host.owner.is_some()) {
+        "whose members were removed"
+    } else {
+        "that are no members"
+    };
+    Some(format!(
+        "the profile has hosts {which}: {}. To archive their data and let them join, run {}",
+        names.join(", "),
+        format_rejoin(diagnosis, &hosts)
+    ))
+}
+
+/// Warns before stopped members are started that will probably not find each other.
+pub fn warn_of_new_addresses(
+    diagnosis: &ClusterDiagnosis<'_>,
+    plan: &RecoveryPlan<'_>,
+    request: &RecoveryRequest,
+) -> Option<String> {
+    let moved = list_moved_voters(diagnosis);
+    if moved.is_empty() || plan.new_cluster.is_some() {
+        return None;
+    }
+    let text = RecoveryRefusal::AddressesChanged(moved).render(diagnosis, request);
+    Some(format!("{}. If the old ones no longer work, {}", text.message, text.remedy))
+}
+
+/// Names the backups whose writes the operator gives up by keeping the data of the members.
+pub fn warn_of_unused_backups(request: &RecoveryRequest) -> Option<String> {
+    let files: Vec<_> =
+        request.history.missing.iter().filter_map(|it| Some(it.file.as_ref()?.to_string_lossy())).collect();
+    if files.is_empty() || !request.accepts_missing_writes() {
+        return None;
+    }
+    Some(format!("this recovery gives up the writes that only these backups have: {}", files.join(", ")))
 }

@@ -16,6 +16,9 @@ use etcdsh_observe::state::inference::{infer_intended, infer_observed};
 use etcdsh_observe::state::states::ClusterDiagnosis;
 
 use self::line::ScenarioLine;
+use etcdsh_change::recovery::check_replacement;
+use etcdsh_change::recovery::cluster_advice::advise_on_cluster;
+use etcdsh_change::recovery::warnings::describe_outsiders;
 
 /// Describes the states of the members, and the plan or the refusal.
 fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec<String> {
@@ -28,6 +31,9 @@ fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec
     let evidence = infer_intended(facts, request.source.as_deref());
     request.successor = evidence.lineage.find_successor(evidence.view.cluster_id);
     let diagnosis = ClusterDiagnosis::new(&evidence, request.data_choice());
+    request.repairable.take_if(|disk| {
+        diagnosis.list_worth_repairing(request.source.as_deref()).iter().all(|it| it.name != disk.member)
+    });
     let plan = plan_recovery(&diagnosis, &request);
     let states: Vec<_> = diagnosis.members.iter().map(|it| format!("{} {}", it.name, it.state)).collect();
     let mut lines = vec![states.join(", ")];
@@ -40,7 +46,28 @@ fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec
     if lines.len() == 1 {
         lines.push("nothing to do".to_owned());
     }
+    if plan.refusals.is_empty()
+        && let Some(advice) = describe_outsiders(&diagnosis, &plan, &request)
+    {
+        lines.push(format!("offer {}", advice.split('`').nth(1).unwrap()));
+    }
     lines
+}
+
+/// Describes the states that a check shows.
+fn describe_health(facts: &RecoveryFacts) -> String {
+    let evidence = infer_observed(facts, None);
+    let (advice, _) = advise_on_cluster(facts, &evidence, None);
+    let states = advice
+        .members
+        .iter()
+        .map(|it| format!("{} {}", evidence.view.get(it.id).unwrap().member.command_name(), it.state));
+    states.collect::<Vec<_>>().join(", ")
+}
+
+fn describe_replacement(facts: &RecoveryFacts, name: &str) -> String {
+    let refusal = check_replacement(&infer_observed(facts, None), name);
+    refusal.map_or("archive its data".to_owned(), |refusal| format!("refuse with {}", refusal.code))
 }
 
 fn describe_plan(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Vec<String> {
@@ -60,6 +87,7 @@ fn describe_plan(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> V
             NewData::Disk { database, log } => {
                 format!("the database of {} and the WAL of {}", join_names(&[*database]), join_names(&[*log]))
             }
+            NewData::Repaired { disk } => format!("the repaired disk of {}", join_names(&[*disk])),
             NewData::Backup(_) => "the backup".to_owned(),
         };
         lines.push(format!("build {} from {source}", join_names(members)));
@@ -82,6 +110,8 @@ fn run_scenario(text: &str) -> String {
                 known = vec![line];
                 continue;
             }
+            "health" => vec![describe_health(&facts::build_facts(&known))],
+            "replace" => vec![describe_replacement(&facts::build_facts(&known), line.get_word(0))],
             "recover" => {
                 let facts = facts::build_facts(&known);
                 describe_recovery(&facts, request::build_request(&line, &known))

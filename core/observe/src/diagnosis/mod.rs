@@ -45,7 +45,7 @@ pub fn assess_with_findings(view: &ClusterView, member: &MemberView, findings: &
 }
 
 /// Describes a member that serves, but not the cluster whose data the other hosts have.
-fn describe_wrong_cluster(view: &ClusterView, member: &MemberView) -> Option<String> {
+pub fn describe_wrong_cluster(view: &ClusterView, member: &MemberView) -> Option<String> {
     let found = view.find_diagnosis(member).filter(|found| found.was_serving)?;
     matches!(found.state, MemberState::OtherCluster | MemberState::Removed).then(|| found.reason.clone())
 }

@@ -1,10 +1,10 @@
 //! How much of one copy of the data another one has, and when that is enough to discard the former. `cluster recover`, `member replace`
-//! and `restore cluster` all decide by the table here.
+//! and `restore cluster` all decide by the table here. A copy that cannot be read has no coverage, and is never discarded unasked.
 
 use super::data_copy::DataCopy;
 
 /// What the copy that is kept has of another one. The relation is not transitive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Coverage {
     /// It has all writes.
     Complete,
@@ -16,8 +16,6 @@ pub enum Coverage {
     Behind,
     /// Each has committed writes that the other lacks.
     Forked,
-    /// The other copy cannot be read.
-    Unknown,
 }
 
 /// What happens to the cluster without the other copy.
@@ -67,7 +65,7 @@ impl Coverage {
             (Coverage::LacksTail, Start | Restore) => false,
             (Coverage::Replayable, Rebuild) => true,
             (Coverage::Replayable, Start | Replace | Restore) => false,
-            (Coverage::Behind | Coverage::Forked | Coverage::Unknown, _) => false,
+            (Coverage::Behind | Coverage::Forked, _) => false,
         }
     }
 }

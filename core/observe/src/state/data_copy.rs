@@ -5,6 +5,8 @@ use etcdsh_base::member::Member;
 use etcdsh_base::version::Version;
 use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog};
 
+use super::lineage::is_revision_raised;
+
 /// The problem of a WAL without files.
 pub const NO_WAL_FILES: &str = "its files are missing";
 
@@ -28,6 +30,10 @@ pub struct DatabaseFacts {
 }
 
 impl DatabaseFacts {
+    pub(crate) fn is_raised(&self) -> bool {
+        is_revision_raised(self.revision, self.applied)
+    }
+
     /// Returns true if it has a higher revision than another database, but has not applied more entries. One log cannot lead to both.
     pub(crate) fn has_more_from_fewer_entries(&self, other: &DatabaseFacts) -> bool {
         (1..=other.applied).contains(&self.applied) && self.revision > other.revision
@@ -47,10 +53,16 @@ pub struct DataCopy {
 }
 
 impl DataCopy {
-    /// Returns true if this copy shows that its cluster has removed a member.
-    pub(crate) fn has_removed_member(&self) -> bool {
-        self.database.as_ref().is_ok_and(|database| !database.removed.is_empty())
-            || self.log.changes.iter().any(|(_, change)| change.kind == ConfChangeKind::Remove)
+    /// Lists the members whose removal this copy has recorded.
+    pub fn list_removed(&self) -> Vec<MemberId> {
+        let removals = self.log.changes.iter().filter(|(_, change)| change.kind == ConfChangeKind::Remove);
+        let stored = self.database.iter().flat_map(|database| database.removed.iter().copied());
+        stored.chain(removals.map(|(_, change)| change.member)).collect()
+    }
+
+    /// Returns true if a restore has raised its revision. Without a database, any restore counts.
+    pub fn is_raised(&self) -> bool {
+        self.database.as_ref().map_or(self.log.is_restored, DatabaseFacts::is_raised)
     }
 
     pub fn new(database: Result<DatabaseFacts, String>, log: RaftLog) -> Self {

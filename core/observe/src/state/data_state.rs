@@ -21,7 +21,11 @@ pub(super) fn judge_data(
             .map(|it| if it.holds_nothing() { "nothing was ever written".to_owned() } else { it.describe() });
         let held = held.map(|held| format!(" ({held})")).unwrap_or_default();
         let verb = if member.process == ProcessFact::Running { "runs as" } else { "has the data of" };
-        let which = if member.is_superseded { "the cluster that this one has replaced" } else { "another cluster" };
+        let which = match (member.is_superseded, member.is_other_bootstrap) {
+            (true, _) => "the cluster that this one has replaced",
+            (_, true) => "another cluster with the same ID",
+            _ => "another cluster",
+        };
         return Some((MemberState::OtherCluster, format!("it {verb} {which}, {cluster}{held}")));
     }
     if !member.has_host && failure.is_some_and(|failure| failure.code == codes::CLUSTER_MISMATCH) {

@@ -8,9 +8,10 @@ use etcdsh_host::ExitCause;
 use etcdsh_storage::format::wal::WalMetadata;
 
 use super::data_copy::DataCopy;
-use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
+use super::gather::UNKNOWN_CLUSTER;
 use super::lineage::ClusterLineage;
 use super::read_host::HostDetails;
+use super::small_cluster::DoubtedCluster;
 use crate::view::{ClusterView, MemberFailure, MemberView};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,10 @@ pub struct MemberEvidence {
     pub is_superseded: bool,
     /// True if the member list on its disk lets it form a quorum beside that of the cluster.
     pub has_own_quorum: bool,
+    /// True if its data have the ID of this cluster, but come from another bootstrap with the same settings.
+    pub is_other_bootstrap: bool,
+    /// The peer URLs in its settings or in the profile, if the member list has others.
+    pub new_peer_urls: Option<Vec<String>>,
     /// True if it was a member when the cluster was last seen, and the list on the disks lacks it. Those disks may be from before it joined.
     pub is_unlisted: bool,
     /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
@@ -84,6 +89,8 @@ impl MemberEvidence {
             owner: None,
             is_superseded: false,
             has_own_quorum: false,
+            is_other_bootstrap: false,
+            new_peer_urls: None,
             is_unlisted: false,
             may_have_wal_elsewhere: false,
             has_deleted_database: false,
@@ -124,7 +131,7 @@ impl MemberEvidence {
 
     /// Returns the cluster that its data belongs to, if that is another one.
     pub fn find_other_cluster(&self, own: ClusterId) -> Option<ClusterId> {
-        self.owner.map(|owner| owner.cluster).filter(|cluster| *cluster != own)
+        self.owner.map(|owner| owner.cluster).filter(|cluster| *cluster != own || self.is_other_bootstrap)
     }
 }
 
@@ -137,7 +144,7 @@ pub struct ClusterEvidence {
     pub comparisons: BTreeMap<(usize, usize), bool>,
     pub lineage: ClusterLineage,
     /// A cluster that may have been bootstrapped by mistake, so that its member list does not count.
-    pub doubted: Option<ClusterId>,
+    pub doubted: Option<DoubtedCluster>,
 }
 
 impl ClusterEvidence {
@@ -172,11 +179,10 @@ impl ClusterEvidence {
                 && (database.is_some() || copy.log.list_writes().next().is_some())
         });
         let (other, _, database) = used.max_by_key(|(.., database)| database.map(|it| it.revision))?;
-        let raised = Some(own.revision).filter(|revision| revision.0 > RAISED_REVISION);
-        let is_shared =
-            [database.and_then(|it| it.compacted), self.lineage.find_revision_at_creation(self.view.cluster_id)]
-                .contains(&raised);
-        (raised.is_none() || own.compacted != raised || !is_shared).then_some(other)
+        let first = Some(own.revision);
+        let is_shared = database.is_some_and(|it| it.is_raised() && it.compacted == first)
+            || self.lineage.find_revision_at_creation(self.view.cluster_id) == first;
+        (!own.is_raised() || own.compacted != first || !is_shared).then_some(other)
     }
 
     pub fn find(&self, name: &str) -> Option<usize> {

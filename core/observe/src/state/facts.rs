@@ -16,7 +16,7 @@ pub struct RecoveryFacts {
     pub hosts: Vec<HostFacts>,
     pub profile: ProfileFacts,
     pub lineage: ClusterLineage,
-    /// Whether the peer ports of the members without a host respond.
+    /// Whether the listed peer URLs respond, of the members that have no host, or run on one with other URLs.
     pub peer_ports: BTreeMap<MemberId, Result<(), String>>,
     pub probes: DataProbes,
 }

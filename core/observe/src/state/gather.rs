@@ -36,8 +36,6 @@ use crate::view::{ClusterView, HostAccess, HostObservation, MemberView};
 
 /// The ID of a cluster of which no disk is left.
 pub const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
-/// A cluster above this revision was restored, and not bootstrapped.
-pub const RAISED_REVISION: i64 = 1_000_000_000;
 /// The time for which running members may be electing a leader.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
 /// The least time that a quick look gives the hosts to respond, and the time for their disks.
@@ -46,10 +44,12 @@ const QUICK_READ_TIME: Duration = Duration::from_secs(15);
 
 /// How much is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum EvidenceDepth {
+pub enum EvidenceDepth {
     /// Small disks, and hashes only if something shows that they differ.
     Quick,
     Full,
+    /// Like `Full`, but the serving members have just been compared.
+    Compared,
 }
 
 /// The evidence, with the local copies of the disks that were read.
@@ -103,10 +103,11 @@ pub async fn gather_evidence(
     choice: DataChoice<'_>,
     pinned: Option<ClusterId>,
     joining: &[JoiningMember],
+    depth: EvidenceDepth,
 ) -> Result<GatheredEvidence> {
     let mut failed = Vec::new();
     loop {
-        let gathered = Box::pin(gather_once(ctx, choice, pinned, joining)).await?;
+        let gathered = Box::pin(gather_once(ctx, choice, pinned, joining, depth)).await?;
         let Some((name, error)) = ctx.run_cancellable(find_failed_voter(&gathered)).await? else { return Ok(gathered) };
         if failed.contains(&name) {
             return Err(error.with_help(&format!(
@@ -127,6 +128,7 @@ async fn gather_once(
     choice: DataChoice<'_>,
     pinned: Option<ClusterId>,
     joining: &[JoiningMember],
+    depth: EvidenceDepth,
 ) -> Result<GatheredEvidence> {
     let mut hosts = inspect_hosts(ctx, &[]).await?;
     for host in hosts.iter_mut().filter(|host| host.peer_urls.is_none()) {
@@ -139,7 +141,7 @@ async fn gather_once(
         // Other commands cache the member list under the profile as it is, without this ID.
         let profile = ProfileFacts { pinned, ..read_profile_facts(ctx, view.cluster_id)? };
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
-        let reader = FactReader { ctx: &connected, depth: EvidenceDepth::Full, source: choice.source, hasher };
+        let reader = FactReader { ctx: &connected, depth, source: choice.source, hasher };
         Box::pin(reader.read(view, &hosts, profile)).await
     };
     let preferred = ctx.require_cluster()?.profile().cluster_id;

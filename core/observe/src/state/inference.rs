@@ -29,7 +29,7 @@ pub fn infer_observed(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvi
 /// Infers the evidence about the cluster that a recovery has to end with. That is another one if a member has bootstrapped itself.
 pub fn infer_intended(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvidence {
     let observed = infer_observed(facts, source);
-    let Some(view) = find_intended_cluster(facts, &observed, source) else { return observed };
+    let Some(intended) = find_intended_cluster(facts, &observed, source) else { return observed };
     let mut readings = Vec::new();
     for host in &facts.hosts {
         // What it serves is not that cluster, so it counts as a process with a member list of its own.
@@ -39,10 +39,11 @@ pub fn infer_intended(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvi
         {
             database.members = facts.view.members.iter().map(|it| it.member.clone()).collect();
         }
+        reading.is_other_bootstrap = intended.apart.contains(&reading.name);
         readings.push(reading);
     }
     let evidence =
-        ClusterEvidence { doubted: Some(observed.view.cluster_id), ..match_hosts(facts, view, readings, source) };
+        ClusterEvidence { doubted: Some(intended.doubted), ..match_hosts(facts, intended.view, readings, source) };
     infer_histories(facts, evidence)
 }
 
@@ -61,11 +62,15 @@ fn match_hosts(
         add_configured_urls(&mut hosts, &facts.hosts, &view);
         rename_by_peer_urls(&mut view, &hosts);
     }
-    for (member, host) in members.iter_mut().zip(&hosts) {
+    for ((member, host), read) in members.iter_mut().zip(&hosts).zip(&facts.hosts) {
         member.view = find_member(&view.members, host).cloned();
         member.is_superseded = is_superseded(facts, &view, member);
         if let Some(own) = &member.view {
             member.peer_urls.clone_from(&own.member.peer_urls);
+            member.new_peer_urls = find_new_peer_urls(read, &own.member);
+            if let Some(port) = facts.peer_ports.get(&own.member.id) {
+                member.peer_port = Some(port.clone());
+            }
         }
     }
     for listed in &view.members {
@@ -95,6 +100,15 @@ fn match_hosts(
     evidence
 }
 
+/// Returns the peer URLs of a host, if its member is listed with others. Settings with the listed ones show that the profile is outdated.
+fn find_new_peer_urls(host: &HostFacts, listed: &Member) -> Option<Vec<String>> {
+    let is_listed = |urls: &Vec<String>| same_urls(urls, &listed.peer_urls);
+    if host.configured_urls.as_ref().is_some_and(is_listed) {
+        return None;
+    }
+    host.observed.peer_urls.iter().chain(&host.configured_urls).find(|urls| !is_listed(urls)).cloned()
+}
+
 /// Returns true if the name of a host does not tell its member, and the profile has no peer URLs for it.
 pub(super) fn needs_configured_urls(view: &ClusterView, host: &HostObservation) -> bool {
     host.peer_urls.is_none() && find_member(&view.members, host).is_none_or(|it| view.shares_name(&it.member))
@@ -110,7 +124,9 @@ fn add_configured_urls(hosts: &mut [HostObservation], facts: &[HostFacts], view:
 
 /// Returns true if a host has data of a cluster that this one has replaced.
 fn is_superseded(facts: &RecoveryFacts, view: &ClusterView, host: &MemberEvidence) -> bool {
-    let Some(old) = host.find_other_cluster(view.cluster_id) else { return false };
+    let Some(old) = host.find_other_cluster(view.cluster_id).filter(|old| *old != view.cluster_id) else {
+        return false;
+    };
     // Without a record of the rebuild, a host that was left out still lists the others as its peers.
     let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
     let was_left_out = host.view.is_none() && host.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));

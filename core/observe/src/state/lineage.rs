@@ -8,6 +8,18 @@ use serde::{Deserialize, Serialize};
 use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use crate::view::ClusterView;
+use etcdsh_base::units::UtcTimestamp;
+
+/// The number of revisions that a restore adds by default.
+pub const DEFAULT_REVISION_BUMP: i64 = 1_000_000_000;
+/// The smallest step between two revisions that counts as the revision bump of a restore.
+pub const MIN_REVISION_BUMP: i64 = 1_000_000;
+
+/// Returns true if a cluster has its revision from a restore, and not from its own writes. A Raft entry adds at most one revision, and a
+/// restore counts the entries from 1 again. The revision alone tells nothing, because a busy cluster passes any limit.
+pub fn is_revision_raised(revision: Revision, raft_index: u64) -> bool {
+    revision.0.saturating_sub_unsigned(raft_index) >= MIN_REVISION_BUMP
+}
 
 /// The peer URLs of members that were declared lost, by name.
 pub type LostMembers = BTreeMap<String, Vec<String>>;
@@ -64,6 +76,11 @@ impl ClusterLineage {
     /// Returns true if a cluster is `origin`, or was restored from it.
     pub fn descends_from(&self, cluster: ClusterId, origin: ClusterId) -> bool {
         cluster == origin || self.descendants.get(&origin).is_some_and(|all| all.contains(&cluster))
+    }
+
+    /// Returns true if the operator has kept the data of a cluster, after a backup or a sample of this time had other writes.
+    pub fn was_kept_since(&self, cluster: ClusterId, time: UtcTimestamp) -> bool {
+        self.records.get(&cluster).is_some_and(|record| record.kept_at >= Some(time.0))
     }
 
     pub fn is_rebuilt(&self, cluster: ClusterId) -> bool {

@@ -118,7 +118,7 @@ pub(super) fn choose_member_list(
     let is_left_out = |source: &&StoredList<'_>| {
         let own = source.members.iter().find(|it| Some(&*it.name) == name);
         source.owner.is_none()
-            && !chosen.copy.has_removed_member()
+            && chosen.copy.list_removed().is_empty()
             && own.is_some_and(|own| chosen.members.iter().all(|it| it.id != own.id))
     };
     Some(source.filter(is_left_out).unwrap_or(chosen).members.clone()).filter(|members| !members.is_empty())

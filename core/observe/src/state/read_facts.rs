@@ -142,16 +142,22 @@ impl FactReader<'_> {
         Ok((HostFacts { observed: observed.clone(), configured_urls, reading }, files))
     }
 
-    /// Probes the members without a host, and looks for the members that a small cluster has had.
+    /// Probes the peer URLs that no host stands for, and looks for the members that a small cluster has had.
     async fn add_signs_of_members(&self, facts: &mut RecoveryFacts) {
         let evidence = infer_observed(facts, self.source);
         let view = &evidence.view;
+        let has_moved = |it: &MemberEvidence| it.new_peer_urls.is_some() && it.process == ProcessFact::Running;
         let mut probes = Vec::new();
-        for member in
-            evidence.members.iter().filter(|it| !it.has_host && !it.is_serving).filter_map(|it| it.view.as_ref())
+        for member in evidence
+            .members
+            .iter()
+            .filter(|it| !it.is_serving && (!it.has_host || has_moved(it)))
+            .filter_map(|it| it.view.as_ref())
         {
             // A member that hangs would cost a check another timeout.
-            let hangs = self.depth == EvidenceDepth::Quick && view.assess_member(member) == MemberVerdict::Unresponsive;
+            let hangs = view.hosting.find_host(&member.member.name).is_none()
+                && self.depth == EvidenceDepth::Quick
+                && view.assess_member(member) == MemberVerdict::Unresponsive;
             if !hangs && !view.is_not_reached(member) {
                 probes.push(async { Some((member.member.id, probe_peer(self.ctx, &member.member.peer_urls).await?)) });
             }

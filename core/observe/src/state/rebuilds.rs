@@ -9,11 +9,12 @@ use etcdsh_base::id::{ClusterId, Revision};
 use etcdsh_base::text_file::read_text_up_to;
 
 use super::evidence::MemberEvidence;
-use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
-use super::lineage::{ClusterLineage, LostMembers, RebuildRecord, Successor};
+use super::gather::UNKNOWN_CLUSTER;
+use super::lineage::{ClusterLineage, DEFAULT_REVISION_BUMP, LostMembers, RebuildRecord, Successor};
 use crate::local_history::line_file::LineFile;
 use crate::revision_samples::{descendants, has_run, record_cluster_start};
 use crate::view::ClusterView;
+use etcdsh_base::units::UtcTimestamp;
 
 const RECORD_FORMAT: u32 = 1;
 const MAX_FILE_MEBIBYTES: u64 = 16;
@@ -94,7 +95,7 @@ fn add_successor(dirs: &CallerDirs, mut old: Vec<ClusterId>, new: &Successor) ->
                 record.successors.retain(|it| it.cluster != new.cluster);
                 old.extend(record.successors.iter().map(|it| it.cluster));
                 // A snapshot from before this cluster was raised to the same revisions.
-                let least = record.first_revision.map_or(0, |first| first.0.saturating_add(RAISED_REVISION / 2));
+                let least = record.first_revision.map_or(0, |first| first.0.saturating_add(DEFAULT_REVISION_BUMP / 2));
                 record.successors.push(Successor { revision: new.revision.filter(|it| it.0 > least), ..new.clone() });
             })?;
         }
@@ -135,6 +136,10 @@ pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -
     update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
 }
 
+/// Records that the operator keeps the data of a cluster, and gives up what only the backups up to now have.
+pub fn record_kept(dirs: &CallerDirs, cluster: ClusterId) -> Result<()> {
+    update_record(dirs, cluster, |record| record.kept_at = Some(UtcTimestamp::now().0))
+}
 #[cfg(test)]
 mod tests {
     use super::*;

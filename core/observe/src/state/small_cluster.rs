@@ -1,4 +1,7 @@
 //! Tells a cluster that is small on purpose from one that a member has bootstrapped after it lost its data. Everything here is pure.
+//!
+//! etcd derives the ID of a cluster from its first members. kubeadm starts one member and adds the others, so without its data that
+//! member bootstraps a cluster of one with the original ID.
 
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
@@ -7,85 +10,224 @@ use etcdsh_storage::restore::NewCluster;
 use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::facts::RecoveryFacts;
-use super::gather::{RAISED_REVISION, UNKNOWN_CLUSTER};
-use crate::unreachable_cluster::build_member_view;
-use crate::view::{ClusterView, MemberView};
+use super::gather::UNKNOWN_CLUSTER;
+use super::inference::describe_stored_member;
+use super::member_lists::list_members_of;
+use crate::view::ClusterView;
 
-/// Returns true if the members that have started are at most half of the profile's hosts.
-pub(super) fn has_few_hosts(view: &ClusterView, hosts: usize) -> bool {
-    hosts > 1 && view.members.iter().filter(|it| it.member.has_started()).count() * 2 <= hosts
+/// A cluster that may have been bootstrapped by mistake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DoubtedCluster {
+    pub id: ClusterId,
+    /// True if something shows further members under that ID, so that `cluster_id` in the profile would prove nothing.
+    pub had_more_members: bool,
 }
 
-/// Returns the cluster that the operator had, if the observed one may have been bootstrapped by mistake.
+/// The cluster that the operator had.
+pub(super) struct IntendedCluster {
+    pub(super) view: ClusterView,
+    pub(super) doubted: DoubtedCluster,
+    /// The hosts whose data have its ID, but come from another bootstrap.
+    pub(super) apart: Vec<String>,
+}
+
+/// Returns true if the members are at most half of the profile's hosts.
+pub(super) fn has_few_hosts(view: &ClusterView, hosts: usize) -> bool {
+    !view.members.is_empty() && view.members.len() * 2 <= hosts
+}
+
+/// Returns true if the members are at most half of the profile's hosts, and nothing shows that the others were removed or are spares.
+pub fn lacks_members(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
+    let view = &evidence.view;
+    if !has_few_hosts(view, facts.hosts.len()) || is_restored(evidence) {
+        return false;
+    }
+    // Only a removal takes one of the first members out of the list.
+    let members = list_members(view);
+    if !members.chunks(1).chain([&members[..]]).any(|first| NewCluster::compute_id(first) == view.cluster_id) {
+        return false;
+    }
+    if had_more_members(facts, evidence) {
+        return true;
+    }
+    // A spare host is empty, and has no endpoint.
+    let mut others = evidence.members.iter().filter(|it| it.view.is_none());
+    let are_spare = others.all(|it| it.disk == Ok(None)) && members.len() * 2 > facts.profile.endpoints;
+    !are_spare && list_removed(evidence).is_empty() && facts.profile.pinned != Some(view.cluster_id)
+}
+
+/// Returns true if the cluster lacks members, or holds nothing and should have other hosts.
+pub fn is_bootstrapped_alone(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
+    let view = &evidence.view;
+    if lacks_members(facts, evidence) {
+        return true;
+    }
+    let is_former =
+        |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
+    if !evidence.is_unused()
+        || is_restored(evidence)
+        || facts.profile.pinned == Some(view.cluster_id)
+        || evidence.members.iter().any(is_former)
+    {
+        return false;
+    }
+    // A join script may have added members to it.
+    let started = view.members.iter().filter(|it| it.member.has_started()).count();
+    let may_hold_data = |it: &MemberEvidence| it.disk.is_err() || it.copy().is_some_and(|copy| !copy.holds_nothing());
+    started * 2 < facts.hosts.len()
+        || evidence.members.iter().any(|it| it.view.is_none() && it.has_host && may_hold_data(it))
+}
+
+fn list_members(view: &ClusterView) -> Vec<Member> {
+    view.members.iter().map(|it| it.member.clone()).collect()
+}
+
+fn list_own_copies(evidence: &ClusterEvidence) -> impl Iterator<Item = &DataCopy> {
+    evidence.members.iter().filter(|it| it.view.is_some()).filter_map(MemberEvidence::copy)
+}
+
+/// A rebuild or a restore has the members that the operator has given it.
+pub fn is_restored(evidence: &ClusterEvidence) -> bool {
+    evidence.lineage.is_rebuilt(evidence.view.cluster_id) || list_own_copies(evidence).any(DataCopy::is_raised)
+}
+
+fn list_removed(evidence: &ClusterEvidence) -> Vec<MemberId> {
+    list_own_copies(evidence).flat_map(DataCopy::list_removed).collect()
+}
+
+/// Returns true if a host, a cached member list or a backup shows further members whose removal is not recorded.
+fn had_more_members(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
+    let view = &evidence.view;
+    let removed = list_removed(evidence);
+    let owners = evidence.members.iter().filter_map(|it| it.owner).filter(|owner| owner.cluster == view.cluster_id);
+    let mut known = owners.map(|owner| owner.member).chain(facts.profile.all_members.iter().map(|member| member.id));
+    known.any(|id| view.get(id).is_none() && !removed.contains(&id))
+        || facts.profile.has_larger_backup && removed.is_empty()
+}
+
+/// Returns the cluster that the operator had, if a member has bootstrapped itself in its place.
 pub(super) fn find_intended_cluster(
     facts: &RecoveryFacts,
     observed: &ClusterEvidence,
     source: Option<&str>,
-) -> Option<ClusterView> {
+) -> Option<IntendedCluster> {
+    if let Some(sides) = BootstrapSides::find(observed) {
+        return sides.join(facts, observed, source);
+    }
     if !is_bootstrapped_alone(facts, observed) {
         return None;
     }
-    let mut evidence = observed.clone();
-    for (member, host) in evidence.members.iter_mut().zip(&facts.hosts) {
-        // The member list of such a cluster may have the default peer URL.
-        member.peer_urls =
-            host.observed.peer_urls.clone().or(host.configured_urls.clone()).unwrap_or(member.peer_urls.clone());
-    }
+    let found = observed.view.cluster_id;
     // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
-    let id = if source.is_some() { observed.view.cluster_id } else { UNKNOWN_CLUSTER };
-    Some(list_hosts_as_members(id, &evidence, source))
+    let id = if source.is_some() { found } else { UNKNOWN_CLUSTER };
+    Some(IntendedCluster {
+        view: build_view(facts, id, list_hosts_as_members(facts, observed, source)),
+        doubted: DoubtedCluster { id: found, had_more_members: had_more_members(facts, observed) },
+        apart: Vec::new(),
+    })
 }
 
-/// Returns true if the cluster has only a few of the hosts of the profile, and no other host was ever a part of it or it holds nothing.
-/// One that holds nothing may have most of the hosts, if another one may have data.
-pub fn is_bootstrapped_alone(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
-    let (endpoints, pinned) = (facts.profile.endpoints, facts.profile.pinned);
-    let (view, hosts) = (&evidence.view, evidence.members.iter().filter(|member| member.has_host).count());
-    let is_former =
-        |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
-    // A rebuild without some lost members leaves such a cluster too, and raises its revision.
-    let is_raised = |it: &MemberEvidence| {
-        let copy = it.copy().filter(|_| it.view.is_some());
-        copy.is_some_and(|copy| {
-            copy.database.as_ref().map_or(copy.log.is_restored, |it| it.revision.0 > RAISED_REVISION)
-        })
-    };
-    let has_shrunk = |it: &MemberEvidence| it.view.is_some() && it.copy().is_some_and(DataCopy::has_removed_member);
-    let members: Vec<_> = view.members.iter().map(|it| it.member.clone()).collect();
-    // etcd derives the ID of a cluster from its first members.
-    let had_others = NewCluster::compute_id(&members) != view.cluster_id || evidence.members.iter().any(has_shrunk);
-    let mut others = evidence.members.iter().filter(|it| it.view.is_none());
-    let is_doubtful = if evidence.is_unused() {
-        // A join script may have added members to it.
-        let may_hold_data = |it: &MemberEvidence| it.disk.is_err() || it.copy().is_some_and(|it| !it.holds_nothing());
-        members.iter().filter(|it| it.has_started()).count() * 2 < hosts
-            || others.any(|it| it.has_host && may_hold_data(it))
-    } else {
-        // A cluster that is in use may have spare hosts, which are empty and have no endpoints.
-        let size = if others.all(|it| matches!(it.disk, Ok(None))) { hosts.min(endpoints) } else { hosts };
-        !had_others && members.len() * 2 < size
-    };
-    is_doubtful
-        && !evidence.members.iter().any(|member| is_former(member) || is_raised(member))
-        && pinned != Some(view.cluster_id)
-        && !facts.lineage.is_rebuilt(view.cluster_id)
+/// Hosts with one cluster ID, of which some form a quorum of the first members, and others show that the cluster has grown.
+struct BootstrapSides<'e> {
+    first_members: Vec<Member>,
+    first: Vec<&'e MemberEvidence>,
+    grown: Vec<&'e MemberEvidence>,
 }
 
-/// Returns a cluster that has all hosts as its members. Of several hosts with one ID, the source keeps it.
-fn list_hosts_as_members(cluster_id: ClusterId, evidence: &ClusterEvidence, source: Option<&str>) -> ClusterView {
-    let databases = evidence.members.iter().filter_map(|member| member.copy()?.database.as_ref().ok());
-    let stored: Vec<_> = databases.flat_map(|database| &database.members).collect();
-    let mut members: Vec<MemberView> = Vec::new();
-    let mut hosts: Vec<_> = evidence.members.iter().filter(|member| member.has_host).collect();
-    hosts.sort_by_key(|host| Some(&*host.name) != source);
-    for (number, host) in (1..).zip(hosts) {
-        let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|known| known.member.id != *id));
-        let known = stored.iter().find(|member| member.name == host.name).filter(|_| host.peer_urls.is_empty());
-        let (name, peer_urls) = (host.name.clone(), known.map_or(&host.peer_urls, |member| &member.peer_urls).clone());
-        let member =
-            Member { id: id.unwrap_or(MemberId(number)), name, peer_urls, client_urls: Vec::new(), is_learner: false };
-        members.push(build_member_view(member, &[], false));
+impl<'e> BootstrapSides<'e> {
+    fn find(observed: &'e ClusterEvidence) -> Option<Self> {
+        let id = observed.view.cluster_id;
+        let mut sides = BootstrapSides { first_members: Vec::new(), first: Vec::new(), grown: Vec::new() };
+        for host in observed.members.iter().filter(|it| it.owner.is_some_and(|owner| owner.cluster == id)) {
+            let stored = host.copy().map(list_members_of).unwrap_or_default();
+            let members = if host.is_serving { list_members(&observed.view) } else { stored };
+            if NewCluster::compute_id(&members) == id
+                && host.copy().is_some_and(|copy| copy.list_removed().is_empty() && !copy.is_raised())
+            {
+                sides.first_members = members;
+                sides.first.push(host);
+            } else if host.is_serving {
+                // The list of this quorum counts already.
+                return None;
+            } else {
+                sides.grown.push(host);
+            }
+        }
+        let has_joined_later = |host: &&MemberEvidence| {
+            sides
+                .first_members
+                .iter()
+                .all(|it| it.name != host.name && host.owner.is_some_and(|owner| owner.member != it.id))
+        };
+        (sides.first.len() * 2 > sides.first_members.len() && sides.grown.iter().any(has_joined_later)).then_some(sides)
     }
+
+    /// Returns true if a host of the first members has writes that are not shown to be the beginning of the grown cluster's.
+    fn has_own_writes(&self, host: &MemberEvidence) -> bool {
+        let Some(own) = host.copy().filter(|copy| !copy.holds_nothing()) else { return false };
+        let Some(last) = own.log.list_writes().next() else { return true };
+        !self.grown.iter().filter_map(|it| it.copy()).any(|copy| copy.log.get(last) == own.log.get(last))
+    }
+
+    /// Returns the grown cluster, unless the observed one needs no correction.
+    fn join(&self, facts: &RecoveryFacts, observed: &ClusterEvidence, source: Option<&str>) -> Option<IntendedCluster> {
+        let id = observed.view.cluster_id;
+        let valid = self.grown.iter().filter_map(|it| it.copy()).filter(|copy| copy.database.is_ok());
+        let newest = valid.max_by_key(|copy| (!copy.holds_nothing(), copy.position().1)).map(list_members_of);
+        let members = newest.filter(|it| it.len() > self.first_members.len());
+        let members = members.unwrap_or_else(|| list_hosts_as_members(facts, observed, source));
+        let mut apart = self.first.clone();
+        apart.retain(|host| self.has_own_writes(host));
+        if let Some(chosen) = self.first.iter().find(|host| Some(&*host.name) == source) {
+            // An outdated disk is of the same history, and a majority keeps its quorum. The other hosts can rejoin either.
+            let is_outdated = apart.is_empty() && !chosen.copy().is_some_and(DataCopy::holds_nothing);
+            if is_outdated || self.first_members.len() * 2 > members.len() {
+                return None;
+            }
+            apart.clone_from(&self.grown);
+        }
+        if apart.is_empty() && observed.view.members.len() > self.first_members.len() {
+            return None;
+        }
+        Some(IntendedCluster {
+            view: build_view(facts, id, members),
+            doubted: DoubtedCluster { id, had_more_members: true },
+            apart: apart.iter().map(|host| host.name.clone()).collect(),
+        })
+    }
+}
+
+fn build_view(facts: &RecoveryFacts, id: ClusterId, members: Vec<Member>) -> ClusterView {
+    let hosts: Vec<_> = facts.hosts.iter().map(|host| host.observed.clone()).collect();
+    let members = members.into_iter().map(|member| describe_stored_member(facts, &hosts, member)).collect();
     // No list on a disk takes the place of this one.
-    ClusterView { confirmed: true, ..ClusterView::unconfirmed(cluster_id, members) }
+    ClusterView { confirmed: true, ..ClusterView::unconfirmed(id, members) }
+}
+
+/// Lists all hosts as members. Of several hosts with one ID, the source keeps it.
+fn list_hosts_as_members(facts: &RecoveryFacts, observed: &ClusterEvidence, source: Option<&str>) -> Vec<Member> {
+    let stored = observed.members.iter().filter_map(MemberEvidence::copy).flat_map(list_members_of);
+    let known: Vec<_> = stored.chain(facts.profile.all_members.iter().cloned()).collect();
+    let mut hosts: Vec<_> = observed.members.iter().zip(&facts.hosts).collect();
+    hosts.sort_by_key(|(host, _)| Some(&*host.name) != source);
+    let mut members: Vec<Member> = Vec::new();
+    for (number, (host, read)) in (1..).zip(hosts) {
+        let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|it| it.id != *id));
+        // The member list of a cluster that was started by mistake may have the default peer URL.
+        let mut peer_urls =
+            read.observed.peer_urls.as_ref().or(read.configured_urls.as_ref()).unwrap_or(&host.peer_urls);
+        if peer_urls.is_empty()
+            && let Some(known) = known.iter().find(|member| member.name == host.name)
+        {
+            peer_urls = &known.peer_urls;
+        }
+        members.push(Member {
+            id: id.unwrap_or(MemberId(number)),
+            name: host.name.clone(),
+            peer_urls: peer_urls.clone(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        });
+    }
+    members
 }

@@ -1,6 +1,6 @@
 //! Gives each member one state, and finds the best copy of the data. Everything here is pure.
 
-use etcdsh_base::id::MemberId;
+use etcdsh_base::id::{MemberId, Revision};
 
 use super::coverage::{Coverage, DiscardPurpose};
 use super::data_copy::DataCopy;
@@ -8,6 +8,7 @@ use super::data_state::judge_data;
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use super::process_state::judge_process;
 use crate::refusal::RefusalCode;
+use crate::view::to_i64;
 
 etcdsh_base::choice! {
     /// The state of a member, from its ports, its process, its log and its disk.
@@ -412,6 +413,44 @@ impl<'e> ClusterDiagnosis<'e> {
             copy.database.is_err() && !database.may_replace(copy, DiscardPurpose::Rebuild) && !log.covers(copy)
         };
         self.members.iter().find(|member| member.log_copy().is_some_and(is_orphaned))
+    }
+
+    /// Lists the disks without a usable database whose WAL has every committed write, if no valid database can get those. The newest
+    /// comes first.
+    pub fn list_worth_repairing(&self, source: Option<&str>) -> Vec<&DiagnosedMember<'e>> {
+        if self.find_best_with_data().is_some() && self.find_orphaned_log().is_none() {
+            return Vec::new();
+        }
+        let logs = || self.members.iter().filter_map(DiagnosedMember::log_copy).filter(|copy| !copy.holds_nothing());
+        let mut found = Vec::new();
+        for member in self.members.iter().filter(|it| source.is_none_or(|name| name == it.name)) {
+            // The WAL of no other member is applied, so only one from an earlier term may have a tail of its own.
+            let has_all = |own: &DataCopy, other: &DataCopy| {
+                own.covers_tail(other) || own.covers(other) && own.position() > other.position()
+            };
+            if let Some(own) = member.log_copy()
+                && own.database.is_err()
+                && own.log.problem.is_none()
+                && (own.log.start > 0 || own.log.is_restored || own.log.list_writes().next().is_some())
+                && (source.is_some() || logs().all(|other| has_all(own, other)))
+            {
+                found.push(member);
+            }
+        }
+        found.sort_by_key(|member| std::cmp::Reverse(member.log_copy().map(DataCopy::position)));
+        found
+    }
+
+    /// Returns the best copy, unless it holds nothing.
+    pub fn find_best_with_data(&self) -> Option<&DiagnosedMember<'e>> {
+        self.get(self.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()))
+    }
+
+    /// Returns the highest revision that the best copy can have with the later writes of a WAL. Some of those may add none.
+    pub fn estimate_revision(&self) -> Option<Revision> {
+        let best = self.get(self.best)?.copy?;
+        let later = self.choose_log()?.copy?.count_writes_after(best);
+        Some(Revision(best.database.as_ref().ok()?.revision.0.saturating_add(to_i64(later))))
     }
 
     /// Returns the member whose WAL has the most writes for the database of the best copy.

@@ -2,19 +2,21 @@
 
 use etcdsh_backup::hints::warn_of_losses;
 use etcdsh_backup::point_in_time::open_newest;
-use etcdsh_backup::{BackupLocation, BackupRepository};
-use etcdsh_base::codes;
-use etcdsh_change::recovery::planner::{BackupCopy, NewData, RecoveryPlan, ReplacedData};
+use etcdsh_change::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryPlan, RecoveryRequest, ReplacedData};
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::state::compare_with_member;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
-use etcdsh_observe::state::gather::GatheredEvidence;
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::states::ClusterDiagnosis;
 
 use super::disk_writes::find_doubt;
+use super::known_history::BackupListing;
 use super::later_writes::add_later_writes;
+use super::round::RoundInput;
 use crate::ops::prelude::*;
+use etcdsh_observe::state::cluster_choice::JoiningMember;
+use etcdsh_observe::view::same_urls;
+use etcdsh_storage::restore::NewCluster;
 
 /// Opens a snapshot, or the newest state of a location, and checks it.
 async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, DatabaseFacts)> {
@@ -30,94 +32,137 @@ async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, Dat
 pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced: ReplacedData) -> Result<BackupCopy> {
     let (file, facts) = open_backup(ctx, path).await?;
     Ok(BackupCopy {
-        file,
-        revision: facts.revision,
-        index: facts.applied,
-        is_named: false,
         continues_best: true,
-        doubt: None,
         installed_over: Some(replaced),
-        later_log: None,
-        dropped_log: None,
-        needs_decrypting: false,
+        ..BackupCopy::new(file, facts.revision, facts.applied)
     })
 }
 
-/// Finds a backup that may have more than the disks. That of the profile is not considered while a quorum serves data.
-///
-/// # Errors
-/// The backup is needed or was named, and cannot be read.
-pub(super) async fn find_backup(
-    ctx: &CallContext<'_>,
-    (args, allows_missing): (&super::Args, bool),
-    gathered: &GatheredEvidence,
-    diagnosis: &ClusterDiagnosis<'_>,
-) -> Result<Option<BackupCopy>> {
-    let (named, is_serving) = (args.backup.as_deref(), gathered.evidence.view.accepts_writes());
-    let best = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()));
-    let is_empty = diagnosis.best.is_some() && best.is_none();
-    let is_needed = if is_empty { args.source.is_none() } else { !is_serving };
-    let of_profile = ctx.require_settings()?.backups.clone().filter(|_| is_needed);
-    let Some(path) = named.map(Path::to_owned).or(of_profile) else { return Ok(None) };
-    let own = best.and_then(|best| Some((best, best.copy?.database.as_ref().ok()?)));
-    let needs_log = own.is_none() || diagnosis.find_orphaned_log().is_some();
-    let compare = async {
-        let own_revision =
-            own.filter(|_| !needs_log).map(|(_, own)| own.revision).or(is_serving.then_some(Revision(1)));
-        if named.is_none() && !has_revision_above(ctx, &path, own_revision).await? {
-            return Ok(None);
+impl RoundInput<'_> {
+    /// Adds the backup that was named, or that of the profile if it may have more than the disks. While a quorum serves data, only the
+    /// metadata of the latter are read.
+    ///
+    /// # Errors
+    /// The backup was named, or no disk has a valid database, and it cannot be read.
+    pub(super) async fn add_backup(
+        &self,
+        named: Option<&Path>,
+        listing: &BackupListing,
+        request: &mut RecoveryRequest,
+    ) -> Result<()> {
+        let rename = |error: Error| error.with_renamed_argument("file", "backup");
+        if let Some(path) = named {
+            return self.compare_backup(path, true, request).await.map_err(rename);
         }
-        let (file, facts) = open_backup(ctx, &path).await?;
+        let Some(path) = &self.ctx.require_settings()?.backups else { return Ok(()) };
+        let is_serving = self.gathered.evidence.view.accepts_writes();
+        let has_choice = self.diagnosis.best.is_some() || self.diagnosis.conflict.is_some();
+        let own = match self.find_best_database() {
+            Some(_) if is_serving => return Ok(()),
+            None if self.diagnosis.best.is_some() && request.source.is_some() => return Ok(()),
+            Some(own) if self.diagnosis.find_orphaned_log().is_none() => Some(own.revision),
+            _ => is_serving.then_some(Revision(1)),
+        };
+        let is_ahead = listing.states.iter().any(|state| Some(state.revision) > own);
+        if !is_ahead && (listing.problem.is_none() || has_choice) {
+            return Ok(());
+        }
+        match self.compare_backup(path, false, request).await {
+            // The metadata decide then whether the recovery may go on without it.
+            Err(error) if has_choice && self.ctx.check_cancelled().is_ok() => {
+                self.ctx.warn(format!(
+                    "the backups in {} are not compared with the disks: {}",
+                    path.display(),
+                    error.to_single_line()
+                ));
+                Ok(())
+            }
+            compared => compared.map_err(rename),
+        }
+    }
+
+    fn find_best_database(&self) -> Option<&DatabaseFacts> {
+        self.diagnosis.find_best_with_data()?.copy?.database.as_ref().ok()
+    }
+
+    async fn compare_backup(&self, path: &Path, is_named: bool, request: &mut RecoveryRequest) -> Result<()> {
+        let RoundInput { ctx, gathered, diagnosis, .. } = *self;
+        let (file, facts) = open_backup(ctx, path).await?;
         let is_foreign = !is_of_cluster(&facts, diagnosis);
-        if named.is_none() && is_foreign {
+        if !is_named && is_foreign {
             return Err(ForeignBackup { path: file }.into());
         }
-        let (mut continues_best, mut doubt) = (false, None);
-        if let Some((best, own)) = own.filter(|(_, own)| facts.revision > own.revision) {
-            let is_same = compare_with_member(ctx, (&file, &facts), gathered, best.at).await;
-            doubt = match is_same {
-                _ if named.is_some() && allows_missing => None,
+        let mut backup = BackupCopy { is_named, ..BackupCopy::new(file.clone(), facts.revision, facts.applied) };
+        let is_preferred = is_named && request.allows_dropped_log;
+        let own = self.find_best_database();
+        let mut is_missing =
+            request.history.missing.iter().any(|it| it.file.as_deref().is_some_and(|it| it == path || it == file));
+        if let Some((best, own)) = diagnosis.best.zip(own)
+            && (facts.revision > own.revision || is_preferred)
+        {
+            let is_same = compare_with_member(ctx, (&file, &facts), gathered, best).await;
+            let doubt = match is_same {
+                _ if is_preferred => None,
                 Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,
                 Some(false) => None,
                 None if is_foreign => Some("it has none of these members, so it may be of another cluster"),
                 None => Some("a compaction has left nothing to compare"),
             };
-            continues_best = is_same != Some(false) && doubt.is_none();
+            backup.doubt = doubt.map(str::to_owned);
+            backup.continues_best = facts.revision > own.revision && is_same != Some(false) && doubt.is_none();
+            // A plain snapshot has no metadata that would have shown it.
+            if is_same == Some(false) && is_named && !is_foreign && !is_missing {
+                request.history.missing.push(KnownState {
+                    file: Some(file),
+                    revision: facts.revision,
+                    needs_identity: false,
+                });
+                is_missing = true;
+            }
         }
-        let mut backup = BackupCopy {
-            file,
-            revision: facts.revision,
-            index: facts.applied,
-            is_named: named.is_some(),
-            continues_best,
-            doubt: doubt.map(str::to_owned),
-            installed_over: None,
-            later_log: None,
-            dropped_log: None,
-            needs_decrypting: false,
-        };
-        if own.is_none() || needs_log && continues_best {
-            add_later_writes(ctx, &mut backup, (facts, split_point_in_time(&path).is_none()), (gathered, diagnosis))
+        backup.is_chosen = is_preferred && is_missing && request.source.is_none();
+        if own.is_none() || backup.is_chosen {
+            self.adopt_members(&facts, request);
+        }
+        if own.is_none() || diagnosis.find_orphaned_log().is_some() && backup.continues_best {
+            add_later_writes(ctx, &mut backup, (facts, split_point_in_time(path).is_none()), (gathered, diagnosis))
                 .await?;
         }
-        Ok::<_, Error>(Some(backup))
-    };
-    match compare.await {
-        // A storage service that is down too must not keep the members from starting.
-        Err(error) if named.is_none() && diagnosis.best.is_some() && ctx.check_cancelled().is_ok() => {
-            ctx.warn(format!(
-                "the backups in {} are not compared with the disks: {}; {}`backup list` shows whether one is newer",
-                path.display(),
-                error.to_single_line(),
-                if [codes::IDENTITY_MISSING, codes::IDENTITY_WRONG].contains(&error.code()) {
-                    error.help_before("; ")
-                } else {
-                    String::new()
+        request.backup = Some(backup);
+        Ok(())
+    }
+
+    /// Corrects the members by those of the backup that is restored, where no disk has a later list of its history.
+    fn adopt_members(&self, backup: &DatabaseFacts, request: &mut RecoveryRequest) {
+        let evidence = &self.gathered.evidence;
+        let profile = &self.gathered.facts.profile;
+        let listed: Vec<_> = evidence.view.members.iter().map(|it| it.member.clone()).collect();
+        let mut copies = self.diagnosis.members.iter().filter_map(|member| member.copy);
+        let is_bootstrapped = NewCluster::compute_id(&listed) == evidence.view.cluster_id
+            && copies.all(|copy| copy.list_removed().is_empty() && !copy.is_raised())
+            && !evidence.lineage.is_rebuilt(evidence.view.cluster_id);
+        let mut matched = 0;
+        let mut spare = Vec::new();
+        for host in evidence.members.iter().filter(|it| it.has_host) {
+            match backup.members.iter().find(|it| it.name == host.name || same_urls(&it.peer_urls, &host.peer_urls)) {
+                Some(stored) if host.view.is_none() && is_bootstrapped && !stored.is_learner => {
+                    request.joining.push(JoiningMember {
+                        name: host.name.clone(),
+                        peer_urls: stored.peer_urls.clone(),
+                        is_voter: true,
+                    });
                 }
-            ));
-            Ok(None)
+                Some(_) => matched += 1,
+                None if host.disk == Ok(None) && profile.all_members.iter().all(|it| it.name != host.name) => {
+                    spare.push(host.name.clone())
+                }
+                None => {}
+            }
         }
-        found => found.map_err(|error| error.with_renamed_argument("file", "backup")),
+        // A host with an endpoint has joined after the backup.
+        if self.diagnosis.best.is_none() && matched >= profile.endpoints {
+            request.spare_hosts = spare;
+        }
     }
 }
 
@@ -165,17 +210,6 @@ fn is_of_cluster(backup: &DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> bo
 #[help("check `backups` in the profile. To restore that backup anyway, pass it with `--backup`")]
 struct ForeignBackup {
     path: PathBuf,
-}
-
-/// Returns true if a location has a backup above a revision, by its metadata alone.
-async fn has_revision_above(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision>) -> Result<bool> {
-    let repository = BackupRepository::open(ctx, &BackupLocation::parse(path))?;
-    let catalog = match ctx.run_cancellable(repository.read_catalog_if_any()).await? {
-        catalog if catalog.logs.logs.is_empty() => catalog,
-        _ => ctx.run_cancellable(repository.read_catalog_with_unsent(ctx)).await?,
-    };
-    let newest = catalog.list_histories().into_iter().filter_map(|history| catalog.find_newest_of(history.id));
-    Ok(newest.map(|route| route.revision).max() > revision)
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

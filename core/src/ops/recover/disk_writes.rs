@@ -7,10 +7,9 @@ use etcdsh_observe::state::gather::GatheredEvidence;
 use etcdsh_observe::state::states::ClusterDiagnosis;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::mvcc::for_each_row;
-use etcdsh_storage::format::proto::MessageWriter;
 use etcdsh_storage::format::schema::ClusterRecords;
 use etcdsh_storage::format::storage_error;
-use etcdsh_storage::format::wal::{read_store_requests, request_name};
+use etcdsh_storage::format::wal::{may_put, read_store_requests, request_name};
 
 use super::later_writes::SnapshotSigns;
 use crate::ops::prelude::*;
@@ -79,11 +78,9 @@ fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> st
         if change.rev.main <= after.0 {
             return true;
         }
-        let put = MessageWriter::default().with_bytes(1, pair.key);
-        let put = if pair.value.is_empty() { put } else { put.with_bytes(2, pair.value) }.into_bytes();
         let is_cause = |request: &Vec<u8>| match change.is_tombstone {
             true => matches!(request_name(request), "delete_range" | "txn" | "lease_revoke"),
-            false => request.windows(put.len()).any(|part| part == put),
+            false => may_put(request, pair.key, pair.value),
         };
         // All changes of a revision come from one request.
         let first = next - usize::from(change.rev.main == revision);
@@ -95,4 +92,31 @@ fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> st
     })?;
     let may_change_key = |request: &Vec<u8>| matches!(request_name(request), "put" | "delete_range" | "txn");
     Ok((has_all && next > 0, !requests.iter().skip(next).any(may_change_key)))
+}
+
+#[cfg(test)]
+mod tests {
+    use etcdsh_storage::fixtures::{ModelStore, NumberGenerator, write_temp_database};
+    use etcdsh_storage::format::proto::MessageWriter;
+
+    use super::*;
+
+    /// The fields of a deletion are a key and the end of a range, so its bytes can equal those of a put.
+    #[test]
+    fn deletion_is_not_taken_for_a_put() {
+        let file = write_temp_database(&ModelStore::random(&mut NumberGenerator::new(1), 5, 10).to_file());
+        let image = BoltFile::open(&file.path).unwrap();
+        for (field, is_put) in [(4, true), (5, false)] {
+            let mut requests = Vec::new();
+            for_each_row(&image, None, |_, row, pair| {
+                let fields = MessageWriter::default().with_bytes(1, pair.key).with_bytes(2, pair.value).into_bytes();
+                requests.push(
+                    MessageWriter::default().with_bytes(if row.is_tombstone { 5 } else { field }, &fields).into_bytes(),
+                );
+                true
+            })
+            .unwrap();
+            assert_eq!(match_requests(&image, Revision(0), &requests).unwrap().0, is_put);
+        }
+    }
 }

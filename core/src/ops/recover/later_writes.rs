@@ -9,9 +9,8 @@ use etcdsh_observe::state::states::ClusterDiagnosis;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::changes::is_extracted;
 use etcdsh_storage::format::mvcc::for_each_row;
-use etcdsh_storage::format::proto::MessageWriter;
 use etcdsh_storage::format::storage_error;
-use etcdsh_storage::format::wal::read_store_requests;
+use etcdsh_storage::format::wal::{may_put, read_store_requests};
 
 use crate::ops::prelude::*;
 
@@ -85,8 +84,8 @@ pub(super) async fn add_later_writes(
 pub(super) struct SnapshotSigns {
     is_built: bool,
     is_encrypted: bool,
-    /// The key and value of its newest put, as a request has them.
-    pub(super) last_put: Option<Vec<u8>>,
+    /// The key and value of its newest put.
+    pub(super) last_put: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl SnapshotSigns {
@@ -94,8 +93,7 @@ impl SnapshotSigns {
         let mut last_put = None;
         for_each_row(image, None, |_, _, pair| {
             if pair.created != 0 {
-                let put = MessageWriter::default().with_bytes(1, pair.key);
-                last_put = Some(if pair.value.is_empty() { put } else { put.with_bytes(2, pair.value) }.into_bytes());
+                last_put = Some((pair.key.to_vec(), pair.value.to_vec()));
             }
             true
         })?;
@@ -105,9 +103,9 @@ impl SnapshotSigns {
     /// Returns whether a WAL has that put between its start and an index, and whether it has it after that index. Earlier versions did
     /// not mark the files that they built from a change log, whose last put comes only after their index.
     pub(super) fn find_last_put(&self, wal: &Path, (start, index): (u64, u64)) -> Result<(bool, bool)> {
-        let Some(put) = &self.last_put else { return Ok((false, false)) };
+        let Some((key, value)) = &self.last_put else { return Ok((false, false)) };
         let count_after = |index| {
-            let has_put = |request: &&Vec<u8>| request.windows(put.len()).any(|part| part == put);
+            let has_put = |request: &&Vec<u8>| may_put(request, key, value);
             read_store_requests(wal, index).map(|requests| requests.iter().filter(has_put).count())
         };
         let (all, after) = (count_after(start)?, count_after(start.max(index))?);

@@ -2,116 +2,182 @@
 
 use etcdsh_change::actions::recover_cluster::{RecoveryStep, find_programs};
 use etcdsh_change::actions::restore_cluster::ClusterRestore;
-use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
+use etcdsh_change::recovery::planner::{BackupCopy, NewData};
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::local_history::snapshots::new_snapshot_path;
-use etcdsh_observe::state::evidence::MemberEvidence;
-use etcdsh_observe::state::gather::GatheredEvidence;
 use etcdsh_observe::state::read_copy::read_database;
-use etcdsh_observe::state::states::ClusterDiagnosis;
 use etcdsh_observe::view::same_urls;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::restore::NewCluster;
 
+use super::round::{PlannedRound, RoundInput};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
+use etcdsh_base::version::Version;
+
+/// The snapshot of a new cluster, as far as it is known before the members are stopped.
+struct PlannedSnapshot {
+    /// The member whose disk it is made from; none if it is a backup as it is.
+    member: Option<String>,
+    revision: Revision,
+    size: u64,
+    lacks_checksum: bool,
+    reason: String,
+}
 
 /// Adds the steps that build a new cluster, if the recovery has one. `etcd` is the binary that the operator has named.
-#[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
 pub(super) async fn add_steps(
-    ctx: &CallContext<'_>,
+    round: &PlannedRound<'_>,
     plan: &mut ChangePlan,
     mut etcd: Option<String>,
-    (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
-    (recovery, request): (&RecoveryPlan<'_>, &RecoveryRequest),
 ) -> Result<Option<ClusterRestore>> {
-    let Some((data, members)) = &recovery.new_cluster else { return Ok(None) };
-    let view = &gathered.evidence.view;
-    let mut lacks_checksum = false;
-    let (source, file, revision, size, reason) = match data {
-        NewData::Backup(backup) => {
-            let measure = |image: &BoltFile| Ok((image.file_length(), image.hash_offset().is_none()));
-            let (size, is_plain) = file_source::read_file(ctx, "backup", &backup.file, measure).await?;
-            if is_plain {
-                ctx.warn(format!("{} has no checksum, so only its structure was checked", backup.file.display()));
-            }
-            lacks_checksum = is_plain && backup.later_log.is_none();
-            let reason =
-                format!("confirm that no disk has more than {} (revision {})", backup.file.display(), backup.revision);
-            match &backup.later_log {
-                Some(name) => {
-                    let reason = format!(
-                        "no disk has a valid database; the WAL of {name} has later writes for {}",
-                        backup.file.display()
-                    );
-                    (
-                        name.clone(),
-                        new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
-                        backup.revision,
-                        size,
-                        reason,
-                    )
-                }
-                None => ("the backup".to_owned(), backup.file.clone(), backup.revision, size, reason),
-            }
-        }
-        NewData::Disk { database, log } => {
-            let missing = || Error::internal("the best copy has no database");
-            let (best, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or_else(missing)?;
-            let (own, tail) = best.copy.zip(log.copy).ok_or_else(missing)?;
-            // The binary of a process is not found any more once that has been stopped.
-            match find_programs(ctx, (&best.name, own), etcd.as_deref()).await {
-                Ok(found) => etcd = etcd.or(found.into_iter().next().map(|program| program.path)),
-                Err(error) if tail.count_writes_after(own) > 0 => return Err(error),
-                Err(_) => {}
-            }
-            let local = gathered.files.get(*database).and_then(|files| files.database.as_ref()?.metadata().ok());
-            let size =
-                local.map(|file| file.len()).or(view.statuses().map(|it| it.db_size.unsigned_abs()).max()).unwrap_or(0);
-            let more =
-                if log.at == best.at { String::new() } else { format!("; the WAL of {} has later writes", log.name) };
-            let reason =
-                format!("too few voters have usable data for a quorum, and the best copy has {}{more}", own.describe());
-            let revision = own.database.as_ref().map_err(|_| missing())?.revision;
-            (best.name.clone(), new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id), revision, size, reason)
-        }
+    let Some((data, members)) = &round.recovery.new_cluster else { return Ok(None) };
+    let ctx = round.input.ctx;
+    let view = &round.input.gathered.evidence.view;
+    let PlannedSnapshot { member, revision, size, lacks_checksum, reason } = match data {
+        NewData::Backup(backup) => plan_from_backup(ctx, backup).await?,
+        NewData::Disk { database, log } => plan_from_disk(&round.input, *database, *log, &mut etcd).await?,
+        NewData::Repaired { disk } => plan_from_repair(round, *disk, &mut etcd).await?,
     };
+    let file = match data {
+        NewData::Backup(backup) if member.is_none() => backup.file.clone(),
+        _ => new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
+    };
+    let initial_cluster = list_initial_cluster(round, data, members).await?;
+    let data =
+        RecoveredData { file: &file, revision, size, lacks_checksum, initial_cluster, replaces: list_replaced(round) };
+    let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
+    let source = member.unwrap_or_else(|| "the backup".to_owned());
+    let choose = RecoveryStep::ChooseSource { source, request: Box::new(round.request.clone()), file, etcd };
+    // The journal stays under the old cluster, which the hosts have until the new data are installed.
+    *plan = ChangePlan { cluster_id: view.cluster_id, ..new.plan_steps(plan.clone().with_step(choose, reason)) };
+    Ok(Some(new))
+}
+
+async fn plan_from_backup(ctx: &CallContext<'_>, backup: &BackupCopy) -> Result<PlannedSnapshot> {
+    let measure = |image: &BoltFile| Ok((image.file_length(), image.hash_offset().is_none()));
+    let (size, is_plain) = file_source::read_file(ctx, "backup", &backup.file, measure).await?;
+    let file = backup.file.display();
+    if is_plain {
+        ctx.warn(format!("{file} has no checksum, so only its structure was checked"));
+    }
+    let reason = match &backup.later_log {
+        Some(name) => format!("no disk has a valid database; the WAL of {name} has later writes for {file}"),
+        None if backup.is_chosen => {
+            format!("{file} (revision {}) was chosen over the data on the disks", backup.revision)
+        }
+        None => format!("confirm that no disk has more than {file} (revision {})", backup.revision),
+    };
+    let lacks_checksum = is_plain && backup.later_log.is_none();
+    Ok(PlannedSnapshot { member: backup.later_log.clone(), revision: backup.revision, size, lacks_checksum, reason })
+}
+
+async fn plan_from_disk(
+    input: &RoundInput<'_>,
+    database: usize,
+    log: usize,
+    etcd: &mut Option<String>,
+) -> Result<PlannedSnapshot> {
+    let missing = || Error::internal("the best copy has no database");
+    let (best, log) = input.diagnosis.get(Some(database)).zip(input.diagnosis.get(Some(log))).ok_or_else(missing)?;
+    let (own, tail) = best.copy.zip(log.copy).ok_or_else(missing)?;
+    let facts = own.database.as_ref().map_err(|_| missing())?;
+    let found = remember_program(input.ctx, &best.name, facts.version, etcd).await;
+    if tail.count_writes_after(own) > 0 {
+        found?;
+    }
+    let mut reason = format!("the members cannot form a quorum as they are, and the best copy has {}", own.describe());
+    if log.at != best.at {
+        reason += &format!("; the WAL of {} has later writes", log.name);
+    }
+    let size = measure_database(input, database);
+    Ok(PlannedSnapshot {
+        member: Some(best.name.clone()),
+        revision: facts.revision,
+        size,
+        lacks_checksum: false,
+        reason,
+    })
+}
+
+async fn plan_from_repair(round: &PlannedRound<'_>, at: usize, etcd: &mut Option<String>) -> Result<PlannedSnapshot> {
+    let disk = round.request.repairable.as_ref().ok_or_else(|| Error::internal("no disk can be repaired"))?;
+    remember_program(round.input.ctx, &disk.member, disk.version, etcd).await?;
+    let reason =
+        format!("the database of {} is damaged, and its WAL has every write that is needed to repair it", disk.member);
+    let size = measure_database(&round.input, at);
+    Ok(PlannedSnapshot {
+        member: Some(disk.member.clone()),
+        revision: disk.revision,
+        size,
+        lacks_checksum: false,
+        reason,
+    })
+}
+
+/// Finds the etcd that applies a WAL. The binary of a process is not found any more once that has been stopped.
+async fn remember_program(
+    ctx: &CallContext<'_>,
+    member: &str,
+    version: Option<Version>,
+    etcd: &mut Option<String>,
+) -> Result<()> {
+    let found = find_programs(ctx, member, version, etcd.as_deref()).await?;
+    if etcd.is_none() {
+        *etcd = found.into_iter().next().map(|program| program.path);
+    }
+    Ok(())
+}
+
+fn measure_database(input: &RoundInput<'_>, at: usize) -> u64 {
+    let copied = input.gathered.files.get(at).and_then(|files| files.database.as_ref()?.metadata().ok());
+    let reported = input.gathered.facts.view.statuses().map(|status| status.db_size.unsigned_abs()).max();
+    copied.map(|file| file.len()).or(reported).unwrap_or(0)
+}
+
+/// Lists the name of each new member with each of its peer URLs.
+async fn list_initial_cluster(
+    round: &PlannedRound<'_>,
+    data: &NewData,
+    members: &[usize],
+) -> Result<Vec<(String, String)>> {
+    let ctx = round.input.ctx;
     let mut initial_cluster = Vec::new();
-    for member in members.iter().filter_map(|at| diagnosis.get(Some(*at))) {
-        let joining = request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
-        let mut peer_urls =
-            choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls)).await?;
-        if let (true, NewData::Backup(backup)) = (peer_urls.is_empty(), data) {
+    for member in members.iter().filter_map(|at| round.input.diagnosis.members.get(*at)) {
+        let joining = round.request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
+        let mut peer_urls = match &member.new_peer_urls {
+            Some(urls) if round.request.allows_new_addresses => urls.clone(),
+            _ => choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls)).await?,
+        };
+        if peer_urls.is_empty()
+            && let NewData::Backup(backup) = data
+        {
             let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
             peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
         }
         if peer_urls.is_empty() {
-            return Err(PeerUrlsUnknown { member: member.name.clone() }.into());
+            peer_urls = round.input.find_peer_urls(member)?;
         }
-        initial_cluster.extend(peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+        initial_cluster.extend(peer_urls.into_iter().map(|url| (member.name.clone(), url)));
     }
-    let earlier = request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| it.clusters.clone());
-    // A database without a WAL that stays outside gets this ID once the other members have new ones.
-    let by_list = |it: &MemberEvidence| {
-        Some(NewCluster::compute_id(&it.copy().filter(|_| it.view.is_none())?.database.as_ref().ok()?.members))
-    };
-    let owners = gathered.evidence.members.iter().filter_map(|it| it.owner.map(|owner| owner.cluster).or(by_list(it)));
-    let resumed = ctx.resume_state().map(|run| run.cluster_id);
-    let replaces: std::collections::BTreeSet<_> =
-        owners.chain(earlier).chain(resumed).chain([view.cluster_id]).collect();
-    let data = RecoveredData {
-        file: &file,
-        revision,
-        size,
-        lacks_checksum,
-        initial_cluster,
-        replaces: replaces.into_iter().collect(),
-    };
-    let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
-    let choose = RecoveryStep::ChooseSource { source, request: Box::new(request.clone()), file, etcd };
-    // The journal stays under the old cluster, which the hosts have until the new data are installed.
-    *plan = ChangePlan { cluster_id: view.cluster_id, ..new.plan_steps(plan.clone().with_step(choose, reason)) };
-    Ok(Some(new))
+    Ok(initial_cluster)
+}
+
+/// Lists the clusters whose place the new one takes.
+fn list_replaced(round: &PlannedRound<'_>) -> Vec<ClusterId> {
+    let evidence = &round.input.gathered.evidence;
+    let mut clusters = std::collections::BTreeSet::from([evidence.view.cluster_id]);
+    clusters.extend(round.input.ctx.resume_state().map(|run| run.cluster_id));
+    clusters.extend(round.request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| &it.clusters));
+    for member in &evidence.members {
+        if let Some(owner) = member.owner {
+            clusters.insert(owner.cluster);
+        } else if let (None, Some(Ok(database))) = (&member.view, member.copy().map(|copy| &copy.database)) {
+            // A database without a WAL that stays outside gets this ID once the other members have new ones.
+            clusters.insert(NewCluster::compute_id(&database.members));
+        }
+    }
+    clusters.into_iter().collect()
 }
 
 /// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new address, unless
@@ -137,6 +203,6 @@ async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) 
 #[error("the peer URLs of {member} are unknown")]
 #[info(code = "no_host", member, sent = SendState::Never)]
 #[help("set `peer_urls` for the member under `hosts` in the profile")]
-struct PeerUrlsUnknown {
-    member: String,
+pub(super) struct PeerUrlsUnknown {
+    pub(super) member: String,
 }

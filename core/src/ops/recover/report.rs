@@ -4,12 +4,12 @@ use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::codes;
 use etcdsh_base::units::quote_argument;
 use etcdsh_change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
-use etcdsh_change::guard::PlanRefused;
 use etcdsh_change::recovery::by_hand::{
     CONFIGURE_HOSTS, list_endpoint_steps, list_member_steps, list_quorum_steps, needs_steps_by_hand,
 };
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
-use etcdsh_change::recovery::warnings::warn_of_other_clusters;
+use etcdsh_change::recovery::refusal::RecoveryRefusal;
+use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_other_clusters};
 use etcdsh_change::recovery::{advise_on_member, endpoints};
 use etcdsh_change::report::PlannedStep;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
@@ -19,13 +19,14 @@ use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ClusterEvidence;
-use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
+use etcdsh_observe::state::gather::{EvidenceDepth, UNKNOWN_CLUSTER};
 use etcdsh_observe::state::lineage::LostMembers;
 use etcdsh_observe::state::rebuilds::record_lost;
 use etcdsh_observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiting};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use futures_util::future::join_all;
 
+use super::round::{PlannedRound, RoundInput};
 use super::{ClusterRecover, RecoveryRun};
 use crate::ops::prelude::*;
 use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
@@ -44,40 +45,11 @@ impl RecoveryRun {
         done.journal = report.journal.or(done.journal.take());
     }
 
-    /// Frees the space of a full database, and reports the members that are still unhealthy.
-    #[expect(clippy::too_many_lines, reason = "the order of these decisions has no test without a cluster")]
-    pub(super) async fn finish(
-        &mut self,
-        ctx: &CallContext<'_>,
-        mut last: ChangeReport,
-        (diagnosis, recovery, request): (&ClusterDiagnosis<'_>, &RecoveryPlan<'_>, &RecoveryRequest),
-    ) -> Result<ChangeReport> {
+    /// Frees the space of a full database, and reports what is still wrong.
+    pub(super) async fn finish(&mut self, round: &PlannedRound<'_>, mut last: ChangeReport) -> Result<ChangeReport> {
+        let PlannedRound { input: RoundInput { ctx, diagnosis, .. }, request, recovery } = round;
         let view = &diagnosis.evidence.view;
-        let has_alarm = |kind| recovery.new_cluster.is_none() && view.alarms.iter().any(|alarm| alarm.kind == kind);
-        let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
-        let describe = |member: &DiagnosedMember<'_>| {
-            let remedy = match needs_steps_by_hand(diagnosis, member) {
-                true => CONFIGURE_HOSTS.to_owned(),
-                false => advise_on_member(diagnosis, member, request),
-            };
-            format!("{} is not repaired, because {}: {remedy}", member.name, member.reason)
-        };
-        let mut problems: Vec<_> = left_alone().map(describe).collect();
-        problems.extend(
-            left_alone()
-                .any(|it| needs_steps_by_hand(diagnosis, it))
-                .then(|| format_steps(&list_member_steps(diagnosis))),
-        );
-        problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
-        problems.extend(warn_of_deleted_databases(ctx, diagnosis).await);
-        if has_alarm(AlarmKind::Corrupt) && recovery.steps.is_empty() {
-            problems.push(
-                "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
-                    .to_owned(),
-            );
-        } else if recovery.steps.is_empty() {
-            problems.extend(warn_of_uncompared(diagnosis.evidence));
-        }
+        let problems = self.list_problems(round).await;
         let is_new =
             recovery.new_cluster.is_none() && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
         if is_new && self.built != Some(view.cluster_id) {
@@ -88,35 +60,7 @@ impl RecoveryRun {
                 None,
             )));
         }
-        // A new cluster has none of the old one's alarms.
-        let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
-        if has_alarm(AlarmKind::NoSpace) && self.options.dry_run {
-            let (number, reason) =
-                (etcdsh_observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
-            last.plan.push(PlannedStep {
-                number,
-                step: "recover_space".to_owned(),
-                target: String::new(),
-                reason: reason.to_owned(),
-            });
-        } else if view.has_quorum() && (has_alarm(AlarmKind::NoSpace) || quota.is_some()) {
-            let free_space = async || {
-                let quota = quota.map(|quota| ("quota", Value::Size(quota)));
-                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
-                let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
-                let mut args: ChangeArgs<_> =
-                    ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
-                args.options.allow.clone_from(&self.options.allow);
-                Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
-            };
-            let space = match free_space().await {
-                // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
-                Err(error) if error.code() == codes::NOSPACE && is_new => free_space().await?,
-                space => space?,
-            };
-            last.after = space.after.clone();
-            self.add_report(space);
-        }
+        self.free_space(round, is_new, &mut last).await?;
         let (took, healthy) = (ElapsedTime::from(self.start.elapsed()).to_words(), last.describe_voters());
         let (first, mut report) = match self.done.take() {
             Some(done) => (
@@ -134,7 +78,8 @@ impl RecoveryRun {
         if is_new && view.has_quorum() && !self.options.dry_run {
             record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
         }
-        let others = warn_of_other_clusters(diagnosis, request);
+        let mut others = warn_of_other_clusters(diagnosis, request);
+        others.extend(describe_outsiders(diagnosis, recovery, request));
         let learners = diagnosis.members.iter().filter(|it| it.is_serving && !it.is_voter() && problems.is_empty());
         let learners = learners.filter(|_| recovery.steps.is_empty()).map(|it| {
             let (name, argument) = (&it.name, quote_argument(&it.name));
@@ -148,6 +93,83 @@ impl RecoveryRun {
         let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }
+
+    async fn list_problems(&self, round: &PlannedRound<'_>) -> Vec<String> {
+        let PlannedRound { input: RoundInput { ctx, diagnosis, .. }, request, recovery } = round;
+        let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
+        let describe = |member: &DiagnosedMember<'_>| {
+            let remedy = match needs_steps_by_hand(diagnosis, member) {
+                true => CONFIGURE_HOSTS.to_owned(),
+                false => advise_on_member(diagnosis, member, request),
+            };
+            format!("{} is not repaired, because {}: {remedy}", member.name, member.reason)
+        };
+        let mut problems: Vec<_> = left_alone().map(describe).collect();
+        problems.extend(
+            left_alone()
+                .any(|it| needs_steps_by_hand(diagnosis, it))
+                .then(|| format_steps(&list_member_steps(diagnosis))),
+        );
+        problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
+        problems.extend(warn_of_deleted_databases(ctx, diagnosis).await);
+        if keeps_alarm(round, AlarmKind::Corrupt) && recovery.steps.is_empty() {
+            problems.push(
+                "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
+                    .to_owned(),
+            );
+        } else if recovery.steps.is_empty() && self.depth == EvidenceDepth::Full {
+            problems.extend(warn_of_uncompared(diagnosis.evidence));
+        }
+        if request.has_open_loss()
+            && recovery.new_cluster.is_none()
+            && let Some(best) = diagnosis.get(diagnosis.best)
+        {
+            let loss = RecoveryRefusal::MissingWrites { best }.render(diagnosis, request);
+            problems.push(format!("{}; {}", loss.message, loss.remedy));
+        }
+        problems
+    }
+
+    /// Runs `space recover` if the quota is full. `is_new` is true after a rebuild.
+    async fn free_space(&mut self, round: &PlannedRound<'_>, is_new: bool, last: &mut ChangeReport) -> Result<()> {
+        let ctx = round.input.ctx;
+        let view = &round.input.gathered.evidence.view;
+        // A new cluster has none of the old one's alarms.
+        let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
+        if keeps_alarm(round, AlarmKind::NoSpace) && self.options.dry_run {
+            let (number, reason) =
+                (etcdsh_observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
+            last.plan.push(PlannedStep {
+                number,
+                step: "recover_space".to_owned(),
+                target: String::new(),
+                reason: reason.to_owned(),
+            });
+        } else if view.has_quorum() && (keeps_alarm(round, AlarmKind::NoSpace) || quota.is_some()) {
+            let free_space = async || {
+                let quota = quota.map(|quota| ("quota", Value::Size(quota)));
+                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
+                let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
+                let mut args: ChangeArgs<_> =
+                    ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+                args.options.allow.clone_from(&self.options.allow);
+                Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
+            };
+            let space = match free_space().await {
+                // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
+                Err(error) if error.code() == codes::NOSPACE && is_new => free_space().await?,
+                space => space?,
+            };
+            last.after = space.after.clone();
+            self.add_report(space);
+        }
+        Ok(())
+    }
+}
+
+fn keeps_alarm(round: &PlannedRound<'_>, kind: AlarmKind) -> bool {
+    round.recovery.new_cluster.is_none()
+        && round.input.gathered.evidence.view.alarms.iter().any(|alarm| alarm.kind == kind)
 }
 
 /// Names the serving voters that could be compared with none of the others.
@@ -194,20 +216,22 @@ fn format_steps(steps: &[String]) -> String {
     })
 }
 
-pub(super) fn report_refusal(
-    plan: ChangePlan,
-    (diagnosis, request): (&ClusterDiagnosis<'_>, &RecoveryRequest),
-    mut refused: PlanRefused,
-    may_start_by_hand: bool,
-) -> ChangeReport {
+pub(super) fn report_refusal(round: &PlannedRound<'_>) -> ChangeReport {
+    let PlannedRound { input: RoundInput { diagnosis, .. }, request, recovery } = round;
     let mut lines = [vec![REFUSED.to_owned()], describe_states(diagnosis, &[])].concat();
-    for refusal in refused.refusals.iter_mut().filter(|refusal| refusal.remedy.starts_with(CONFIGURE_HOSTS)) {
-        lines.push(format_steps(&list_quorum_steps(diagnosis, request)));
-        refusal.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
+    let mut refusals = Vec::new();
+    for refusal in &recovery.refusals {
+        let mut rendered = refusal.render(diagnosis, request);
+        if refusal.needs_steps_by_hand(request) {
+            lines.push(format_steps(&list_quorum_steps(diagnosis, request)));
+            rendered.remedy = format!("{CONFIGURE_HOSTS}, or follow the steps above");
+        }
+        refusals.push(rendered);
     }
     // The operator may be able to log in where etcdsh cannot. The steps suit only members that are intact or empty.
-    if may_start_by_hand
-        && refused.refusals.iter().any(|refusal| refusal.code == RefusalCode::MemberUnknown)
+    if request.successor.is_none()
+        && request.left_out.is_empty()
+        && recovery.refusals.iter().any(|refusal| matches!(refusal, RecoveryRefusal::Unread(_)))
         && diagnosis.members.iter().any(|member| member.is_voter() && member.disk.is_err())
         && diagnosis
             .members
@@ -221,8 +245,8 @@ pub(super) fn report_refusal(
     ChangeReport {
         ok: false,
         summary,
-        refusals: refused.refusals,
-        ..report_dry_run(plan, &diagnosis.evidence.view, &[])
+        refusals,
+        ..report_dry_run(round.to_change_plan(), &diagnosis.evidence.view, &[])
     }
 }
 

@@ -40,7 +40,8 @@ pub(super) fn expect_outcome(setup: ClusterSetup, faults: &[MemberFault]) -> Exp
         () if faults.len() == 1 && (first.kind == Fault::OwnCluster || first_bootstraps) => Expected::Refusal,
         // An empty member may have received the true value, or may have exited.
         () if changed > 0 && started_empty > 0 => Expected::Either,
-        () if changed > 0 && true_databases < quorum && changed + true_databases > 1 => Expected::Refusal,
+        // Without a majority, nothing shows which value is right. If no other disk has the true one, the backup has.
+        () if changed > 0 && true_databases < quorum => Expected::Refusal,
         // Outdated members may serve without the writes of another disk. An empty quorum gives way only to a disk.
         () if started_stale > 0 && started_stale + started_empty >= quorum => Expected::Either,
         () if !setup.is_live && started_empty >= quorum && true_databases + changed == 0 => Expected::Either,

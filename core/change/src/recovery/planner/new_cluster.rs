@@ -4,7 +4,7 @@ use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{DiagnosedMember, MemberState};
 
-use super::{BackupCopy, NewData, Planner, RecoveryPlan, is_unknown_member, list_reasons};
+use super::{BackupCopy, NewData, Planner, RecoveryPlan, is_unknown_member, list_moved_voters, list_reasons};
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::recovery::refusal::RecoveryRefusal;
 
@@ -16,7 +16,10 @@ impl<'d> Planner<'d> {
         let Some((database, log)) = self.diagnosis.best.zip(self.diagnosis.choose_log().filter(has_data)) else {
             return self.refuse_unread(is_unknown_member).unwrap_or(RecoveryRefusal::NoCopy).into();
         };
-        let data = NewData::Disk { database, log: log.at };
+        self.plan_from_disk(NewData::Disk { database, log: log.at })
+    }
+
+    pub(super) fn plan_from_disk(&self, data: NewData) -> RecoveryPlan<'d> {
         // These may be serving at other endpoints. A quorum that is seen to hold nothing gives way to the members' own data.
         let unseen = self.count_voters(|it| {
             it.process == ProcessFact::Running
@@ -24,7 +27,11 @@ impl<'d> Planner<'d> {
                 && !it.is_serving
                 && it.state != MemberState::Unknown
         });
-        if unseen >= self.quorum && !self.request.allows_serving && self.request.source.is_none() {
+        if unseen >= self.quorum
+            && !self.request.allows_serving
+            && self.request.source.is_none()
+            && list_moved_voters(self.diagnosis).len() < unseen
+        {
             return RecoveryRefusal::Serving(data).into();
         }
         if let Some(refusal) = self.refuse_new_cluster(&data, false) {
@@ -89,7 +96,8 @@ impl<'d> Planner<'d> {
         });
         stopped.extend(self.list_frozen_lost());
         stopped.extend(self.list_running_others().into_iter().filter(|it| !self.is_joining_voter(it)));
-        let members = self.select(|it| it.is_voter() || it.has_host && self.is_joining_voter(it));
+        let mut members = self.select(|it| it.is_voter() || it.has_host && self.is_joining_voter(it));
+        members.retain(|member| !self.request.spare_hosts.contains(&member.name));
         let mut reason = "no old member may run while the disks are read again".to_owned();
         let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());
         if !unusable.is_empty() {

@@ -10,13 +10,20 @@ use etcdsh_observe::state::states::{DiagnosedMember, MemberState};
 use super::{Members, Planner, RecoveryPlan, list_reasons};
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::actions::{
-    AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, PromoteMember, RemoveMember,
-    SaveSnapshot, StartMember,
+    AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, MoveLeader, PromoteMember,
+    RemoveMember, SaveSnapshot, StartMember,
 };
 use crate::recovery::refusal::RecoveryRefusal;
+use etcdsh_base::id::MemberId;
+
+const COMPARISON_REASON: &str = "new members copy the leader's data, so it must agree with the others";
 
 fn list_names(members: &[&DiagnosedMember<'_>]) -> Vec<String> {
     members.iter().map(|member| member.name.clone()).collect()
+}
+
+fn find_id(member: &DiagnosedMember<'_>) -> Option<MemberId> {
+    member.view.as_ref().map(|view| view.member.id)
 }
 
 fn is_among(member: &DiagnosedMember<'_>, all: &[&DiagnosedMember<'_>]) -> bool {
@@ -34,6 +41,7 @@ impl<'d> Planner<'d> {
             let stopped = self.select(|it| it.view.is_some() && it.state.can_start());
             let replaced = self.select(|member| self.is_replaced(member));
             let given_up = self.list_given_up();
+            self.plan_leader_move(&mut plan);
             self.plan_stops(&mut plan, [replaced.clone(), stopped.clone(), given_up.clone()].concat());
             if self.is_cut_off() {
                 self.plan_starts(&mut plan, Vec::new(), stopped.clone(), true);
@@ -44,11 +52,14 @@ impl<'d> Planner<'d> {
                     self.select(|it| self.is_voting(it) || !self.has_quorum() && it.state == MemberState::Waiting);
                 self.plan_starts(&mut plan, running.clone(), stopped.clone(), self.has_quorum());
                 repaired = [running, stopped].concat();
+                repaired.retain(|member| !self.is_failing(member));
                 repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
             }
             repaired.extend(given_up);
         }
-        for member in self.select(|it| it.view.is_some() || it.process == ProcessFact::Running) {
+        for member in self.select(|it| {
+            it.view.is_some() || it.process == ProcessFact::Running || self.request.rejoin.contains(&it.name)
+        }) {
             if !is_among(member, &repaired) {
                 plan.left_alone.push(member.at);
             }
@@ -111,8 +122,20 @@ impl<'d> Planner<'d> {
         })
     }
 
+    fn plan_leader_move(&self, plan: &mut RecoveryPlan<'_>) {
+        let leader = self.diagnosis.evidence.view.find_leader().map(|leader| leader.member.id);
+        if self.select(|it| self.is_failing(it)).iter().any(|it| find_id(it) == leader)
+            && let Some(to) = self.select(|it| it.is_voter() && it.state.is_serving()).into_iter().find_map(find_id)
+        {
+            plan.add_step(
+                MoveLeader { to, from: leader },
+                "the leader would send its corrupt database to other members",
+            );
+        }
+    }
+
     fn plan_stops(&self, plan: &mut RecoveryPlan<'_>, mut members: Members<'d>) {
-        members.retain(|member| self.must_stop(member));
+        members.retain(|member| self.must_stop(member) && !self.is_failing(member));
         members.extend(self.list_frozen_lost());
         if !members.is_empty() {
             plan.add_step(RecoveryStep::fence(&members, false), list_reasons(&members));
@@ -153,11 +176,9 @@ impl<'d> Planner<'d> {
         }
         let alarms: Vec<_> =
             self.diagnosis.evidence.view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::Corrupt).collect();
-        if !replaced.is_empty() || !alarms.is_empty() {
-            plan.add_step(
-                CompareHashes { all: false },
-                "new members copy the leader's data, so it must agree with the others",
-            );
+        let failing: Members<'_> = replaced.iter().copied().filter(|member| self.is_failing(member)).collect();
+        if failing.is_empty() && (!replaced.is_empty() || !alarms.is_empty()) {
+            plan.add_step(CompareHashes { all: false }, COMPARISON_REASON);
         }
         for alarm in alarms {
             plan.add_step(
@@ -167,11 +188,14 @@ impl<'d> Planner<'d> {
         }
         // A member that has never run keeps its place in the list.
         let mut removed = replaced.clone();
-        removed.retain(|it| {
-            !it.is_unstarted() || it.owner.map(|owner| owner.member) == it.view.as_ref().map(|view| view.member.id)
-        });
+        removed.retain(|it| !it.is_unstarted() || it.owner.map(|owner| owner.member) == find_id(it));
         removed.extend(self.diagnosis.members.iter().filter(|member| self.is_lost(member)));
+        removed.sort_by_key(|member| self.is_failing(member));
         self.plan_removals(plan, &removed);
+        if !failing.is_empty() {
+            plan.add_step(RecoveryStep::fence(&failing, false), "the quorum no longer needs its vote");
+            plan.add_step(CompareHashes { all: false }, COMPARISON_REASON);
+        }
         // etcd admits one learner at a time, so one that has already joined is promoted first.
         for member in serving.iter().filter(|it| !it.is_voter() && self.is_joining_voter(it)) {
             self.plan_join(plan, member, false);
@@ -186,12 +210,15 @@ impl<'d> Planner<'d> {
     fn plan_removals(&self, plan: &mut RecoveryPlan<'_>, members: &[&DiagnosedMember<'_>]) {
         if members.iter().any(|member| member.view.is_some()) {
             plan.add_step(
-                SaveSnapshot { path: None, except: None },
+                SaveSnapshot {
+                    path: None,
+                    except: members.iter().find(|it| self.is_failing(it)).and_then(|it| find_id(it)),
+                },
                 "keep a copy of the data before anything is removed",
             );
         }
         for member in members {
-            let Some(id) = member.view.as_ref().map(|view| view.member.id) else { continue };
+            let Some(id) = find_id(member) else { continue };
             plan.add_step(RemoveMember { id }, member.reason.clone());
             for alarm in &self.diagnosis.evidence.view.alarms {
                 if alarm.member_id == id && alarm.kind != AlarmKind::Corrupt {

@@ -7,10 +7,10 @@ use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMem
 
 use crate::recovery::advice::{describe_holdings, describe_successor, suggest_for_unknown, suggest_for_unread_disk};
 use crate::recovery::by_hand::{CONFIGURE_HOSTS, list_quorum_steps};
-use crate::recovery::command::{RESTORE_ELSEWHERE, RecoverCommand, format_lost, format_source};
+use crate::recovery::command::{RESTORE_ELSEWHERE, RecoverCommand, format_lost, format_restore, format_source};
 use crate::recovery::failed_start::suggest_repair;
 use crate::recovery::misplaced;
-use crate::recovery::planner::{BackupCopy, NewData, RecoveryRequest};
+use crate::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryRequest};
 
 pub(super) fn render_conflict(
     diagnosis: &ClusterDiagnosis<'_>,
@@ -48,8 +48,11 @@ pub(super) fn render_conflict(
         );
         return refusal(conflict.code, message, remedy);
     }
-    if diagnosis.best.is_none() && members().all(|member| member.state == MemberState::OtherCluster) {
-        return render_only_other_cluster(diagnosis, &at_stake, request);
+    let (others, own): (Vec<_>, Vec<_>) = members().partition(|member| member.state == MemberState::OtherCluster);
+    if !others.is_empty()
+        && own.iter().all(|member| member.copy.is_some_and(|copy| copy.holds_nothing() || copy.database.is_err()))
+    {
+        return render_only_other_cluster(diagnosis, &others, request);
     }
     let only_log =
         members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
@@ -93,17 +96,19 @@ fn render_only_other_cluster(
         .map(|it| format!("{} (revision {})", quote_argument(&it.file.to_string_lossy()), it.revision));
     let left: Vec<_> = backup.chain(logs.map(|it| format!("the WAL of {}", it.name))).collect();
     let left = if left.is_empty() { String::new() } else { format!(", but there is {}", left.join(", and ")) };
-    let names: Vec<_> = others.iter().map(|member| member.name.as_str()).collect();
     let sources: Vec<_> = others.iter().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
     let message = format!(
         "{}; the other hosts of the profile do not belong to that cluster, and have no valid database{left}",
         describe_holdings(others.iter().copied())
     );
+    let earlier = match (&request.repairable, &request.backup) {
+        (Some(disk), _) => RecoverCommand::repeat(request).with_source(&disk.member).to_string(),
+        (None, Some(backup)) => format_restore(request, &backup.file, false),
+        (None, None) => list_restores(request),
+    };
     let remedy = format!(
-        "if it was started by mistake, and its writes can be given up, stop etcd on {}, move the contents of the data directory aside \
-         there, and repeat the command{}. To keep it instead of any other data, run {}",
-        names.join(" and "),
-        if request.backup.is_some() { "" } else { " with a backup as `--backup`" },
+        "if it was started by mistake, archive its data and bring back the earlier ones with {earlier}. To keep it instead of any other \
+         data, run {}",
         sources.join(" or ")
     );
     refusal(RefusalCode::HistoriesDiffer, message, remedy)
@@ -228,13 +233,15 @@ pub(super) fn render_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
         diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let blank = diagnosis.get(diagnosis.best);
     let except = blank.map(|it| format!(" except the empty one of {}", it.name)).unwrap_or_default();
-    let message = format!("no disk has a valid database{except}, and no backup is known ({})", reasons.join("; "));
+    let message = format!(
+        "no disk has a valid database{except}, none can be repaired completely, and no backup is known ({})",
+        reasons.join("; ")
+    );
     let empty = blank.map(|it| format!(". For a cluster without any data, run {}", format_source(request, it)));
     let remedy = format!(
         "pass a backup location or a snapshot with `cluster recover --backup LOCATION`; earlier changes may have saved one in \
-         `snapshots` of the state directory. Without any backup, `snapshot verify DATA_DIR` \
-         shows what is left of a corrupt database; if `wal list DATA_DIR` begins with entry 1 and shows no snapshot above index 0, etcd \
-         can recreate the database from the WAL: move `member/snap/db` away, start that member by hand, and repeat the command{}",
+         `snapshots` of the state directory. Without any backup, run `data-dir repair DATA_DIR FILE --allow writes_missing` \
+         on the host with the most data. It saves every readable key, and you can pass its result as `--backup`{}",
         empty.unwrap_or_default()
     );
     refusal(RefusalCode::NoCopy, message, remedy)
@@ -247,7 +254,7 @@ pub(super) fn render_serving(
 ) -> StepRefusal {
     let command = RecoverCommand::repeat(request).with_allowed(RefusalCode::ClusterServes);
     let (what, command) = match data {
-        NewData::Disk { .. } => ("a rebuild".to_owned(), command),
+        NewData::Disk { .. } | NewData::Repaired { .. } => ("a rebuild".to_owned(), command),
         NewData::Backup(backup) => {
             (format!("the backup (revision {})", backup.revision), command.with_path("--backup", &backup.file))
         }
@@ -463,4 +470,84 @@ pub(super) fn render_other_servers(signs: &[String]) -> StepRefusal {
                   stop etcd there, or the proxy that responds in its place, and repeat the command. If the endpoint is wrong, correct \
                   the profile";
     refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+/// Lists a command for each backup with missing writes.
+fn list_restores(request: &RecoveryRequest) -> String {
+    let missing = request.history.missing.iter();
+    let commands: Vec<_> =
+        missing.filter_map(|it| Some(format_restore(request, it.file.as_ref()?, it.needs_identity))).collect();
+    if commands.is_empty() { format_restore(request, "FILE".as_ref(), false) } else { commands.join(" or ") }
+}
+
+pub(super) fn render_missing_writes(best: &DiagnosedMember<'_>, request: &RecoveryRequest) -> StepRefusal {
+    let describe = |state: &KnownState| match &state.file {
+        Some(file) => format!(
+            "is not shown to have the writes of {} (revision {})",
+            quote_argument(&file.to_string_lossy()),
+            state.revision
+        ),
+        None => format!("this host has seen the cluster at revision {}", state.revision),
+    };
+    let states: Vec<_> = request.history.missing.iter().map(describe).collect();
+    let message = format!(
+        "the cluster may have lost data: {}, and {}",
+        describe_holdings([best].into_iter()),
+        states.join(", and ")
+    );
+    let restore = if !best.is_serving && request.history.missing.iter().all(|state| state.needs_identity) {
+        let command = RecoverCommand::repeat(request).with_path("--identity", "KEY_FILE".as_ref());
+        format!("the backup is encrypted, so pass its key with {command}")
+    } else {
+        format!(
+            "check that the data volumes are mounted. To archive the members' data and restore a backup, run {}",
+            list_restores(request)
+        )
+    };
+    let remedy = format!("{restore}. To keep the data of the members instead, run {}", format_source(request, best));
+    refusal(RefusalCode::WritesMissing, message, remedy)
+}
+
+pub(super) fn render_never_started(
+    diagnosis: &ClusterDiagnosis<'_>,
+    members: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> StepRefusal {
+    let names: Vec<_> = members.iter().map(|it| format!("{} ({})", it.name, it.peer_urls.join(","))).collect();
+    let message = format!(
+        "the quorum needs {}, which was added as a voter, but is not known to have started",
+        names.join(" and ")
+    );
+    let remedy = format!(
+        "if it has never run, rebuild the cluster without it: {}. Otherwise add its host under `hosts` in the profile",
+        format_lost(diagnosis, request, members)
+    );
+    refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+pub(super) fn render_new_addresses(members: &[&DiagnosedMember<'_>], request: &RecoveryRequest) -> StepRefusal {
+    let describe = |it: &&DiagnosedMember<'_>| {
+        format!(
+            "{} has {} instead of {}",
+            it.name,
+            it.new_peer_urls.as_deref().unwrap_or_default().join(","),
+            it.peer_urls.join(",")
+        )
+    };
+    let message = format!(
+        "the members look for each other at their old peer URLs: {}",
+        members.iter().map(describe).collect::<Vec<_>>().join("; ")
+    );
+    let command = RecoverCommand::repeat(request).with_allowed(RefusalCode::AddressesChanged);
+    refusal(
+        RefusalCode::AddressesChanged,
+        message,
+        format!("rebuild the cluster at the new URLs, with all its data: {command}"),
+    )
+}
+
+pub(super) fn render_unchecked(what: &str, risk: &str, problem: &str, request: &RecoveryRequest) -> StepRefusal {
+    let command = RecoverCommand::repeat(request).with_allowed(RefusalCode::CheckFailed);
+    let remedy = format!("repair that, and repeat the command. To go on without this check, run {command}");
+    refusal(RefusalCode::CheckFailed, format!("{what} cannot be read, so {risk}: {problem}"), remedy)
 }

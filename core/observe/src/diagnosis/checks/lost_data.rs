@@ -45,6 +45,14 @@ pub(super) fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFindin
     Some(finding.with_evidence("revision", current.0).with_evidence("revision_before", had.0))
 }
 
+/// Lists the backups for which `doctor` reports a loss, so that `cluster recover` cannot disagree with it.
+pub fn list_lost_backups(facts: &ClusterFacts) -> Vec<&ValidBackup> {
+    let BackupFacts::Listed { valid, status, .. } = &facts.backups else { return Vec::new() };
+    let Some(finding) = check_lost_revisions(facts) else { return Vec::new() };
+    let is_named = |backup: &&ValidBackup| finding.evidence.get("backup") == Some(&backup.path.as_str().into());
+    status.abandoned.iter().chain(status.fullest.iter().chain(valid).find(is_named)).collect()
+}
+
 fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<ClusterFinding> {
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return None };
     let backup_run = format_command("backup run", location, status);

@@ -10,6 +10,7 @@ mod settings;
 mod storage;
 pub mod upgrade;
 
+pub use lost_data::list_lost_backups;
 pub use network::{REACH_ALL, check_endpoints, diagnose_no_response, list_used_cas};
 
 use etcdsh_host::releases::ReleaseSeverity::{Info, Warning};

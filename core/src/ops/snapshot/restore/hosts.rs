@@ -446,6 +446,16 @@ pub(super) enum RestoreRefusal {
         "`cluster recover` brings the cluster back with the newer data. To replace them anyway, add `--allow newer_data`"
     )]
     NewerData { member: String, revision: Revision, pending: usize, snapshot: Revision },
+    #[error("{member} has another history than the snapshot, with writes of its own up to revision {revision}")]
+    #[info(code = "newer_data", argument = "file", member)]
+    #[help(
+        "`snapshot diff` compares the snapshot with its data directory. To replace those data anyway, add `--allow newer_data`"
+    )]
+    OtherHistory { member: String, revision: Revision },
+    #[error("{member} may have newer data than the snapshot, because its data cannot be compared")]
+    #[info(code = "newer_data", member)]
+    #[help("repair that, or replace the data without this check by adding `--allow newer_data`")]
+    NotCompared { member: String, source: Error },
     #[error(
         "the restored cluster {cluster_id} has already been started, so it may have newer writes, and these members have no data of it: {lost}"
     )]

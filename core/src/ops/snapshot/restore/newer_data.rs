@@ -14,15 +14,19 @@ use etcdsh_storage::format::mvcc::for_each_row;
 
 use super::hosts::{RestoreRefusal, list_hosts};
 use super::plan::{PlannedRestore, RestoreRefusalCode};
+use etcdsh_observe::state::compare_files;
+use etcdsh_observe::state::coverage::{CopyDifference, Coverage, DiscardPurpose};
+use etcdsh_observe::state::read_copy::read_database;
+use etcdsh_observe::state::read_host::read_disk;
 
 /// The keys that etcdsh itself writes. Nothing is lost with them.
 const OWN_KEYS: [&str; 2] = [LOCK_KEY, PROBE_KEY];
 /// More revisions than this are newer data, without a look at their keys.
 const MAX_OWN_REVISIONS: i64 = 1000;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct MemberData {
-    is_newer: bool,
+    /// What the snapshot has of these data.
+    coverage: Coverage,
     revision: Revision,
     /// The number of later writes that only the WAL has.
     pending: usize,
@@ -45,13 +49,14 @@ impl PlannedRestore {
             let (member, revision) = (member.clone(), status.revision);
             let limit = self.find_limit(ctx, status.member_id, status.cluster_id);
             found.extend(limit.map(|limit| MemberData {
-                is_newer: revision > limit,
+                coverage: CopyDifference { lacks_committed: revision > limit, ..CopyDifference::default() }.into(),
                 revision,
                 pending: 0,
                 member,
                 limit,
             }));
         }
+        let mut unread = None;
         for host in list_hosts(ctx)? {
             let name = host.member_name();
             if is_allowed && running.iter().any(|(member, _)| member == name)
@@ -59,12 +64,20 @@ impl PlannedRestore {
             {
                 continue;
             }
-            match self.read_disk_data(ctx, &host).await {
+            // A member that responds has told its revision, and its files change while they are read.
+            let needs_proof = !is_allowed && running.iter().all(|(member, _)| member != name);
+            match self.read_disk_data(ctx, &host, needs_proof).await {
                 Ok(None) => {}
                 Ok(Some(data)) => {
                     // A process may have more than its disk, if that was changed under it.
                     found.retain(|known| known.member != name || known.revision > data.revision);
                     found.push(data);
+                }
+                // The data on other hosts stay where they are, and a restore is the repair for damaged files.
+                Err(source)
+                    if needs_proof && self.new.find_member(name).is_some() && !is_shown_damaged(ctx, &host).await =>
+                {
+                    unread = Some(RestoreRefusal::NotCompared { member: name.to_owned(), source });
                 }
                 Err(error) => {
                     ctx.warn(format!(
@@ -74,10 +87,16 @@ impl PlannedRestore {
                 }
             }
         }
-        let Some(MemberData { is_newer: true, revision, pending, member, limit }) = found.into_iter().max() else {
-            return Ok(());
+        found.retain(|data| !data.coverage.allows_discarding(DiscardPurpose::Restore));
+        let refusal = match found.into_iter().max_by_key(|data| (data.revision, data.pending)) {
+            None => return unread.map_or(Ok(()), |refusal| Err(refusal.into())),
+            Some(MemberData { coverage: Coverage::Forked, member, revision, .. }) => {
+                RestoreRefusal::OtherHistory { member, revision }
+            }
+            Some(MemberData { revision, pending, member, limit, .. }) => {
+                RestoreRefusal::NewerData { member, revision, pending, snapshot: limit }
+            }
         };
-        let refusal = RestoreRefusal::NewerData { member, revision, pending, snapshot: limit };
         if !is_allowed {
             return Err(refusal.into());
         }
@@ -100,7 +119,12 @@ impl PlannedRestore {
     }
 
     /// Reads a member's data from its disk; none without data, or if its revisions are not comparable.
-    async fn read_disk_data(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<Option<MemberData>> {
+    async fn read_disk_data(
+        &self,
+        ctx: &CallContext<'_>,
+        host: &MemberDriver,
+        compares_hashes: bool,
+    ) -> Result<Option<MemberData>> {
         let owner = host.inspect_member(ctx).await?.data;
         let is_own_log = matches!(owner, DataOwner::Member { member, cluster } if self.is_of_origin(member, cluster));
         let (limit, has_log) = match owner {
@@ -122,7 +146,9 @@ impl PlannedRestore {
                 let writes = host.list_pending_writes(ctx, index, &OWN_KEYS).await.unwrap_or_default();
                 return match writes.into_iter().filter(|is_other| *is_other).count() {
                     0 => Err(error),
-                    pending => Ok(Some(MemberData { is_newer: true, revision: limit, pending, member, limit })),
+                    pending => {
+                        Ok(Some(MemberData { coverage: Coverage::Replayable, revision: limit, pending, member, limit }))
+                    }
                 };
             }
         };
@@ -136,8 +162,31 @@ impl PlannedRestore {
         }
         // Users and roles change without a revision.
         let has_newer_users = stored.auth_revision > self.checked.records.auth_revision.max(Some(1));
-        let is_newer = is_ahead || pending > 0 || has_newer_users;
-        Ok(Some(MemberData { is_newer, revision: stored.revision, pending, member, limit }))
+        let is_forked = compares_hashes
+            && is_own_log
+            && !is_ahead
+            && stored.revision.0 > 1
+            && self.has_other_history(ctx, host).await?;
+        let difference = CopyDifference {
+            lacks_committed: is_ahead || has_newer_users || is_forked,
+            lacks_tail: pending > 0,
+            has_own_writes: is_forked,
+            can_replay: false,
+        };
+        Ok(Some(MemberData { coverage: difference.into(), revision: stored.revision, pending, member, limit }))
+    }
+
+    /// Returns true if the database of a stopped member differs from the snapshot at a revision that both have.
+    async fn has_other_history(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<bool> {
+        let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
+        let Some(path) = host.copy_disk(ctx, CopiedPart::All(u64::MAX), staging.path()).await?.database else {
+            return Ok(false);
+        };
+        let (Ok(own), Ok(snapshot)) = (read_database(ctx, &path).await?, read_database(ctx, &self.args.file).await?)
+        else {
+            return Ok(false);
+        };
+        Ok(compare_files(ctx, [(&path, &own), (&self.args.file, &snapshot)]).await == Some(false))
     }
 }
 
@@ -163,4 +212,11 @@ async fn count_own_revisions(ctx: &CallContext<'_>, host: &MemberDriver, limit: 
         Ok(own.len())
     };
     read_file(ctx, "file", &database, count).await
+}
+
+/// Returns true if the files of a member can be read, and are damaged or missing.
+async fn is_shown_damaged(ctx: &CallContext<'_>, host: &MemberDriver) -> bool {
+    let Ok(staging) = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored")) else { return false };
+    let Ok((copy, _)) = Box::pin(read_disk(ctx, host, u64::MAX, staging.path())).await else { return false };
+    copy.is_none_or(|copy| copy.database.is_err() || copy.log.problem.is_some())
 }

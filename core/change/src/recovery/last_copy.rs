@@ -1,0 +1,84 @@
+//! Keeps `member replace` from archiving writes that the quorum lacks.
+
+use etcdsh_base::error::Result;
+use etcdsh_base::units::quote_argument;
+use etcdsh_host::DataOwner;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::hash::MemberHasher;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::state::evidence::ClusterEvidence;
+use etcdsh_observe::state::gather::gather_about;
+use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice};
+use etcdsh_observe::view::ClusterView;
+
+use super::planner::RecoveryRequest;
+use super::refusal::RecoveryRefusal;
+
+/// Refuses to archive the data of a member that may have writes that the quorum lacks, or that cannot be compared with it.
+///
+/// # Errors
+/// The call was interrupted.
+pub async fn refuse_last_copy(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    name: &str,
+    hasher: MemberHasher,
+) -> Result<Option<StepRefusal>> {
+    let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
+    let differs = view.inputs.comparison.as_ref().is_some_and(|it| it.is_undecided || !it.differing.is_empty());
+    // A host that does not respond has a refusal of its own.
+    let has_data = view.hosting.knows_process(name) && !matches!(view.host_data(name), None | Some(DataOwner::None));
+    if is_serving && !differs || !view.accepts_writes() || !has_data {
+        return Ok(None);
+    }
+    let gathered = gather_about(ctx, view, hasher).await;
+    ctx.check_cancelled()?;
+    Ok(match gathered {
+        Ok(evidence) => check_replacement(&evidence, name),
+        Err(error) => Some(refuse_unchecked(name, &error.to_single_line())),
+    })
+}
+
+/// Decides that from the evidence.
+pub fn check_replacement(evidence: &ClusterEvidence, name: &str) -> Option<StepRefusal> {
+    let diagnosis = ClusterDiagnosis::new(evidence, DataChoice::default());
+    let member = diagnosis.get(evidence.find(name))?;
+    // `data_in_use` protects the data of another cluster.
+    if let Err(problem) = &member.disk
+        && member.find_other_cluster(evidence.view.cluster_id).is_none()
+    {
+        return Some(refuse_unchecked(name, problem));
+    }
+    let conflict = diagnosis.conflict.as_ref().filter(|it| match it.code {
+        RefusalCode::WritesMissing => it.members.contains(&member.at),
+        // Until one history is chosen, nothing shows which copies can be spared.
+        RefusalCode::HistoriesDiffer => {
+            it.members.iter().all(|at| diagnosis.get(Some(*at)).is_some_and(|it| it.is_serving))
+        }
+        _ => false,
+    })?;
+    let mut refused = RecoveryRefusal::Conflict(conflict.clone()).render(&diagnosis, &RecoveryRequest::default());
+    if member.view.is_none() && refused.code == RefusalCode::WritesMissing {
+        refused.remedy = suggest_for_former_member(name);
+    }
+    Some(refused)
+}
+
+fn refuse_unchecked(name: &str, problem: &str) -> StepRefusal {
+    let message = format!(
+        "the data of {name} cannot be compared with the quorum, so they may have writes that it lacks: {problem}"
+    );
+    refusal(
+        RefusalCode::CheckFailed,
+        message,
+        "repair that, or archive the data without this check by adding `--allow check_failed`",
+    )
+}
+
+fn suggest_for_former_member(name: &str) -> String {
+    format!(
+        "`wal list DATA_DIR` shows its last writes. To archive its data and go on without them, add `writes_missing` to `--allow`; to \
+         keep its data instead of the cluster's, run `cluster recover --source {}`",
+        quote_argument(name)
+    )
+}

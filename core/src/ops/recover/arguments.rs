@@ -1,0 +1,119 @@
+//! Checks the members that the arguments of a recovery name.
+
+use etcdsh_change::engine::ClusterChanged;
+use etcdsh_change::recovery::by_hand::suggest_for_stopped_source;
+use etcdsh_change::recovery::planner::RecoveryRequest;
+use etcdsh_change::recovery::suggest_for_unread_disk;
+use etcdsh_observe::local_history::runs::RunRecord;
+use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use etcdsh_observe::state::states::ClusterDiagnosis;
+use etcdsh_observe::view::MemberView;
+
+use super::{Args, interrupted};
+use crate::ops::prelude::*;
+
+fn find_named<'e>(
+    evidence: &'e ClusterEvidence,
+    argument: &'static str,
+    name: &str,
+) -> Result<&'e MemberEvidence, BadArgument> {
+    evidence.members.iter().find(|member| member.name == name).ok_or_else(|| {
+        let names: Vec<_> = evidence.members.iter().map(|member| &*member.name).collect();
+        BadArgument::invalid(
+            argument,
+            format!("names no member: {name:?}"),
+            format!("pass one of {}", names.join(", ")),
+        )
+    })
+}
+
+impl Args {
+    /// Checks the names, and that the hosts have the cluster that the profile has `pinned`.
+    pub(super) fn check(
+        &self,
+        evidence: &ClusterEvidence,
+        interrupted: Option<&RunRecord>,
+        pinned: Option<ClusterId>,
+    ) -> Result<()> {
+        self.check_lost(evidence, interrupted)?;
+        for name in &self.rejoin {
+            let host = find_named(evidence, "rejoin", name)?;
+            if self.lost.contains(name) {
+                return Err(BadArgument::invalid(
+                    "rejoin",
+                    format!("names {name}, which is declared lost"),
+                    "leave it out of `--lost`",
+                )
+                .into());
+            }
+            if let (None, Err(why)) = (&host.view, &host.disk) {
+                let help = "repair the access to its host, or its entry under `hosts` in the profile";
+                return Err(
+                    BadArgument::invalid("rejoin", format!("names {name}, which cannot be read: {why}"), help).into()
+                );
+            }
+        }
+        if let Some(name) = &self.source {
+            return Ok(self.check_source_readable(find_named(evidence, "source", name)?, interrupted.is_some())?);
+        }
+        let found = evidence.view.cluster_id;
+        let seen = evidence.doubted.map_or(found, |doubted| doubted.id);
+        let holds_data = evidence.members.iter().any(|member| member.copy().is_some_and(|copy| !copy.holds_nothing()));
+        match pinned {
+            Some(planned) if holds_data && !evidence.lineage.descends_from(seen, planned) => {
+                Err(ClusterChanged { planned, found: seen }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_lost(&self, evidence: &ClusterEvidence, interrupted: Option<&RunRecord>) -> Result<(), BadArgument> {
+        let left_out = evidence.lineage.find_unfinished_rebuild(&evidence.view).unwrap_or_default();
+        for name in &self.lost {
+            // An interrupted run may have removed a lost member that has no host.
+            let was_lost =
+                left_out.contains_key(name) || interrupted.is_some_and(|run| interrupted::has_declared_lost(run, name));
+            if was_lost && evidence.find(name).is_none() {
+                continue;
+            }
+            let member = find_named(evidence, "lost", name)?;
+            let responds = |view: &MemberView| view.known_status().is_some() || evidence.view.is_not_reached(view);
+            if member.process == ProcessFact::Running
+                || member.find_access_failure().is_some()
+                || member.view.as_ref().is_some_and(responds)
+            {
+                let help = "stop the member first, or leave it out of `--lost`";
+                return Err(BadArgument::invalid("lost", format!("names {name}, which is running"), help));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_source_readable(&self, source: &MemberEvidence, is_resumed: bool) -> Result<(), BadArgument> {
+        let name = &source.name;
+        if self.lost.contains(name) {
+            let help = "to keep its data, leave it out of `--lost`";
+            return Err(BadArgument::invalid("source", format!("names {name}, which is declared lost"), help));
+        }
+        let help = match source.disk {
+            Ok(Some(_)) => return Ok(()),
+            // The interrupted run may have archived its data.
+            Ok(None) if is_resumed => return Ok(()),
+            Err(_) if !source.has_host => suggest_for_stopped_source(name),
+            Err(_) if source.process == ProcessFact::Running => suggest_for_unread_disk(name),
+            _ => "`cluster recover --dry-run` shows which members have data".to_owned(),
+        };
+        Err(BadArgument::invalid("source", format!("names {name}, whose data cannot be read"), help))
+    }
+}
+
+pub(super) fn check_source_usable(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Result<()> {
+    let Some(source) = request.source.as_ref().and_then(|name| diagnosis.get(diagnosis.evidence.find(name))) else {
+        return Ok(());
+    };
+    if source.copy.is_some_and(|copy| copy.database.is_ok()) || request.repairable.is_some() {
+        return Ok(());
+    }
+    let problem = format!("names {}, whose data cannot be used: {}", source.name, source.reason);
+    Err(BadArgument::invalid("source", problem, "`cluster recover --dry-run` shows what each member has").into())
+}

@@ -1,0 +1,319 @@
+//! One round of a recovery: it diagnoses the cluster, plans, and carries out the plan.
+
+use etcdsh_base::codes;
+use etcdsh_change::actions::restore_cluster::ClusterRestore;
+use etcdsh_change::engine::lock::LocalLock;
+use etcdsh_change::engine::run_on_hosts;
+use etcdsh_change::guard::PlanRefused;
+use etcdsh_change::hosts::check_hosts_ready;
+use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, list_moved_voters, plan_recovery};
+use etcdsh_change::recovery::refusal::RecoveryRefusal;
+use etcdsh_change::recovery::{endpoints, suggest_for_corrupt_copy, warnings};
+use etcdsh_change::refusals::add_refusals;
+use etcdsh_change::{ChangeAction, ChangeReport, complete_plan, report_dry_run};
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::local_history::runs::RunRecord;
+use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::revision_samples::record_revision;
+use etcdsh_observe::state::evidence::ClusterEvidence;
+use etcdsh_observe::state::gather::{EvidenceDepth, GatheredEvidence, gather_evidence};
+use etcdsh_observe::state::rebuilds::{record_kept, record_return};
+use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice};
+use etcdsh_observe::unreachable_cluster::is_no_response;
+
+use super::arguments::check_source_usable;
+use super::report::{describe_new_cluster, join_lost, report_refusal, report_silence, warn_of_lost};
+use super::{ClusterRecover, RecoveryRun, backups, interrupted, new_cluster};
+use crate::ops::prelude::*;
+
+/// The errors after which another diagnosis knows more.
+const REVEALING_CODES: [&str; 5] =
+    [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::DATA_DIFFER, codes::STALE_PLAN];
+
+const CHECK_PEER_LINKS: &str = "if a member is running but does not serve, check the network between the peer ports, and the peer certificates; \
+                                `cluster recover --dry-run` shows the state of each member";
+
+/// What a round knows before it plans.
+#[derive(Clone, Copy)]
+pub(super) struct RoundInput<'r> {
+    /// Its cluster accepts only the diagnosed ID.
+    pub(super) ctx: &'r CallContext<'r>,
+    pub(super) gathered: &'r GatheredEvidence,
+    pub(super) diagnosis: &'r ClusterDiagnosis<'r>,
+    pub(super) interrupted: Option<&'r RunRecord>,
+    /// A time before the members were observed.
+    pub(super) observed_at: UtcTimestamp,
+    pub(super) is_first: bool,
+}
+
+pub(super) struct PlannedRound<'r> {
+    pub(super) input: RoundInput<'r>,
+    pub(super) request: &'r RecoveryRequest,
+    pub(super) recovery: RecoveryPlan<'r>,
+}
+
+impl PlannedRound<'_> {
+    pub(super) fn to_change_plan(&self) -> ChangePlan {
+        let view = &self.input.gathered.evidence.view;
+        ChangePlan { steps: self.recovery.steps.clone(), ..ChangePlan::new(ClusterRecover::SPEC.name, view) }
+    }
+
+    /// Returns true if the data of the members are kept, and not those of a backup.
+    fn keeps_disks(&self) -> bool {
+        !matches!(self.recovery.new_cluster, Some((NewData::Backup(_), _)))
+    }
+
+    /// Lists what the plan gives up or risks.
+    fn list_warnings(&self) -> Vec<String> {
+        let PlannedRound { input: RoundInput { diagnosis, is_first, .. }, request, recovery } = self;
+        let mut lines = Vec::new();
+        if self.keeps_disks() && *is_first {
+            lines.extend(warnings::warn_of_return(diagnosis, request));
+            lines.extend(warnings::warn_of_unused_backups(request));
+            lines.extend(
+                request
+                    .history
+                    .problem
+                    .iter()
+                    .map(|problem| format!("the backups were not compared with the members: {problem}")),
+            );
+        }
+        lines.extend(warnings::warn_of_given_up(diagnosis, request));
+        lines.extend(warnings::warn_of_dropped_tail(diagnosis, recovery));
+        lines.extend(warnings::warn_of_unread_hosts(diagnosis, request));
+        lines.extend(warnings::warn_of_empty_disks(diagnosis, recovery));
+        lines
+    }
+
+    /// Records the decisions that later runs have to respect.
+    fn record_choices(&self) -> Result<()> {
+        let dirs = self.input.ctx.caller_dirs();
+        let view = &self.input.gathered.evidence.view;
+        if self.keeps_disks() && self.request.successor.is_some() {
+            record_return(dirs, view, self.recovery.steps.is_empty() && view.has_quorum())?;
+        }
+        // A new cluster has the record of a restore.
+        if self.recovery.new_cluster.is_none()
+            && self.request.accepts_missing_writes()
+            && !self.request.history.missing.is_empty()
+        {
+            record_kept(dirs, view.cluster_id)?;
+            record_revision(dirs, view);
+        }
+        Ok(())
+    }
+}
+
+impl RecoveryRun {
+    /// Diagnoses the cluster, and carries out the plan. Returns the report if no other round follows.
+    pub(super) async fn run_round(&mut self, outer: &CallContext<'_>) -> Result<Option<ChangeReport>> {
+        let pinned = outer.require_cluster()?.profile().cluster_id;
+        let observed_at = UtcTimestamp::now();
+        let choice = DataChoice { source: self.args.source.as_deref(), lost: &self.args.lost, served_as: None };
+        let gathered =
+            match gather_evidence(outer, choice, pinned, &self.joining, self.depth).await.map_err(Error::mark_not_sent)
+            {
+                Err(error) if is_no_response(&error) => return report_silence(outer, error, self).map(Some),
+                gathered => gathered?,
+            };
+        let evidence = &gathered.evidence;
+        // A repeated or resumed command must not undo what its source was chosen for.
+        if let Some(name) = choice.source
+            && let Some(built) = evidence.find_built_from(name)
+        {
+            outer.warn(format!(
+                "cluster {built} was built from the data of {name}, so it is kept with its later writes, as without `--source`. To go \
+                 back to the disk of {name} instead, first stop the members of that cluster, and move their data directories aside"
+            ));
+            self.args.source = None;
+            return Ok(None);
+        }
+        let connected = outer.with_cluster(Arc::clone(&gathered.cluster));
+        let interrupted = interrupted::find_run(outer, evidence)?;
+        let interrupted = interrupted.as_ref();
+        let resumed =
+            interrupted.map(|run| connected.with_resume_state(ResumeState::load(&outer.caller_dirs().state, run)));
+        let ctx = resumed.as_ref().unwrap_or(&connected);
+        // `change resume` knows them also after another change, such as the removal of the new member.
+        let joining = ctx.resume_state().or(outer.resume_state()).map(interrupted::list_joining).unwrap_or_default();
+        if joining != self.joining && evidence.members.iter().any(|it| it.is_unstarted() && !it.has_host) {
+            self.joining = joining;
+            return Ok(None);
+        }
+        let is_first = self.plans.is_empty();
+        if is_first {
+            self.args.check(evidence, interrupted, pinned)?;
+        }
+        let served_as = interrupted.and_then(interrupted::find_request).and_then(|earlier| earlier.served_as);
+        let diagnosis = &ClusterDiagnosis::new(evidence, DataChoice { served_as, ..choice });
+        let input = RoundInput { ctx, gathered: &gathered, diagnosis, interrupted, observed_at, is_first };
+        let request = &self.build_request(&input, joining).await?;
+        if is_first && interrupted.is_none() {
+            check_source_usable(diagnosis, request)?;
+        }
+        let recovery = match endpoints::refuse_other_servers(ctx, &gathered, request).await {
+            Some(refusal) => refusal.into(),
+            None => plan_recovery(diagnosis, request),
+        };
+        if let Some(backup) = &request.backup {
+            backups::explain_choice(ctx, backup, diagnosis, &recovery).await;
+        }
+        self.missing.clone_from(&request.history.missing);
+        Box::pin(self.follow_plan(&PlannedRound { input, request, recovery })).await
+    }
+
+    async fn follow_plan(&mut self, round: &PlannedRound<'_>) -> Result<Option<ChangeReport>> {
+        let PlannedRound { input: RoundInput { ctx, diagnosis, interrupted, .. }, request, recovery } = round;
+        let view = &diagnosis.evidence.view;
+        let steps = self.check_progress(recovery, diagnosis.evidence)?;
+        // After a repair, a loss that is left is a part of the result.
+        let is_loss_left =
+            self.done.is_some() && matches!(recovery.refusals[..], [RecoveryRefusal::MissingWrites { .. }]);
+        if !recovery.refusals.is_empty() && !is_loss_left {
+            if let Some(names) =
+                diagnosis.evidence.lineage.find_unfinished_rebuild(view).and_then(|lost| join_lost(&lost, "and"))
+            {
+                ctx.warn(format!(
+                    "cluster {} was rebuilt without {names}, and that recovery is unfinished",
+                    view.cluster_id
+                ));
+            }
+            if self.options.dry_run {
+                return Ok(Some(report_refusal(round)));
+            }
+            return Err(PlanRefused {
+                operation: ClusterRecover::SPEC.name,
+                refusals: recovery.render_refusals(diagnosis, request),
+            }
+            .into());
+        }
+        for line in warnings::warn_of_former_members(diagnosis, request).into_iter().chain(round.list_warnings()) {
+            if !self.advice.contains(&line) {
+                self.advice.push(line);
+            }
+        }
+        if let Some(line) = warnings::warn_of_new_addresses(diagnosis, recovery, request) {
+            ctx.warn(line);
+        }
+        if !self.options.dry_run {
+            round.record_choices()?;
+        }
+        // Only the journal of the interrupted run knows which members still have to join.
+        let stays_open = !request.joining.is_empty() && !recovery.left_alone.is_empty();
+        if steps.is_empty() && (interrupted.is_none() || stays_open || self.options.dry_run) {
+            return self.finish(round, report_dry_run(round.to_change_plan(), view, &[])).await.map(Some);
+        }
+        self.run_steps(round, steps).await
+    }
+
+    /// `steps` describes them for the next rounds.
+    async fn run_steps(&mut self, round: &PlannedRound<'_>, steps: Vec<String>) -> Result<Option<ChangeReport>> {
+        let RoundInput { ctx, diagnosis, is_first, .. } = round.input;
+        let view = &diagnosis.evidence.view;
+        let is_dry = self.options.dry_run;
+        // Another restore or recovery would change the hosts meanwhile.
+        let _lock = round
+            .recovery
+            .new_cluster
+            .as_ref()
+            .map(|_| LocalLock::for_restore(&ctx.caller_dirs().state))
+            .transpose()?;
+        let mut plan = round.to_change_plan();
+        let new = new_cluster::add_steps(round, &mut plan, self.args.etcd.clone()).await?;
+        complete_plan(&mut plan, view, self.given.clone(), &self.options);
+        plan.choose_snapshot_files(false, None, ctx.caller_dirs())?;
+        if new.is_none() {
+            ctx.run_cancellable(add_refusals(ctx, view, &mut plan, is_dry)).await?;
+        }
+        check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
+        // A run that fails or is killed has no result.
+        if !is_dry {
+            let is_rebuild =
+                new.is_some() || is_first && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
+            let lost = if is_rebuild { warn_of_lost(&round.request.left_out) } else { None };
+            for line in lost.into_iter().chain(round.list_warnings()) {
+                ctx.warn(line);
+            }
+        }
+        self.depth = EvidenceDepth::Full;
+        match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
+            Ok(report) if is_dry => return self.finish(round, report).await.map(Some),
+            Ok(report) => {
+                if let Some(new) = &new {
+                    self.note_new_cluster(round, new);
+                }
+                self.add_report(report);
+                self.plans.push((steps, None));
+            }
+            Err(error)
+                if REVEALING_CODES.contains(&error.code())
+                    // A diverged leader can raise an alarm for another member until it is stopped.
+                    || error.code() == RefusalCode::CorruptAlarm.word()
+                    || error.code() == codes::WAIT_TIMEOUT && new.is_none() && !list_moved_voters(diagnosis).is_empty() =>
+            {
+                ctx.warn(format!("the members are diagnosed again, because {}", error.to_single_line()));
+                self.plans.push((steps, Some(error)));
+            }
+            Err(error) if error.code() == codes::WAIT_TIMEOUT => return Err(error.with_help(CHECK_PEER_LINKS)),
+            Err(error) => return Err(error),
+        }
+        if new.is_some() {
+            self.missing.clear();
+        }
+        Ok(None)
+    }
+
+    fn note_new_cluster(&mut self, round: &PlannedRound<'_>, new: &ClusterRestore) {
+        let Some((_, members)) = &round.recovery.new_cluster else { return };
+        self.built = Some(new.cluster_id);
+        self.advice.extend(describe_new_cluster(round.request.pinned, new, &round.recovery));
+        if new.progress.checks.borrow().iter().all(|check| check.describe_failure().is_none()) {
+            self.depth = EvidenceDepth::Compared;
+        }
+        let mut learners = Vec::new();
+        for left_out in round.input.diagnosis.members.iter().filter(|it| !members.contains(&it.at)) {
+            if left_out.view.as_ref().is_some_and(|view| view.member.is_learner) {
+                learners.push(escape_word(&left_out.name));
+            }
+            // A source that was left out still has the old cluster, which the next round must not choose over the new one.
+            self.args.source.take_if(|source| *source == left_out.name);
+        }
+        if !learners.is_empty() {
+            self.advice.push(format!("the new cluster lacks the learners {}; see `member add`", learners.join(", ")));
+        }
+    }
+
+    /// Describes the steps of a plan, unless an earlier round has tried them, or there were too many rounds. Each may archive data.
+    fn check_progress(&mut self, recovery: &RecoveryPlan<'_>, evidence: &ClusterEvidence) -> Result<Vec<String>> {
+        let describe = |action: &ChangeAction| match action {
+            // A member has a new ID after each replacement.
+            ChangeAction::RemoveMember(_) => action.word().to_owned(),
+            _ => format!("{} {}", action.word(), action.target_label(&evidence.view)).trim_end().to_owned(),
+        };
+        let rebuild = recovery.new_cluster.as_ref().map(|_| "a new cluster".to_owned());
+        let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).chain(rebuild).collect();
+        let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
+        // Disks that have changed can need the same steps.
+        let stale =
+            self.plans.iter().position(|(_, error)| error.as_ref().is_some_and(|it| it.code() == codes::STALE_PLAN));
+        let mut tried = self.plans.iter_mut().enumerate().filter(|(at, _)| Some(*at) != stale).map(|(_, plan)| plan);
+        match tried.rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
+            Some((planned, error)) => {
+                let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
+                Err(suggest_for_corrupt_copy(evidence, &error).iter().fold(error, |error, help| error.with_help(help)))
+            }
+            None => Ok(steps),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the fault has come back after these steps: {steps}")]
+#[info(code = "fault_remains")]
+#[help(
+    "`doctor` shows the state of the members; look for the cause in their logs and on their disks. If a replaced member differs again, \
+     the majority may be wrong: `hash --keys` lists the keys, and `cluster recover --source MEMBER` keeps the data of one member"
+)]
+struct FaultRemains {
+    steps: String,
+}
