@@ -5,6 +5,7 @@
 
 mod breakage;
 mod error;
+mod ports;
 pub mod process;
 mod session;
 mod start;

@@ -1,10 +1,6 @@
 //! Starts a cluster or single members, and waits until they are healthy. If the start of a cluster fails, only the logs
 //! are left.
 
-use std::collections::BTreeSet;
-use std::hash::{BuildHasher, RandomState};
-use std::net::{Ipv4Addr, TcpListener};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcdsh_base::args::BadArgument;
@@ -17,7 +13,8 @@ use etcdsh_client::profile::is_valid_sandbox_name;
 use etcdsh_client::rpc::{Cluster, ReadConsistency};
 use futures_util::future::join_all;
 
-use super::error::{SandboxError, io_error, members_were, with_state_left};
+use super::error::{SandboxError, members_were, with_state_left};
+use super::ports::ReservedPort;
 use super::process::{self, find_etcd};
 use super::session::{LockedSandbox, ProcessState};
 use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_dir};
@@ -124,7 +121,7 @@ impl Sandbox {
         }
         let mut held = Vec::new();
         let mut take_port = || -> Result<u16> {
-            let new = reserve_port()?;
+            let new = self.reserve_port()?;
             let port = new.port;
             held.push(new);
             Ok(port)
@@ -239,7 +236,9 @@ impl LockedSandbox<'_> {
         let known = self.state.find_member(name);
         let mut member = match (known, self.state.members.first()) {
             (Some(member), _) => member.clone(),
-            (None, Some(other)) => StoredMember::new(name.to_owned(), other.etcd.clone(), reserve_port()?.port, 0),
+            (None, Some(other)) => {
+                StoredMember::new(name.to_owned(), other.etcd.clone(), self.sandbox.reserve_port()?.port, 0)
+            }
             (None, None) => return Err(etcdsh_base::Error::internal("a sandbox without members")),
         };
         if known.is_none_or(|known| self.state.peer_url(known) != url) {
@@ -490,43 +489,6 @@ impl Sandbox {
     }
 }
 
-/// The port range. It is below the ports that systems use for outgoing connections, which could take the port of a stopped member.
-const RANGE: std::ops::Range<u16> = 14_000..32_768;
-
-/// The ports that this process has reserved. They are not reused, because their member may be down and start again.
-static RESERVED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-
-/// A reserved port. Drop it right before the server that listens there is started.
-#[derive(Debug)]
-pub(super) struct ReservedPort {
-    pub(super) port: u16,
-    _listener: TcpListener,
-}
-
-/// Finds a free port and reserves it.
-fn reserve_port() -> Result<ReservedPort, SandboxError> {
-    // Each process begins at a random port, so that two processes rarely try the same one.
-    let start = RandomState::new().hash_one(std::process::id());
-    let width = u64::from(RANGE.end - RANGE.start);
-    let mut reserved_ports = RESERVED_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut last = std::io::Error::from(std::io::ErrorKind::AddrInUse);
-    for step in 0..width {
-        let offset = (start % width + step) % width;
-        let Ok(port) = u16::try_from(u64::from(RANGE.start) + offset) else { continue };
-        if reserved_ports.contains(&port) {
-            continue;
-        }
-        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            Ok(listener) => {
-                reserved_ports.insert(port);
-                return Ok(ReservedPort { port, _listener: listener });
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(io_error("find a free port on 127.0.0.1")(last))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -537,15 +499,5 @@ mod tests {
         assert_eq!(find_peer_url("infra2", cluster).unwrap(), "http://127.0.0.1:2");
         let error = find_peer_url("infra3", cluster).unwrap_err();
         assert_eq!(etcdsh_base::test_errors::extract_data(&error.to_string()), "infra1 infra2 infra3");
-    }
-
-    #[test]
-    fn reserved_port_is_in_use_and_never_reused() {
-        let held: Vec<ReservedPort> = (0..50).map(|_| reserve_port().unwrap()).collect();
-        let ports: BTreeSet<u16> = held.iter().map(|held| held.port).collect();
-        assert_eq!(ports.len(), 50);
-        assert!(ports.iter().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err()));
-        drop(held);
-        assert!(!ports.contains(&reserve_port().unwrap().port));
     }
 }
