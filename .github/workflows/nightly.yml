@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [checks, backup, changes, hosts, recover, other, timed]
+        part: [checks, backup, changes, hosts, recover, other, timed, kubeadm]
     env:
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "0"
@@ -29,6 +29,18 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
+      - if: matrix.part == 'kubeadm'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      # The root cgroup of the job's container can pass its controllers on only while it has no processes.
+      - if: matrix.part == 'kubeadm'
+        run: |
+          cd /sys/fs/cgroup
+          mkdir job
+          for process in $(cat cgroup.procs); do echo "$process" >job/cgroup.procs || true; done
+          sed 's/[^ ]\+/+&/g' cgroup.controllers >cgroup.subtree_control
       - run: cargo xtask test --full --part ${{ matrix.part }}
 
   advisories:

@@ -10,6 +10,7 @@ set -euo pipefail
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 verb=$1 home=$2
 lab=$home/machines name=$(basename "$home") net=10.99.0
+. "$(dirname "$0")/operator.sh"
 
 # The hierarchies that systemd uses.
 list_cgroups() {
@@ -41,15 +42,6 @@ boot() {
             --console=pipe --link-journal=no --resolv-conf=off --timezone=off
     ) </dev/null >>"$lab/$n/console" 2>&1 &
     echo $! >"$lab/$n/pid"
-}
-
-# Sends a signal to the systemd of a machine, and waits for its end.
-halt() {
-    local pid
-    pid=$(cat "$lab/$1/pid")
-    kill "-$2" "$(pgrep -P "$pid")"
-    timeout 120 tail -s 0.05 --pid "$pid" -f /dev/null
-    for folder in $(list_cgroups); do find "$folder/$name/$1" -depth -type d -exec rmdir {} +; done
 }
 
 print_settings() {
@@ -96,41 +88,19 @@ install_machine() {
     printf '127.0.0.1 localhost\n127.0.1.1 infra%s\n' "$n" >"$root/etc/hosts"
     : >"$root/etc/resolv.conf"
     cp -r "$home/tls" "$root/etc/etcd"
-    cp "$lab/key.pub" "$root/etc/ssh/keys"
-    echo 'AuthorizedKeysFile /etc/ssh/keys' >"$root/etc/ssh/sshd_config.d/keys.conf"
+    connect_machine "$n"
     echo 'ops ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/ops"
     write_unit "$n"
     chroot "$root" sh -ec 'useradd -r etcd; useradd -m -s /bin/bash ops; chown -R etcd: /etc/etcd /var/lib/etcd
         rm -f /etc/systemd/system/timers.target.wants/*; systemctl --quiet enable etcd'
     sync -f "$root" "$root/var/lib/etcd"
-    ip netns add "$n"
-    ip link add "port$n" master switch type veth peer name eth0 netns "$n"
-    ip -n "$n" address add "$net.$n/24" dev eth0
-    for link in lo eth0; do ip -n "$n" link set "$link" up; done
 }
 
 case $verb in
-serve)
-    code=0
-    unshare --mount --net --pid --fork --kill-child bash "$0" inside "${@:2}" || code=$?
-    for folder in $(list_cgroups); do [ ! -d "$folder/$name" ] || find "$folder/$name" -depth -type d -exec rmdir {} +; done
-    exit $code
-    ;;
+serve) serve "${@:2}" ;;
 inside)
-    # This /proc is still the outer one.
-    read -r pid _ </proc/self/stat
-    mount -t proc proc /proc
-    mount -t tmpfs tmpfs /run
-    umask 022
+    set_up_operator "$3"
     install -D "$4" "$lab/programs/usr/local/bin/etcd"
-    ln -s "$3" "$lab/base"
-    ssh-keygen -q -t ed25519 -N '' -f "$lab/key"
-    echo "$net.* $(cat "$3/etc/ssh/ssh_host_ed25519_key.pub")" >"$lab/known_hosts"
-    printf '%s\n' "IdentityFile $lab/key" "UserKnownHostsFile $lab/known_hosts" 'KexAlgorithms curve25519-sha256' >"$lab/ssh_config"
-    mount --bind "$lab/ssh_config" /etc/ssh/ssh_config
-    ip link add switch address 02:00:00:00:00:fe type bridge
-    ip address add $net.254/24 dev switch
-    for link in lo switch; do ip link set "$link" up; done
     for n in 1 2 3; do
         install_machine $n
         boot $n

@@ -54,14 +54,14 @@ pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
     None
 }
 
-/// Returns the system that test machines boot. If setup has noted that they cannot run here, a skip is reported.
-pub(crate) fn find_debian() -> Option<PathBuf> {
-    if let Ok(reason) = std::fs::read_to_string(cache_dir().join("debian-12.missing")) {
+/// Returns a system that test machines boot. If setup has noted that they cannot run here, a skip is reported.
+pub(crate) fn find_system(name: &str) -> Option<PathBuf> {
+    if let Ok(reason) = std::fs::read_to_string(cache_dir().join(format!("{name}.missing"))) {
         report_skip(&reason);
         return None;
     }
-    let directory = cache_dir().join("debian-12");
-    assert!(directory.exists(), "the system of the test machines is missing: run `cargo xtask setup`");
+    let directory = cache_dir().join(name);
+    assert!(directory.exists(), "the system {name} is missing: run this test with `cargo xtask test`");
     Some(directory)
 }
 

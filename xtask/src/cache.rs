@@ -7,6 +7,7 @@
 //! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
 //! packaged-etcd/etcd                    the etcd of this distribution, for `try`; the tests must not find it
 //! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
+//! kubeadm-1.34/, kubeadm-1.34.missing   the same for the Kubernetes nodes
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny
 //! tools/{versitygw,age,age-keygen,promtool}

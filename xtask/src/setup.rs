@@ -4,6 +4,7 @@ pub(crate) mod cargo_deny;
 mod debian;
 pub(crate) mod etcd;
 pub(crate) mod go;
+pub(crate) mod kubeadm;
 pub(crate) mod machines;
 pub(crate) mod nu;
 pub(crate) mod packagers;

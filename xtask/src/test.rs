@@ -22,6 +22,8 @@ const OTHER_GROUPS: &str = "other";
 /// The part whose tests run one at a time, and the words in their names.
 const TIMED: &str = "timed";
 const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
+/// The part with real Kubernetes nodes, and its module. It has a setup of its own, and each of its tests needs two cores.
+const KUBEADM: &str = "kubeadm";
 
 /// The time without the end of any test after which the remaining ones count as hanging.
 const LONGEST_SILENCE: Duration = Duration::from_secs(600);
@@ -39,7 +41,7 @@ struct TestOptions<'a> {
 
 impl<'a> TestOptions<'a> {
     fn parse(args: &'a [OsString]) -> Result<Self> {
-        let parts = [&[CHECKS][..], &GROUPS, &[OTHER_GROUPS, TIMED]].concat();
+        let parts = [&[CHECKS][..], &GROUPS, &[OTHER_GROUPS, TIMED, KUBEADM]].concat();
         let invalid = || Error::usage_error(&format!("`--part` takes one of {}, and no test names", parts.join(", ")));
         match args {
             [first, rest @ ..] if first == "--full" => Ok(TestOptions { is_full: true, ..Self::parse(rest)? }),
@@ -57,13 +59,24 @@ impl<'a> TestOptions<'a> {
         self.part.is_none_or(|chosen| chosen == part)
     }
 
+    /// Returns true if the run is about that part alone, or about one of its tests.
+    fn names_kubeadm(&self) -> bool {
+        let name = self.args.first().and_then(|name| name.to_str());
+        self.part == Some(KUBEADM) || name.is_some_and(|name| name.starts_with(&format!("{KUBEADM}::")))
+    }
+
+    fn includes_kubeadm(&self) -> bool {
+        self.names_kubeadm() || (self.is_full && self.part.is_none() && self.args.is_empty())
+    }
+
     fn find_longest_silence(&self) -> Duration {
-        if self.is_full || !self.args.is_empty() { Duration::MAX } else { LONGEST_SILENCE }
+        if self.is_full || self.names_kubeadm() || !self.args.is_empty() { Duration::MAX } else { LONGEST_SILENCE }
     }
 
     /// Returns the filters for the tests with servers that run in parallel; none if the part has no such test.
     fn list_parallel_filters(&self) -> Option<Vec<String>> {
         let groups = match self.part {
+            _ if self.names_kubeadm() => return None,
             _ if !self.args.is_empty() => return Some(Vec::new()),
             None => Vec::new(),
             Some(CHECKS | TIMED) => return None,
@@ -77,7 +90,13 @@ impl<'a> TestOptions<'a> {
 pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
     let (started, options) = (Instant::now(), TestOptions::parse(args)?);
     eprintln!("==> setup");
-    setup::run(settings, if options.is_full { SetupScope::Full } else { SetupScope::Test })?;
+    setup::run(
+        settings,
+        if options.is_full && !options.names_kubeadm() { SetupScope::Full } else { SetupScope::Test },
+    )?;
+    if options.includes_kubeadm() {
+        setup::kubeadm::install(settings)?;
+    }
     let mut run = TestRun { settings, options, output: String::new() };
     let result = run.run_stages();
     eprintln!("\n{}", summarize_run(&run.output));
@@ -111,7 +130,11 @@ impl TestRun<'_> {
             self.run_checks()?;
         }
         if let Some(filters) = self.options.list_parallel_filters() {
-            self.run_tests(self.integration_command()?.args(filters))?;
+            self.run_tests(self.integration_command()?.args(filters).arg(format!("--skip={KUBEADM}::")))?;
+        }
+        if self.options.includes_kubeadm() {
+            let filter = self.options.args.is_empty().then(|| format!("{KUBEADM}::"));
+            self.run_tests(self.integration_command()?.args(filter).env("RUST_TEST_THREADS", "1"))?;
         }
         timed
     }
@@ -163,7 +186,7 @@ impl TestRun<'_> {
         cargo.args(["-Zunstable-options", "--report-time"]);
         // Otherwise the name of a slow test would pass without running it.
         let has_name = args.first().is_some_and(|name| name != "--");
-        if (self.options.is_full || has_name)
+        if (self.options.is_full || has_name || self.options.names_kubeadm())
             && !args.iter().any(|arg| arg == "--ignored" || arg == "--include-ignored")
         {
             cargo.arg("--include-ignored");
@@ -231,6 +254,16 @@ mod tests {
             assert!(others.contains(&format!("--skip={own}")), "{own} {others:?}");
         }
         assert_eq!(list_filters("--part timed").unwrap(), None);
+    }
+
+    #[test]
+    fn kubeadm_runs_only_in_the_full_run_or_by_name() {
+        let includes = |line: &str| {
+            let args: Vec<_> = line.split_whitespace().map(OsString::from).collect();
+            TestOptions::parse(&args).unwrap().includes_kubeadm()
+        };
+        assert_eq!(["--full", "--part kubeadm", "kubeadm::one_node"].map(includes), [true; 3]);
+        assert_eq!(["", "--full --part other", "--full recover"].map(includes), [false; 3]);
     }
 
     #[test]

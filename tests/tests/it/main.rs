@@ -18,6 +18,7 @@ mod files;
 mod fixtures;
 mod front_ends;
 mod hosts;
+mod kubeadm;
 mod manual;
 mod nushell;
 mod recover;
