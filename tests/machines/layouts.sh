@@ -32,7 +32,8 @@ print_cluster() {
 start_pod() {
     local mount
     {
-        printf '%s\n' 'apiVersion: v1' 'kind: Pod' metadata: '  name: etcd' spec: '  containers:' '  - command:' '    - etcd'
+        printf '%s\n' 'apiVersion: v1' 'kind: Pod' metadata: '  name: etcd' '  namespace: kube-system' spec: '  containers:' \
+            '  - command:' '    - etcd'
         sed 's/^/    - --/'
         printf '%s\n' '    image: etcd' '    name: etcd' '    volumeMounts:'
         for mount in "${@:2}"; do printf '    - mountPath: %s\n      name: v%s\n' "${mount#*:}" "${mount//[^a-z]/}"; done

@@ -8,6 +8,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::member::MemberRef;
 use etcdsh_base::units::{ClosureId, escape_word};
 use etcdsh_base::value::Value;
+use etcdsh_client::profile::{HostsConfig, ProcessManager};
 use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::{find_driver, observe_hosts_except};
@@ -18,6 +19,14 @@ use futures_util::future::join_all;
 use crate::ChangePlan;
 use crate::actions::ChangeAction;
 use crate::engine::StepEffect;
+
+/// Returns the last line of a recovery or a restore, if the members are static pods.
+pub fn advise_on_kubernetes(ctx: &CallContext<'_>) -> Option<String> {
+    let Some(HostsConfig::Members(hosts)) = &ctx.cluster.as_ref()?.profile().hosts else { return None };
+    let advice =
+        "Kubernetes recovers later than etcd: an API server can return errors or outdated objects for some minutes";
+    hosts.values().any(|host| matches!(host.runs, ProcessManager::Manifest { .. })).then(|| advice.to_owned())
+}
 
 /// Closures that act on hosts instead of the profile's drivers.
 #[derive(Debug, Clone, Copy, Default)]

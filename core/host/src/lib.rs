@@ -80,6 +80,11 @@ pub trait HostDriver: Debug + Send + Sync {
     /// error only with a start configuration, which it would ignore.
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
 
+    /// Keeps the process manager from killing a new member while it receives a database of this size. The member is still stopped.
+    async fn allow_time_to_join(&self, _: &CallerContext<'_>, _db_size: Option<u64>) -> Result<()> {
+        Ok(())
+    }
+
     /// Restarts the process with this flag of `defragment_flag`.
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()>;
 

@@ -204,6 +204,19 @@ fn a_static_pod_is_replaced() {
     });
 }
 
+#[test]
+fn only_a_large_database_extends_the_startup_probe() {
+    let cluster = start_plain_cluster("3.6").unwrap();
+    let kubelet = KubeletHost::new(&cluster);
+    let manifest = kubelet.machine_dir().join("etcdsh-parked/etcd.yaml");
+    let read = || std::fs::read_to_string(&manifest).unwrap();
+    std::fs::write(&manifest, read() + "    startupProbe:\n      failureThreshold: 24\n").unwrap();
+    for (db_size, threshold) in [(20_000_000, 24), (2_000_000_000, 8640)] {
+        kubelet.blocking_host("").allow_time_to_join(db_size).unwrap();
+        assert!(read().ends_with(&format!("failureThreshold: {threshold}\n")), "{}", read());
+    }
+}
+
 /// After the usual restore of a kubeadm cluster, only `hostPath` has changed. The profile may name the directory of the machine or that of
 /// the container, which exists on the machine too and is empty.
 #[rstest]

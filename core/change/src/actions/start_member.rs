@@ -135,7 +135,12 @@ impl Action for StartMember {
         // cluster.
         let is_stopped = view.process_state(name) != Some(HostProcessState::Running);
         let start = start.filter(|_| is_stopped && !matches!(view.host_data(name), Some(DataOwner::Member { .. })));
-        require_driver(step.ctx, name)?.start(step.ctx, start.as_ref(), step.timeout).await?;
+        let host = require_driver(step.ctx, name)?;
+        if start.is_some() {
+            let leader = view.find_leader().and_then(MemberView::known_status);
+            host.allow_time_to_join(step.ctx, leader.map(|status| status.db_size.unsigned_abs())).await?;
+        }
+        host.start(step.ctx, start.as_ref(), step.timeout).await?;
         Ok(StepEffect { result: start.map(|start| Value::Record(start.to_record())), ..StepEffect::default() })
     }
 

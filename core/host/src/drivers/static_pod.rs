@@ -44,6 +44,8 @@ const POD_LOGS: &str = "/var/log/pods";
 const ANCHOR: &str = "data-dir";
 /// The failure threshold of the startup probe: a day, at one probe every 10 s.
 const FAILURE_THRESHOLD: u32 = 8640;
+/// The largest database that a new member receives without that threshold. In kubeadm's four minutes, it needs 0.4 MB/s.
+const SMALL_DATABASE: u64 = 100_000_000;
 
 #[derive(Debug)]
 pub(crate) struct StaticPodDriver {
@@ -149,6 +151,26 @@ impl HostDriver for StaticPodDriver {
             }
             _ => error,
         })
+    }
+
+    /// The probe cannot be set back without another restart of the pod, so it is extended only if that is needed.
+    async fn allow_time_to_join(&self, ctx: &CallerContext<'_>, db_size: Option<u64>) -> Result<()> {
+        if db_size.is_some_and(|size| size <= SMALL_DATABASE) {
+            return Ok(());
+        }
+        let parked = self.parked_path();
+        let old = self.site.machine.read_text(ctx, &parked).await?;
+        let new = extend_startup_probe(&old);
+        if new != old {
+            self.site.machine.replace_file(&parked, Some(&old), &new).await?;
+            let message = format!(
+                "the startup probe of {} now allows a day for copying the database; you can lower its failureThreshold \
+                 afterwards, which restarts the pod",
+                self.site.about
+            );
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(())
     }
 
     /// The flag stays in the manifest: the kubelet would restart the pod once more if it was removed.
@@ -428,14 +450,12 @@ impl StaticPodDriver {
     async fn write_variables(&self, ctx: &CallerContext<'_>, variables: &[(&str, String)]) -> Result<()> {
         let (machine, parked) = (&self.site.machine, self.parked_path());
         let text = machine.read_text(ctx, &parked).await?;
-        let mut new = extend_startup_probe(&text);
         if let Some(file) = self.check_editable(ctx, &text).await? {
             machine.edit_file(ctx, &file, |old| set_in_config_file(old, variables)).await?;
-        } else {
-            new = set_start_flags(&new, variables);
+            return Ok(());
         }
         // A kubelet does not read this directory, so the backup may stay next to the manifest.
-        Ok(machine.replace_file(&parked, Some(&text), &new).await?)
+        Ok(machine.replace_file(&parked, Some(&text), &set_start_flags(&text, variables)).await?)
     }
 
     async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
@@ -491,17 +511,36 @@ impl StaticPodDriver {
         Ok(!self.site.machine.list_processes(ctx, "kubelet,kubelite,hyperkube").await?.is_empty())
     }
 
-    /// Finds the newest log of a container named etcd in a pod whose name begins with `etcd-`.
     async fn find_log_file(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         if let Some(file) = &self.site.log {
             return Ok(Some(file.clone()));
         }
-        let words = ["find", POD_LOGS, "-path", "*_etcd-*/etcd/*.log", "-printf", "%T@ %p\n"];
+        let words = ["find", POD_LOGS, "-name", "*.log", "-printf", "%T@ %p\n"];
         let found = self.site.machine.run_query(ctx, &words).await?.stdout_text();
-        let found = found.lines().filter_map(|line| line.split_once(' '));
-        let newest = found.max_by(|(a, _), (b, _)| parse_number(a).total_cmp(&parse_number(b)));
-        Ok(newest.map(|(_, path)| path.to_owned()))
+        Ok(select_pod_log(&self.read_manifest(ctx).await?, &found).map(str::to_owned))
     }
+}
+
+/// Selects the newest log of etcd's container, from lines with a time and a path that ends in `NAMESPACE_NAME-NODE_UID/CONTAINER/FILE`.
+fn select_pod_log<'f>(manifest: &str, found: &'f str) -> Option<&'f str> {
+    let PodManifest { metadata, spec } = serde_saphyr::from_str(manifest).ok()?;
+    let PodMetadata { name, namespace, uid: own_uid } = metadata?;
+    let prefix = format!("{}_{}-", namespace.as_deref().unwrap_or("default"), name?);
+    let container = spec.find_etcd()?.name.as_deref()?;
+    let mut logs = Vec::new();
+    for (time, path) in found.lines().filter_map(|line| line.split_once(' ')) {
+        let (pod_dir, container_dir) = split_path(split_path(path).0);
+        let Some((pod, uid)) = split_path(pod_dir).1.rsplit_once('_') else { continue };
+        // A kubelet makes the UID of a static pod from a hash. Those of an API server have dashes.
+        let is_static = !uid.contains('-') || own_uid.as_deref() == Some(uid);
+        if is_static && pod.starts_with(&prefix) && container_dir == container {
+            logs.push((pod.len(), parse_number(time), path));
+        }
+    }
+    // All static pods end with the same node, so a longer name is that of another one, such as `etcd-events`.
+    let shortest = logs.iter().map(|(length, ..)| *length).min()?;
+    logs.retain(|(length, ..)| *length == shortest);
+    logs.into_iter().max_by(|(_, a, _), (_, b, _)| a.total_cmp(b)).map(|(.., path)| path)
 }
 
 /// Returns the WAL directory in the container, if the manifest has a data directory or WAL directory.
@@ -698,7 +737,15 @@ fn set_flags(manifest: &str, mut missing: Vec<(String, String)>) -> String {
 
 #[derive(Deserialize)]
 struct PodManifest {
+    metadata: Option<PodMetadata>,
     spec: PodSpec,
+}
+
+#[derive(Deserialize)]
+struct PodMetadata {
+    name: Option<String>,
+    namespace: Option<String>,
+    uid: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -710,6 +757,7 @@ struct PodSpec {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct PodContainer {
+    name: Option<String>,
     command: Option<Vec<String>>,
     args: Option<Vec<String>>,
     env: Option<Vec<PodVariable>>,
@@ -730,13 +778,19 @@ pub(crate) struct EtcdContainer {
 
 /// Parses a manifest in any style of YAML, and expands `$(NAME)` as the kubelet does.
 pub(crate) fn parse_etcd_container(manifest: &str) -> Option<EtcdContainer> {
-    let PodManifest { spec } = serde_saphyr::from_str(manifest).ok()?;
+    let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).ok()?;
     let PodContainer { command, args, env, .. } = spec.containers.into_iter().find(PodContainer::runs_etcd)?;
     let variables: Vec<_> = env.into_iter().flatten().filter_map(|it| Some((it.name, it.value?))).collect();
     let expand =
         |word: String| variables.iter().fold(word, |word, (name, value)| word.replace(&format!("$({name})"), value));
     let words = command.into_iter().chain(args).flatten().map(expand).collect();
     Some(EtcdContainer { words, variables })
+}
+
+impl PodSpec {
+    fn find_etcd(&self) -> Option<&PodContainer> {
+        self.containers.iter().find(|container| container.runs_etcd()).or(self.containers.first())
+    }
 }
 
 impl PodContainer {
@@ -789,9 +843,9 @@ impl EtcdMounts {
     /// # Errors
     /// The manifest is not a valid pod.
     pub(crate) fn parse_manifest(manifest: &str) -> Result<Self, String> {
-        let PodManifest { spec } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
-        let volumes = spec.volumes.unwrap_or_default();
-        let etcd = spec.containers.iter().find(|container| container.runs_etcd()).or(spec.containers.first());
+        let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
+        let volumes = spec.volumes.as_deref().unwrap_or_default();
+        let etcd = spec.find_etcd();
         let mounts = etcd.and_then(|container| container.volume_mounts.as_ref()).into_iter().flatten();
         let mount = |mount: &VolumeMount| {
             let volume = volumes.iter().find(|volume| volume.name == mount.name);

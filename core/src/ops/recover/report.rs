@@ -62,6 +62,7 @@ impl RecoveryRun {
         }
         self.free_space(round, is_new, &mut last).await?;
         let (took, healthy) = (ElapsedTime::from(self.start.elapsed()).to_words(), last.describe_voters());
+        let has_changed = self.done.is_some();
         let (first, mut report) = match self.done.take() {
             Some(done) => (
                 format!("cluster recover finished in {took}: {healthy}"),
@@ -91,6 +92,7 @@ impl RecoveryRun {
         let lines =
             [vec![first], states, others, learners.collect(), problems, std::mem::take(&mut self.advice)].concat();
         let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
+        let lines = lines.chain(etcdsh_change::hosts::advise_on_kubernetes(ctx).filter(|_| has_changed));
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
     }
 

@@ -56,6 +56,10 @@ impl BlockingHost {
         self.run(async |ctx| self.host.start(ctx, with, TIMEOUT).await)
     }
 
+    pub(crate) fn allow_time_to_join(&self, db_size: u64) -> Result<()> {
+        self.run(async |ctx| self.host.allow_time_to_join(ctx, Some(db_size)).await)
+    }
+
     pub(crate) fn restart(&self) -> Result<()> {
         self.run(async |ctx| self.host.restart(ctx, TIMEOUT).await)
     }

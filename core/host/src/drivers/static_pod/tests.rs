@@ -41,6 +41,23 @@ fn version_is_read_from_the_etcd_image() {
     assert_eq!(image_version(beside), Some("3.6.16"));
 }
 
+#[rstest]
+#[case("db_etcd-2_1f-2e/etcd/0.log", false)]
+#[case("db_etcd-node1_1f/etcd/0.log", false)]
+#[case("kube-system_etcd-2_1f-2e/etcd/0.log", false)]
+#[case("kube-system_etcd-events-node1_1f/etcd/0.log", false)]
+#[case("kube-system_etcd-node1_5a/metrics/0.log", false)]
+#[case("kube-system_etcd-node1_5a/etcd/1.log", true)]
+#[case("kube-system_etcd-node1_1f/etcd/0.log", true)]
+fn newer_log_counts_only_for_the_same_container(#[case] newer: &str, #[case] is_selected: bool) {
+    let manifest =
+        "metadata: {name: etcd, namespace: kube-system}\nspec: {containers: [{name: etcd, command: [etcd]}]}";
+    let older = "kube-system_etcd-node1_5a/etcd/0.log";
+    let found = format!("10.5 {POD_LOGS}/{newer}\n9.5 {POD_LOGS}/{older}\n");
+    let expected = format!("{POD_LOGS}/{}", if is_selected { newer } else { older });
+    assert_eq!(select_pod_log(manifest, &found), Some(expected.as_str()));
+}
+
 #[test]
 fn only_start_flags_are_changed() {
     insta::assert_snapshot!(set_start_flags(MANIFEST, &start().to_variables()), @r#"

@@ -237,6 +237,9 @@ impl PlannedRestore {
                     .to_owned(),
             );
         }
+        if self.args.hosts && self.is_executed() {
+            advice.extend(etcdsh_change::hosts::advise_on_kubernetes(ctx));
+        }
         let new = self.new.cluster_id;
         if let Some(old) =
             ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id).filter(|old| *old != new)
