@@ -3,7 +3,8 @@
 //! is the only state.
 //!
 //! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the driver ends etcd
-//! itself, and restarts the kubelet.
+//! itself, and restarts the kubelet. The restart also helps if the API server runs without etcd: the kubelet then tries for minutes
+//! to delete the mirror pod, and reads no manifest meanwhile. A new kubelet waits for only one such request, of 34 s.
 
 use std::borrow::Borrow;
 use std::ops::Range;
@@ -32,6 +33,8 @@ use crate::{
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
 const KUBELET_DELAY: Duration = Duration::from_secs(3);
+/// The longest time that a kubelet gets to start a pod before it is restarted. It watches its directory, so it normally needs 2 s.
+const LONGEST_START: Duration = Duration::from_secs(10);
 /// The time that etcd gets to end after SIGTERM, as from a kubelet.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The command that restarts the kubelet. Its pods keep running.
@@ -465,7 +468,7 @@ impl StaticPodDriver {
                 placed = None;
                 return Ok(StartProgress::Running(process.pid));
             }
-            if placed.take_if(|placed| placed.elapsed() >= overdue).is_some() {
+            if placed.take_if(|placed| placed.elapsed() >= overdue.min(LONGEST_START)).is_some() {
                 self.restart_kubelet(ctx).await?;
             }
             Ok(StartProgress::Waiting("the kubelet has not started the pod yet".to_owned()))
@@ -497,7 +500,11 @@ impl StaticPodDriver {
             let is_unit =
                 self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
             let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
-            let outcome = if is_restarted { "the kubelet was restarted" } else { "restart the kubelet on that host" };
+            let outcome = if is_restarted {
+                "the kubelet was restarted, and may need another minute"
+            } else {
+                "restart the kubelet on that host"
+            };
             let message = format!(
                 "the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}",
                 self.site.about
