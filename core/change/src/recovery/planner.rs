@@ -182,7 +182,7 @@ impl<'d> Planner<'d> {
 
     /// Members that may be serving beside the cluster can receive writes until they are stopped, so the next round plans the rest.
     fn stop_second_quorum(&self) -> Option<RecoveryPlan<'d>> {
-        let apart = self.select(|it| it.has_own_quorum && it.may_run());
+        let apart = self.select(|it| (it.has_own_quorum || it.is_other_bootstrap) && it.may_run());
         if apart.is_empty() {
             return None;
         }

@@ -120,10 +120,14 @@ pub(super) fn find_intended_cluster(
     let found = observed.view.cluster_id;
     // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
     let id = if source.is_some() { found } else { UNKNOWN_CLUSTER };
+    let mut apart: Vec<_> = observed.members.iter().filter(|it| it.view.is_some()).map(|it| it.name.clone()).collect();
+    if source.is_none_or(|source| apart.iter().any(|name| name == source)) {
+        apart.clear();
+    }
     Some(IntendedCluster {
         view: build_view(facts, id, list_hosts_as_members(facts, observed, source)),
         doubted: DoubtedCluster { id: found, had_more_members: had_more_members(facts, observed) },
-        apart: Vec::new(),
+        apart,
     })
 }
 
@@ -172,10 +176,14 @@ impl<'e> BootstrapSides<'e> {
     /// Returns the grown cluster, unless the observed one needs no correction.
     fn join(&self, facts: &RecoveryFacts, observed: &ClusterEvidence, source: Option<&str>) -> Option<IntendedCluster> {
         let id = observed.view.cluster_id;
-        let valid = self.grown.iter().filter_map(|it| it.copy()).filter(|copy| copy.database.is_ok());
-        let newest = valid.max_by_key(|copy| (!copy.holds_nothing(), copy.position().1)).map(list_members_of);
-        let members = newest.filter(|it| it.len() > self.first_members.len());
-        let members = members.unwrap_or_else(|| list_hosts_as_members(facts, observed, source));
+        let valid =
+            self.grown.iter().filter_map(|it| it.copy()).filter(|copy| copy.database.is_ok() && !copy.holds_nothing());
+        let newest = valid.max_by_key(|copy| copy.position().1).map(list_members_of);
+        let members = newest.unwrap_or_else(|| list_hosts_as_members(facts, observed, source));
+        // The others have taken the places of first members, as after `--force-new-cluster`.
+        if members.len() <= self.first_members.len() {
+            return None;
+        }
         let mut apart = self.first.clone();
         apart.retain(|host| self.has_own_writes(host));
         if let Some(chosen) = self.first.iter().find(|host| Some(&*host.name) == source) {

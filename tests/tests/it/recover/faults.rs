@@ -320,15 +320,22 @@ fn check_acknowledged(mut puts: Vec<SentPut>, keys: &BTreeMap<String, String>) {
 }
 
 /// Returns the arguments of the first command that a refusal names.
-fn parse_first_command(refusal: &Error) -> Json {
-    let help = refusal.help().unwrap();
+pub(super) fn parse_first_command(refusal: &Error) -> Json {
+    parse_command_in(&refusal.help().unwrap())
+}
+
+/// Returns the arguments of the first `cluster recover` with options in a text.
+pub(super) fn parse_command_in(help: &str) -> Json {
     let command =
         help.split('`').find_map(|part| part.strip_prefix("cluster recover ")).unwrap_or_else(|| panic!("{help}"));
     let mut args = json!({});
     for option in command.split_whitespace().collect::<Vec<_>>().chunks(2) {
         let (name, value) = (option[0].trim_start_matches('-'), option[1]);
-        args[name] =
-            if matches!(name, "lost" | "allow") { json!(value.split(',').collect::<Vec<_>>()) } else { json!(value) };
+        args[name] = if matches!(name, "lost" | "rejoin" | "allow") {
+            json!(value.split(',').collect::<Vec<_>>())
+        } else {
+            json!(value)
+        };
     }
     args
 }

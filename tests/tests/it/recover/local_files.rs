@@ -42,3 +42,14 @@ fn advice_for_an_encrypted_backup_keeps_the_writes_of_a_wal() {
     assert!(recovered.status.success(), "{advised}: {recovered:?}");
     assert_eq!(cluster.run_etcdctl(&["get", "/late"]), "/late\nv\n");
 }
+
+#[test]
+fn replacement_does_not_go_on_without_its_check_of_the_disk() {
+    let broken = break_cluster("3.6", &[Nothing, Nothing, Killed]);
+    let plan = |more| {
+        run_line(&broken.cluster, &format!("trap '' XFSZ; ulimit -f 16; etcdsh member replace infra3 --dry-run {more}"))
+    };
+    let refused = plan("");
+    assert!(!refused.status.success() && refused.stdout.contains("check_failed"), "{refused:?}");
+    assert!(plan("--allow check_failed").status.success());
+}

@@ -4,6 +4,7 @@ mod by_hand;
 mod cases;
 mod failed_starts;
 mod faults;
+mod intended_cluster;
 mod local_files;
 mod lost_members;
 mod matrix;

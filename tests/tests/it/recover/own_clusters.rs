@@ -136,14 +136,12 @@ fn no_choice_is_offered_while_a_disk_keeps_changing() {
             .unwrap()
             .success()
     );
-    for args in [json!({}), json!({ "source": "infra3" })] {
-        let error = cluster.call("cluster recover", args).unwrap_err();
-        let help = error.help().unwrap();
-        assert!(
-            help.contains("stop its clients") && !help.contains("--source") && !help.contains("aside"),
-            "{error:?}"
-        );
-    }
+    let error = cluster.call("cluster recover", json!({})).unwrap_err();
+    let help = error.help().unwrap();
+    assert!(help.contains("stop its clients") && !help.contains("--source") && !help.contains("aside"), "{error:?}");
+    // As the source, it is asked at its port, and its disk is read only after it was stopped.
+    let dry = cluster.call("cluster recover", json!({ "source": "infra3", "dry_run": true })).unwrap();
+    assert_eq!(list_steps(&dry)[..2], ["fence_members", "choose_source"], "{dry:#}");
 }
 
 /// Removes the third member, whose own cluster has the key `/own`.
@@ -193,10 +191,9 @@ fn advice_keeps_the_backup_if_only_another_cluster_has_a_database() {
     let refusal = broken.recover(json!({})).unwrap_err();
     let (message, help) = (refusal.to_single_line(), refusal.help().unwrap());
     assert!(message.contains("backups/") && message.contains("the WAL of infra2"), "{message}");
-    assert!(help.contains("stop etcd on infra1, move") && help.contains("--source infra1 --backup"), "{help}");
-    broken.cluster.kill(&["infra1"]);
-    std::fs::remove_dir_all(broken.cluster.member("infra1").data_dir().join("member")).unwrap();
-    broken.recover(json!({})).unwrap();
+    assert!(help.contains("--source infra1 --backup"), "{help}");
+    broken.follow_refusal(&refusal).unwrap();
+    assert!(broken.read_healthy_keys().contains_key("/key/last"));
     broken.check_recovered();
 }
 

@@ -1,7 +1,8 @@
 //! Members that serve, but return no hash, or one that does not show their fault.
 
+use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{TestCluster, record_rpc_calls};
 use rstest::rstest;
 use serde_json::json;
 
@@ -27,8 +28,8 @@ fn user_without_the_root_role_is_refused(#[values("3.4", "3.7")] version: &str) 
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
 }
 
-#[test]
-fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
+/// Starts a cluster in which infra3 serves until it reads the first key.
+fn start_with_bad_page() -> BrokenCluster {
     let broken = break_cluster("3.6", &[Nothing; 3]);
     // Later writes no longer touch the page with the first key.
     for number in 0..12 {
@@ -36,18 +37,51 @@ fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
     }
     wait_until_stored(&broken.cluster, &["infra3"], "/filler/11");
     erase_pages(&broken.cluster, VALUE);
+    broken
+}
+
+#[test]
+fn no_check_or_dry_run_crashes_a_member_that_the_quorum_needs() {
+    let broken = start_with_bad_page();
+    let cluster = &broken.cluster;
+    cluster.kill(&["infra2"]);
+    let profile = Profile { backups: Some(broken.backups.clone()), ..cluster.profile() };
+    for (name, args) in [
+        ("health", json!({})),
+        ("quorum", json!({})),
+        ("doctor", json!({})),
+        ("maintain", json!({ "dry_run": true })),
+        ("member replace", json!({ "member": "infra2", "dry_run": true })),
+        ("cluster recover", json!({ "dry_run": true })),
+    ] {
+        let (result, calls) =
+            record_rpc_calls(cluster.member("infra1").client_url(), || cluster.call_with_profile(&profile, name, args));
+        result.unwrap();
+        assert!(
+            !calls.is_empty() && !calls.iter().any(|call| call.to_lowercase().contains("hash")),
+            "{name}: {calls:?}"
+        );
+        cluster.run_etcdctl_on("infra3", &["put", "/checked", name]);
+    }
+    let report = broken.recover(json!({})).unwrap();
+    assert!(report["ok"] == true && list_steps(&report)[0] == "start_with_data", "{report:#}");
+    broken.check_recovered();
+}
+
+#[test]
+fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
+    let broken = start_with_bad_page();
     let report = broken.recover(json!({})).unwrap();
     assert!(report["ok"] == true && list_steps(&report).contains(&"add_member"), "{report:#}");
     broken.check_recovered();
 }
 
-#[test]
-#[ignore = "slow"]
-fn leader_that_sends_a_corrupt_database_is_named() {
+/// The leader, infra3, has corrupt pages that no hash reads, and infra1 has lost its data.
+fn start_with_corrupt_leader(members: usize) -> BrokenCluster {
     // Without the start of the log, a new member receives the leader's file.
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();
     let options = SandboxOptions { flags, ..SandboxOptions::default() };
-    let broken = BrokenCluster::start_with("3.6", options, 2, &[Nothing.into(); 3]).unwrap();
+    let broken = BrokenCluster::start_with("3.6", options, 2, &vec![Nothing.into(); members]).unwrap();
     let cluster = &broken.cluster;
     for number in 0..6 {
         cluster.run_etcdctl(&["user", "add", &format!("UNHASHED-{number}-{}", "u".repeat(500)), "--no-password"]);
@@ -55,6 +89,24 @@ fn leader_that_sends_a_corrupt_database_is_named() {
     wait_until_stored(cluster, &["infra3"], "UNHASHED-5");
     erase_pages(cluster, "UNHASHED");
     damage_disk(cluster, (0, "infra1"), Wiped);
+    broken
+}
+
+#[test]
+#[ignore = "slow"]
+fn corrupt_leader_that_the_quorum_needs_is_replaced_without_a_rebuild() {
+    let broken = start_with_corrupt_leader(3);
+    let report = broken.recover(json!({})).unwrap();
+    assert!(report["ok"] == true && list_steps(&report)[0] == "move_leader", "{report:#}");
+    assert!(!list_steps(&report).contains(&"choose_source"), "{report:#}");
+    broken.check_recovered();
+}
+
+#[test]
+#[ignore = "slow"]
+fn leader_that_sends_a_corrupt_database_is_named() {
+    let broken = start_with_corrupt_leader(5);
+    let cluster = &broken.cluster;
     let error = broken.recover(json!({})).unwrap_err();
     assert!(error.help().is_some_and(|help| help.contains("`member replace infra3 ")), "{error:?}");
     cluster.call("leader move", json!({})).unwrap();
