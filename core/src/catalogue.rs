@@ -75,7 +75,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::backup::run::BackupRun>(),
     make_entry::<ops::backup::follow::BackupFollow>(),
     make_entry::<ops::backup::list::BackupList>(),
-    make_entry::<ops::backup::copy::BackupCopy>(),
+    make_entry::<ops::backup::copy::BackupCopyOperation>(),
     make_entry::<ops::backup::extract::BackupExtract>(),
     make_entry::<ops::member::MemberList>(),
     make_entry::<ChangeOperation<ops::member::MemberAdd>>(),

@@ -40,12 +40,12 @@ impl Operation for GetOperation {
         ..READS
     };
     type Args = GetArgs;
-    type Report = Option<KeyRow>;
+    type Report = Option<KeyValueRow>;
 
     async fn run(
         ctx: &CallContext<'_>,
         GetArgs { key, revision, serializable, at }: GetArgs,
-    ) -> Result<Option<KeyRow>> {
+    ) -> Result<Option<KeyValueRow>> {
         let query = RangeQuery {
             key: check_key(key)?,
             end: Vec::new(),
@@ -63,7 +63,11 @@ impl Operation for GetOperation {
                 let page =
                     file_source::read_file(ctx, "db", path, move |image| KeyView::new(image, file_query)?.next_page())
                         .await?;
-                return Ok(page.unwrap_or_default().into_iter().next().map(|item| KeyRow::new(item.into(), false)));
+                return Ok(page
+                    .unwrap_or_default()
+                    .into_iter()
+                    .next()
+                    .map(|item| KeyValueRow::new(item.into(), false)));
             }
         };
         let page = find_reader(cluster, query.consistency).await?.read_range(&query, cluster.call_deadline()).await;
@@ -72,7 +76,7 @@ impl Operation for GetOperation {
             let message = "nothing found; `keys --prefix PREFIX` lists the keys below a prefix".to_owned();
             ctx.send_event(&OperationEvent::Summary { message });
         }
-        Ok(page.items.into_iter().next().map(|item| KeyRow::new(item, false)))
+        Ok(page.items.into_iter().next().map(|item| KeyValueRow::new(item, false)))
     }
 }
 
@@ -98,7 +102,7 @@ args! {
 
 record! {
     /// A key and its value.
-    pub struct KeyRow {
+    pub struct KeyValueRow {
         /// Key: a string, or bytes if it is not printable text.
         key: KeyBytes,
         /// Value: a string, or bytes if it is not printable text.
@@ -116,11 +120,11 @@ record! {
     }
 }
 
-impl KeyRow {
+impl KeyValueRow {
     /// Creates a row from a stored key.
     pub(crate) fn new(item: KeyValue, keys_only: bool) -> Self {
         let size = ByteSize::new(item.key.len() as u64 + item.value.len() as u64);
-        KeyRow {
+        KeyValueRow {
             key: KeyBytes(item.key),
             value: (!keys_only).then_some(KeyBytes(item.value)),
             version: item.version,
@@ -154,9 +158,9 @@ impl Operation for KeysOperation {
         ..READS
     };
     type Args = KeysArgs;
-    type Report = RowStream<KeyRow>;
+    type Report = RowStream<KeyValueRow>;
 
-    async fn run(ctx: &CallContext<'_>, args: KeysArgs) -> Result<RowStream<KeyRow>> {
+    async fn run(ctx: &CallContext<'_>, args: KeysArgs) -> Result<RowStream<KeyValueRow>> {
         let revision = resolve_revision(ctx, args.revision, args.at).await?;
         let args = KeysArgs { revision, at: None, ..args };
         let limit = check_limit(args.limit)?;
@@ -167,7 +171,7 @@ impl Operation for KeysOperation {
                 let file_query = query.to_file_query(limit);
                 file_source::stream_rows(ctx, "db", path, move |image, send_page| {
                     let keys_only = file_query.keys_only;
-                    let build_row = |item: StoredKey| KeyRow::new(item.into(), keys_only);
+                    let build_row = |item: StoredKey| KeyValueRow::new(item.into(), keys_only);
                     view::read_keys(image, file_query, |page| send_page(page.into_iter().map(build_row).collect()))?;
                     Ok(())
                 })
@@ -245,14 +249,14 @@ fn build_query(args: &KeysArgs) -> Result<Option<RangeQuery>> {
 }
 
 struct KeyRowSink {
-    pages: PageSender<KeyRow>,
+    pages: PageSender<KeyValueRow>,
     keys_only: bool,
 }
 
 impl KeySink for KeyRowSink {
     async fn accept_keys(&mut self, items: Vec<KeyValue>) -> Result<()> {
         let keys_only = self.keys_only;
-        self.pages.send_page(items.into_iter().map(|item| KeyRow::new(item, keys_only)).collect()).await
+        self.pages.send_page(items.into_iter().map(|item| KeyValueRow::new(item, keys_only)).collect()).await
     }
 }
 

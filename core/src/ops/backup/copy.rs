@@ -50,9 +50,9 @@ record! {
     }
 }
 
-pub(crate) struct BackupCopy;
+pub(crate) struct BackupCopyOperation;
 
-impl Operation for BackupCopy {
+impl Operation for BackupCopyOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "backup copy",
         summary: "Copy the backups that another location lacks.",

@@ -63,7 +63,11 @@ impl RoundInput<'_> {
             Some(own) if self.diagnosis.find_orphaned_log().is_none() => Some(own.revision),
             _ => is_serving.then_some(Revision(1)),
         };
-        let is_ahead = listing.states.iter().any(|state| Some(state.revision) > own);
+        // A backup that was given up is still better than no data.
+        let takes_any =
+            self.find_best_database().is_none() && (self.diagnosis.best.is_none() || request.allows_serving);
+        let is_ahead =
+            listing.states.iter().any(|it| Some(it.revision) > own && (takes_any || !self.is_given_up(it.time)));
         if !is_ahead && (listing.problem.is_none() || has_choice) {
             return Ok(());
         }

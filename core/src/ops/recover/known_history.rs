@@ -20,7 +20,6 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The metadata of the backups in the locations of a recovery.
 #[derive(Default)]
 pub(super) struct BackupListing {
-    /// Without those that the operator has given up before.
     pub(super) states: Vec<LastState>,
     /// The error of a location that cannot be read.
     pub(super) problem: Option<String>,
@@ -35,7 +34,8 @@ impl RoundInput<'_> {
         ClusterView { cluster_id: observed.cluster_id, ..view.clone() }
     }
 
-    fn is_given_up(&self, time: UtcTimestamp) -> bool {
+    /// Returns true if the operator has kept the data of the members instead of a backup of this time.
+    pub(super) fn is_given_up(&self, time: UtcTimestamp) -> bool {
         self.gathered.evidence.lineage.was_kept_since(self.gathered.facts.view.cluster_id, time)
     }
 
@@ -59,9 +59,7 @@ impl RoundInput<'_> {
         let mut listing = BackupListing::default();
         for path in paths {
             match tokio::time::timeout(limit, list_last_states(ctx, path, &view, revision)).await {
-                Ok(Ok(states)) => {
-                    listing.states.extend(states.into_iter().filter(|state| !self.is_given_up(state.time)))
-                }
+                Ok(Ok(states)) => listing.states.extend(states),
                 Ok(Err(error)) => listing.problem = Some(error.to_single_line()),
                 Err(_) => listing.problem = Some(format!("{} does not respond in time", path.display())),
             }
@@ -79,7 +77,10 @@ impl RoundInput<'_> {
             needs_identity: state.is_encrypted && !has_key,
         };
         // A serving cluster has gone on since it was observed, and so has its change log.
-        let own = listing.states.iter().filter(|it| it.is_of_cluster && !(is_serving && it.time > self.observed_at));
+        let own = listing
+            .states
+            .iter()
+            .filter(|it| it.is_of_cluster && !self.is_given_up(it.time) && !(is_serving && it.time > self.observed_at));
         let highest = own.clone().max_by_key(|state| state.revision).map(describe);
         let mut history = KnownHistory { missing: Vec::new(), highest, problem: listing.problem.clone() };
         for state in own {

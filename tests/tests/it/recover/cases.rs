@@ -364,7 +364,7 @@ fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4"
     std::fs::remove_file(cluster.member("infra1").data_dir().join("member/snap/db")).unwrap();
     // etcd creates a database, and exits because that is behind the raft snapshot.
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap_err();
-    assert_eq!(cluster.call("health", json!({})).unwrap_err().code(), "unreachable");
+    assert_eq!(cluster.call("health", json!({})).unwrap()[0]["state"], "corrupt_database");
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "no_copy");
     cluster.call("cluster recover", json!({ "backup": backups })).unwrap();
     assert_eq!(read_keys(), before);

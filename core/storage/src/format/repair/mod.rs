@@ -79,6 +79,8 @@ pub struct DiskSurvey {
     pub damage: Vec<String>,
     /// The highest revision in a database that could not be used.
     pub seen_revision: i64,
+    /// The last entry that the WAL or the Raft snapshot shows. A database can raise `wal.end` beyond it.
+    logged_end: u64,
     /// The database as of its last transaction, and as of the one before.
     transactions: Vec<BoltFile>,
     snapshot: Option<SnapFile>,
@@ -110,7 +112,7 @@ impl DiskSurvey {
         }
         scan.end = scan.end.max(snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
         damage.extend(scan.damage.iter().cloned());
-        Ok(DiskSurvey { wal: scan, damage, seen_revision: 0, transactions, snapshot })
+        Ok(DiskSurvey { logged_end: scan.end, wal: scan, damage, seen_revision: 0, transactions, snapshot })
     }
 
     /// Finds the best base that the WAL continues without a gap.
@@ -220,7 +222,7 @@ impl DiskSurvey {
                 gap.start(),
                 gap.end()
             )
-        } else if !self.wal.continues(applied) {
+        } else if applied > self.logged_end || !self.wal.continues(applied) {
             format!("the database is at entry {applied}, and the WAL does not continue it")
         } else if LastPut::read(image)?.search(&self.wal, applied)?.is_contradicted {
             format!("the last writes in the database are not those of the WAL up to entry {applied}")
