@@ -3,6 +3,7 @@
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_observe::call::data_source::name_point_in_time;
 use etcdsh_observe::revision_samples::find_first_revision;
+use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 use etcdsh_storage::format::changes::PastLimit;
 
 use super::prelude::*;
@@ -12,7 +13,6 @@ use crate::log::{ChangeLog, ChangeLogs, RecoveryRoute};
 use crate::metadata::{
     BackupFile, BackupFileName, SnapshotListing, file_name, has_backup_name, metadata_path, to_timestamp,
 };
-use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 
 pub struct BackupCatalog {
     pub location: BackupLocation,

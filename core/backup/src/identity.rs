@@ -11,6 +11,8 @@ use etcdsh_base::file::to_hex;
 use etcdsh_client::rpc::{Cluster, EncodedEvent, EventBatch, Node, RangeQuery, ReadConsistency};
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::file_source::read_file;
+use etcdsh_observe::hash::can_spare;
+use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::changes::ChangeEvent;
 use etcdsh_storage::format::hashkv::compute_hashkv;
@@ -22,7 +24,6 @@ use crate::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
 use crate::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, ReplayedEvents, TipMatch};
 use crate::log::{ChangeLog, time_text};
 use crate::metadata::BackupFile;
-use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 
 /// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all of them.
 const MAX_REPLAY_DISTANCE: i64 = 20_000;
@@ -122,28 +123,60 @@ pub trait LiveHistory: Sync {
     /// Reads the current revision with a linearizable read.
     async fn read_revision(&self) -> Result<Revision>;
 
-    /// Reads the events of up to `count` revisions that end with `last`. A compaction leaves fewer.
+    /// Reads the events of up to `count` revisions that end with `last`. A compaction leaves fewer, and so does a quorum at risk.
     async fn replay_events(&self, last: Revision, count: usize) -> Result<ReplayedEvents>;
+}
+
+/// Who reads past events. etcd then reads all pages since their revision, and exits at a corrupt one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventReader {
+    /// A check or a dry run.
+    Check,
+    /// A command that saves or opens a backup, and can also tell its history by a digest or by its URLs.
+    Backup,
+    /// `backup follow`, whose own watch reads all later revisions in any case.
+    Recorder,
 }
 
 /// A running cluster.
 pub struct LiveCluster {
     cluster: Arc<Cluster>,
-    id: ClusterId,
+    view: ClusterView,
+    reader: EventReader,
     origin: ClusterOrigin,
     /// A member that was healthy, so that no request waits for one that is down.
     healthy: Option<Endpoint>,
 }
 
 impl LiveCluster {
-    pub fn new(cluster: &Arc<Cluster>, view: &ClusterView) -> Self {
+    pub fn new(cluster: &Arc<Cluster>, view: &ClusterView, reader: EventReader) -> Self {
         let healthy = view.list_serving_voters().into_iter().find_map(|voter| voter.endpoint.clone());
-        LiveCluster { cluster: Arc::clone(cluster), id: view.cluster_id, origin: ClusterOrigin::of_view(view), healthy }
+        LiveCluster {
+            cluster: Arc::clone(cluster),
+            view: view.clone(),
+            reader,
+            origin: ClusterOrigin::of_view(view),
+            healthy,
+        }
     }
 
     /// Sends all requests to one member.
     pub(crate) fn with_member(self, endpoint: &Endpoint) -> Self {
         LiveCluster { healthy: Some(endpoint.clone()), ..self }
+    }
+
+    /// Returns how many of some revisions may be read. A cluster of one never has a member to spare, so its backups have no other way.
+    async fn limit_revisions(&self, count: usize) -> usize {
+        if let Some(member) = self.view.members.iter().find(|member| member.endpoint == self.healthy)
+            && can_spare(&self.cluster, &self.view, member).await
+        {
+            return count;
+        }
+        match self.reader {
+            EventReader::Backup | EventReader::Recorder if self.view.voters().count() == 1 => count,
+            EventReader::Recorder => 1,
+            EventReader::Backup | EventReader::Check => 0,
+        }
     }
 
     fn choose_node(&self) -> Result<Arc<Node>> {
@@ -166,7 +199,7 @@ pub(crate) fn build_probe() -> RangeQuery {
 #[async_trait]
 impl LiveHistory for LiveCluster {
     fn cluster_id(&self) -> ClusterId {
-        self.id
+        self.view.cluster_id
     }
 
     fn origin(&self) -> &ClusterOrigin {
@@ -180,7 +213,7 @@ impl LiveHistory for LiveCluster {
     async fn replay_events(&self, last: Revision, count: usize) -> Result<ReplayedEvents> {
         let node = self.choose_node()?;
         let compacted = node.compacted_revision(&[0], self.cluster.call_deadline()).await?;
-        let mut replayed = ReplayedEvents::new(last, count, compacted);
+        let mut replayed = ReplayedEvents::new(last, self.limit_revisions(count).await, compacted);
         let Some(first) = replayed.first_revision() else { return Ok(replayed) };
         let mut stream = node.watch_events(first, self.cluster.call_deadline()).await?;
         let timeout = if compacted == Some(last) { COMPACTED_REPLAY_TIMEOUT } else { REPLAY_TIMEOUT };

@@ -4,12 +4,12 @@
 //! history can have another cluster ID than the running one, and can have begun after it. A later backup never accepts a loss.
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_observe::state::lineage::{MIN_REVISION_BUMP, is_revision_raised};
 
 use super::prelude::*;
 use crate::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
 use crate::identity::{ClusterOrigin, HistoryId};
 use crate::metadata::BackupFile;
-use etcdsh_observe::state::lineage::{MIN_REVISION_BUMP, is_revision_raised};
 
 impl BackupHistory<'_> {
     fn is_restored(&self) -> bool {

@@ -25,7 +25,7 @@ use etcdsh_storage::format::storage_error::{FileLocation, StorageError, StorageF
 use super::prelude::*;
 use crate::catalog::BackupCatalog;
 use crate::check::{SNAPSHOT_CORRUPTION_CODES, has_stored_sum};
-use crate::identity::{HistoryId, LiveCluster, find_live_log};
+use crate::identity::{EventReader, HistoryId, LiveCluster, find_live_log};
 use crate::log::RecoveryRoute;
 use crate::log::segment::FetchedSegments;
 use crate::metadata::file_name;
@@ -390,7 +390,9 @@ pub async fn find_profile_log(ctx: &CallContext<'_>) -> Option<(BackupCatalog, H
     let catalog = catalog.map_err(|problem| warn_not_read(ctx, &location, &problem)).ok()??;
     let cluster = cluster.for_keys();
     let view = observe_cluster(&cluster, ObserveDepth::Reads).await.ok()?;
-    let Some((log, _)) = find_live_log(&LiveCluster::new(&cluster, &view), catalog.logs.logs.iter()).await else {
+    let Some((log, _)) =
+        find_live_log(&LiveCluster::new(&cluster, &view, EventReader::Backup), catalog.logs.logs.iter()).await
+    else {
         if catalog.logs.logs.iter().any(|log| log.manifest.cluster_id == view.cluster_id) {
             let problem = "it has this cluster's ID, but another history. To read it anyway, pass the location as `--db` or `--snapshot`";
             warn_not_read(ctx, &location, problem);

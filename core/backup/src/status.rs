@@ -1,8 +1,10 @@
 //! What `doctor` knows of the backups of a running cluster.
 
+use etcdsh_base::member::ClusterMembership;
 use etcdsh_client::profile::Profile;
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
+use etcdsh_observe::view::MemberView;
 use futures_util::future::{join, join_all};
 
 use super::prelude::*;
@@ -11,7 +13,7 @@ use crate::catalog::{BackupCatalog, UnsentEvents};
 use crate::follow::settings::read_rule;
 use crate::gaps::describe_gaps;
 use crate::hints::read_catalog_within;
-use crate::identity::{ClusterOrigin, HistoryId, LiveCluster, find_live_log};
+use crate::identity::{ClusterOrigin, EventReader, HistoryId, LiveCluster, find_live_log};
 use crate::log::{ChangeLog, RecoveryRoute};
 use crate::metadata::{BackupFile, BackupFileName, to_timestamp};
 use crate::retention::check_earlier_histories;
@@ -118,7 +120,9 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
 }
 
 /// Returns true if the metadata of a backup in the profile's location shows further members of a cluster.
-pub async fn has_larger_backup(ctx: &CallContext<'_>, view: &ClusterView) -> bool {
+pub async fn has_larger_backup(ctx: &CallContext<'_>, list: &ClusterMembership) -> bool {
+    let view =
+        &ClusterView::unconfirmed(list.cluster_id, list.members.iter().cloned().map(MemberView::unasked).collect());
     let Some(path) = ctx.require_settings().ok().and_then(|profile| profile.backups.clone()) else { return false };
     let Ok(catalog) = read_catalog_within(ctx, &BackupLocation::parse(&path), CHECK_TIMEOUT).await else {
         return false;
@@ -174,7 +178,7 @@ async fn list_abandoned(
     view: &ClusterView,
 ) -> Vec<HistoryId> {
     let (Some(newest), Ok(cluster)) = (newest, ctx.require_cluster()) else { return Vec::new() };
-    let live = LiveCluster::new(cluster, view);
+    let live = LiveCluster::new(cluster, view, EventReader::Check);
     match tokio::time::timeout(MATCH_TIMEOUT, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live))
         .await
     {
@@ -191,7 +195,7 @@ async fn find_own_log<'c>(
     catalog: &'c BackupCatalog,
     view: &ClusterView,
 ) -> Option<&'c ChangeLog> {
-    let live = LiveCluster::new(ctx.require_cluster().ok()?, view);
+    let live = LiveCluster::new(ctx.require_cluster().ok()?, view, EventReader::Check);
     match tokio::time::timeout(MATCH_TIMEOUT, find_live_log(&live, catalog.logs.logs.iter())).await {
         Ok(found) => found.map(|(log, _)| log),
         Err(_) => {

@@ -10,12 +10,12 @@ use etcdsh_base::units::{ElapsedTime, quote_argument};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_base::{codes, record};
 use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::diagnosis::describe_wrong_cluster;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::MemberState;
 use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, to_i64};
 
 use crate::{ChangePlan, PlanStep};
-use etcdsh_observe::diagnosis::describe_wrong_cluster;
 
 etcdsh_base::choice! {
     /// The state of the cluster as a whole.

@@ -174,6 +174,11 @@ pub trait HostDriver: Debug + Send + Sync {
 
     /// Lists the paths on the host that may be the member's etcd binary.
     async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        self.list_running_programs(ctx).await
+    }
+
+    /// Lists the binary of the member's process, if it has one.
+    async fn list_running_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         let Some(pid) = self.process_id(ctx).await? else { return Ok(Vec::new()) };
         let done = self.site().machine.run_query(ctx, &["readlink", "-e", "--", &format!("/proc/{pid}/exe")]).await?;
         Ok(done.stdout_text().lines().map(str::to_owned).collect())

@@ -16,9 +16,6 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::event::OperationEvent;
-
-use crate::call::context::CallContext;
-pub use crate::file_source::fetch::fetch_file;
 use etcdsh_base::report::Row;
 use etcdsh_base::stream::RowStream;
 use etcdsh_base::units::{ByteSize, quote_argument};
@@ -33,6 +30,9 @@ use etcdsh_storage::format::snapshot_stats::read_applied_state;
 use etcdsh_storage::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
 use etcdsh_storage::format::store::{open_store, open_unchecked};
 use etcdsh_storage::format::wal;
+
+use crate::call::context::CallContext;
+pub use crate::file_source::fetch::fetch_file;
 
 /// The paths of the database in a data directory, and in its directory `member`.
 const DATABASE_PATHS: [&str; 2] = ["member/snap/db", "snap/db"];

@@ -438,7 +438,7 @@ impl ClusterView {
         self.alarms.iter().any(|alarm| alarm.member_id == id && alarm.kind == kind)
     }
 
-    fn to_membership(&self) -> ClusterMembership {
+    pub(crate) fn to_membership(&self) -> ClusterMembership {
         ClusterMembership {
             cluster_id: self.cluster_id,
             members: self.members.iter().map(|view| view.member.clone()).collect(),

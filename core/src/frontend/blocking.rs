@@ -291,7 +291,7 @@ impl OperationRunner {
                 follows_dry_run: call.follows_dry_run,
                 simulated_runs: call.simulated_runs,
                 stop_closure: call.stop_closure,
-                has_larger_backup: |ctx, view| Box::pin(etcdsh_backup::status::has_larger_backup(ctx, view)),
+                has_larger_backup: |ctx, list| Box::pin(etcdsh_backup::status::has_larger_backup(ctx, list)),
                 ..CallContext::without_cluster(dirs, events, &cancel)
             };
             run_guarded(entry, &ctx, args).await

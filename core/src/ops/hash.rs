@@ -2,11 +2,11 @@
 
 use etcdsh_observe::hash::keys::{KeyFallback, compare_data, compare_keys};
 use etcdsh_observe::hash::{DataConsistency, HashReport, HashRow, compare_members};
+use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
 use etcdsh_storage::format::hashkv::compute_hashkv;
 
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
-use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
 
 args! {
     pub struct Args() {

@@ -10,6 +10,7 @@ use etcdsh_host::MemberDriver;
 use etcdsh_observe::diagnosis::DoctorRow;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
 use etcdsh_observe::hash::{DATA_COMPARISON, compare_for_plan};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::replay::{RECORDING_FORMAT, Recording};
 use etcdsh_observe::{HostAccess, observe_hosts};
 use futures_util::future::{join_all, join4};
@@ -19,7 +20,6 @@ use crate::ops::defrag::{COPY_SPEED, find_copy_speed};
 use crate::ops::doctor::{assess_recording, check_sample, read_backups};
 use crate::ops::prelude::*;
 use crate::ops::space::{SPACE_BREAKDOWN, analyze_space};
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     /// Arguments of `record`.

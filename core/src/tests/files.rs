@@ -61,8 +61,8 @@ fn unapplied_wal_entries_cause_one_warning() {
     let (killed, stopped) = (killed.path(), stopped.path());
     let warnings = run_and_collect_warnings("alarm list", Some(killed), &[]);
     assert_eq!(warnings.len(), 1);
-    // The directory, the number of missing requests, and the version of etcd that reports more.
-    assert_eq!(extract_data(&warnings[0]), format!("{} 1 3.4", killed.display()));
+    // The directory, the number of missing requests, and the command that applies them.
+    assert_eq!(extract_data(&warnings[0]), format!("{} 1 `data-dir repair DATA_DIR`", killed.display()));
     assert_eq!(run_and_collect_warnings("alarm list", Some(stopped), &[]).len(), 0);
     for name in ["snapshot diff", "snapshot diff keys"] {
         assert_eq!(run_and_collect_warnings(name, None, &[("a", killed), ("b", killed)]).len(), 2);

@@ -23,8 +23,8 @@ use crate::ops;
 /// The refusals whose remedy is not carried out here, by reason.
 const NOT_CARRIED_OUT: [(&str, &str); 7] = [
     (
-        "they belong to recoveries, whose overrides change/recovery/model.rs carries out",
-        "data_differs histories_differ writes_missing member_unknown no_copy backup_encrypted v2_data",
+        "they belong to recoveries, whose overrides change/recovery/tests.rs carries out",
+        "data_differs histories_differ writes_missing member_unknown no_copy backup_encrypted v2_data check_failed addresses_changed",
     ),
     (
         "they belong to restores, which tests/it/restore/safety.rs has",

@@ -2,6 +2,8 @@
 
 use etcdsh_client::rpc::RangeQuery;
 use etcdsh_observe::file_source::create_from_file;
+use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
+use etcdsh_observe::view::MemberView;
 use etcdsh_observe::{ObserveDepth, observe_members};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::changes::PastStore;
@@ -10,8 +12,6 @@ use crate::check::SNAPSHOT_CORRUPTION_CODES;
 use crate::identity::build_probe;
 use crate::log::RecoveryRoute;
 use crate::prelude::*;
-use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
-use etcdsh_observe::view::MemberView;
 
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 

@@ -15,7 +15,7 @@ use super::ownership::LogClaimer;
 use super::state::{FollowShared, RepeatedFailure};
 use super::watch::read_clock;
 use crate::directory::{BackupDirError, BackupJob};
-use crate::identity::{HistoryFinder, LiveCluster, LiveHistory};
+use crate::identity::{EventReader, HistoryFinder, LiveCluster, LiveHistory};
 use crate::log::cleanup::DEFAULT_KEEP_CHANGES;
 use crate::log::manifest::{BaseSnapshot, BaseState, ChainPoint};
 use crate::log::sealed::ChainId;
@@ -398,7 +398,10 @@ impl<'k> Housekeeper<'k> {
         if view.cluster_id != id.cluster_id {
             return Ok(None);
         }
-        let (catalog, live) = (repository.read_catalog_if_any().await?, LiveCluster::new(&self.shared.cluster, &view));
+        let (catalog, live) = (
+            repository.read_catalog_if_any().await?,
+            LiveCluster::new(&self.shared.cluster, &view, EventReader::Recorder),
+        );
         settings.check_plaintext(&catalog, id.cluster_id)?;
         let recorded = catalog.logs.logs.iter().find(|log| log.manifest.find_chain(id.chain).is_some());
         let finder =

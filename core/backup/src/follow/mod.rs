@@ -30,7 +30,7 @@ use tokio::task::block_in_place;
 
 use super::prelude::*;
 use crate::catalog::PlaintextRefused;
-use crate::identity::{HistoryId, LiveCluster, find_live_log};
+use crate::identity::{EventReader, HistoryId, LiveCluster, find_live_log};
 use crate::log::spool::{ChainPosition, SegmentSpool, choose_spool_path, list_spool_paths};
 use crate::log::writer::{LogWriter, SendMode};
 use housekeeping::Housekeeper;
@@ -105,7 +105,9 @@ pub async fn plan_follow(
     let settings = FollowSettings::new(ctx, options, cluster.profile(), &repository.location)?;
     let catalog = repository.read_catalog_if_any().await?;
     settings.check_plaintext(&catalog, view.cluster_id)?;
-    let Some((log, _)) = find_live_log(&LiveCluster::new(cluster, &view), catalog.logs.logs.iter()).await else {
+    let Some((log, _)) =
+        find_live_log(&LiveCluster::new(cluster, &view, EventReader::Check), catalog.logs.logs.iter()).await
+    else {
         return Ok(Default::default());
     };
     let outcome = FollowOutcome { window: Some(log.summarize(repository.now())), ..FollowOutcome::default() };
@@ -305,7 +307,7 @@ impl FollowRun<'_> {
             }
         }
         let view = observe_members(self.ctx, ObserveDepth::Reads).await?.require_access()?;
-        claimer.take_over(spool, &LiveCluster::new(&self.shared.cluster, &view), &settings).await
+        claimer.take_over(spool, &LiveCluster::new(&self.shared.cluster, &view, EventReader::Recorder), &settings).await
     }
 
     async fn wait_while_busy(&mut self, history: HistoryId, id: &str) {

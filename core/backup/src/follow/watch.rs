@@ -19,7 +19,7 @@ use tokio::task::block_in_place;
 use super::continuity::{begin_chain, compare_events, describe_compaction, find_restore};
 use super::recorder::ChangeRecorder;
 use super::state::{FollowShared, PendingCheck, RepeatedFailure};
-use crate::identity::{LiveCluster, LiveHistory, build_probe, convert_event};
+use crate::identity::{EventReader, LiveCluster, LiveHistory, build_probe, convert_event};
 use crate::log::manifest::ChainPoint;
 use crate::log::proof::RevisionProbe;
 use crate::log::recent::TipMatch;
@@ -210,7 +210,7 @@ impl WatchSource {
         let endpoints = voters.iter().filter_map(|voter| voter.endpoint.clone()).collect();
         let others = Cluster::new(Profile { endpoints, cluster_id: Some(view.cluster_id), ..profile.clone() })?;
         Ok(WatchSource {
-            live: LiveCluster::new(&shared.cluster, &view).with_member(endpoint),
+            live: LiveCluster::new(&shared.cluster, &view, EventReader::Recorder).with_member(endpoint),
             member: chosen.member.id,
             name: chosen.member.display_name(),
             node: shared.cluster.node(endpoint)?,

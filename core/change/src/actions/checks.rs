@@ -13,6 +13,7 @@ use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::rpc::{AlarmKind, ReadConsistency, find_reader};
 use etcdsh_observe::hash::DataConsistency;
 use etcdsh_observe::hash::keys::{KeyFallback, compare_data};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::keys::{KeySelection, label_key};
 use etcdsh_observe::view::{ClusterView, MemberVerdict};
 use etcdsh_storage::kube::object::StoredObjectError;
@@ -23,7 +24,6 @@ use crate::actions::{Action, ActionTraits, MemberSelector};
 use crate::engine::{Executor, RunningStep, StepEffect, describe_health};
 use crate::hosts::require_driver;
 use crate::report::ChangeReport;
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 /// The key that is written and deleted to test whether the cluster accepts writes.
 pub const PROBE_KEY: &str = "etcdsh/probe";

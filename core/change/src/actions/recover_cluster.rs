@@ -16,6 +16,7 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
+use etcdsh_observe::state::gather::{EvidenceDepth, GatheredEvidence, gather_evidence};
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
@@ -30,7 +31,6 @@ use crate::guard::PlanRefused;
 use crate::hosts::{MemberExited, require_driver, run_on_all};
 use crate::recovery::planner::{KnownState, NewData, RecoveryRequest, ReplacedData, plan_recovery};
 use crate::repair::{LaterEntries, SnapshotParts, find_complete_base, save_with_later_entries};
-use etcdsh_observe::state::gather::{EvidenceDepth, GatheredEvidence, gather_evidence};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]

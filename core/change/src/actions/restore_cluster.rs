@@ -25,6 +25,7 @@ use etcdsh_client::rpc::Cluster;
 use etcdsh_host::{ArchivedData, HostProcessState, MemberDriver, StagedData};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hash::{DataConsistency, compare_members};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::lineage::{DEFAULT_REVISION_BUMP, Successor};
@@ -41,7 +42,6 @@ use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
 use crate::hosts::{check_still_running, run_on_all};
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 /// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";

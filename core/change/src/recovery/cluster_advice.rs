@@ -1,7 +1,7 @@
 //! The states and the remedies that checks show. Everything here is pure.
 
 use etcdsh_base::id::ClusterId;
-use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
+use etcdsh_observe::state::evidence::{ClusterEvidence, ProcessFact};
 use etcdsh_observe::state::facts::RecoveryFacts;
 use etcdsh_observe::state::small_cluster::{is_bootstrapped_alone, is_restored, lacks_members};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
@@ -143,14 +143,7 @@ fn find_replacement(evidence: &ClusterEvidence) -> Option<ClusterId> {
     {
         return Some(new);
     }
-    // If all its hosts have this cluster again, the operator has gone back to it.
-    let (successor, has_run) = evidence.lineage.find_successor(own)?;
-    let is_away = |it: &MemberEvidence| {
-        it.has_host && successor.members.contains(&it.name) && it.owner.is_none_or(|owner| owner.cluster != own)
-    };
-    let is_later =
-        evidence.members.iter().any(|it| it.is_serving && it.copy().is_some_and(|copy| successor.precedes(copy)));
-    (has_run && !is_later && evidence.members.iter().any(is_away)).then_some(successor.cluster)
+    evidence.find_successor_of_serving().map(|successor| successor.cluster)
 }
 
 /// Finds another cluster whose data are on more hosts than this one has members, or on any if this one has no key.

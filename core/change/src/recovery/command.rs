@@ -89,6 +89,7 @@ pub(super) fn format_lost(
 ) -> String {
     let mut command = RecoverCommand::repeat(request);
     command.lost.extend(members.iter().map(|member| member.name.clone()));
+    command.source.take_if(|source| command.lost.contains(source));
     if diagnosis.members.iter().all(|member| !member.is_voter() || command.lost.contains(&member.name)) {
         return RESTORE_ELSEWHERE.to_owned();
     }

@@ -2,13 +2,13 @@
 //! the profile is wrong, or `--name` has changed.
 
 use etcdsh_base::units::quote_argument;
+use etcdsh_observe::state::coverage::DiscardPurpose;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use etcdsh_observe::view::MemberView;
 
 use super::command::format_source;
 use super::planner::RecoveryRequest;
-use etcdsh_observe::state::coverage::DiscardPurpose;
 
 /// Returns the member whose data a host has, if that is not the member of its name.
 fn find_other_owner<'d>(diagnosis: &ClusterDiagnosis<'d>, host: &DiagnosedMember<'_>) -> Option<&'d MemberView> {

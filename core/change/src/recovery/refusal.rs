@@ -4,10 +4,10 @@ mod texts;
 
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::lineage::Successor;
+use etcdsh_observe::state::small_cluster::DoubtedCluster;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember};
 
 use super::planner::{BackupCopy, LoneMember, Members, NewData, RecoveryPlan, RecoveryRequest};
-use etcdsh_observe::state::small_cluster::DoubtedCluster;
 
 type Member<'d> = &'d DiagnosedMember<'d>;
 

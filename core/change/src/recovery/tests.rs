@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_host::{DataOwner, ExitCause, HostProcessState, HostView};
 use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
+use etcdsh_observe::refusal::StepRefusal;
 use etcdsh_observe::state::data_copy::{DataCopy, DatabaseFacts};
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use etcdsh_observe::state::states::ClusterDiagnosis;
@@ -18,7 +19,6 @@ use crate::actions::MemberSelector;
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::guard::approve_plan;
 use crate::{ChangeAction, ChangePlan};
-use etcdsh_observe::refusal::StepRefusal;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -397,6 +397,7 @@ impl ModelCluster {
 fn add_override(request: &mut RecoveryRequest, remedy: &str) -> bool {
     let mut commands = remedy.split('`').filter_map(|part| part.strip_prefix("cluster recover --"));
     let Some(options) = commands.find(|options| *options != "dry-run") else { return false };
+    request.source = None;
     for option in options.split(" --") {
         match option.split_once(' ').unwrap() {
             ("source", name) => request.source = Some(name.to_owned()),

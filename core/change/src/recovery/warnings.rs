@@ -1,5 +1,6 @@
 //! What a plan gives up or leaves behind.
 
+use etcdsh_base::units::quote_argument;
 use etcdsh_observe::state::coverage::DiscardPurpose;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
@@ -163,4 +164,21 @@ pub fn warn_of_unused_backups(request: &RecoveryRequest) -> Option<String> {
         return None;
     }
     Some(format!("this recovery gives up the writes that only these backups have: {}", files.join(", ")))
+}
+
+/// Names the serving members that are listed with other peer URLs than their hosts have.
+pub fn warn_of_old_peer_urls(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for member in diagnosis.members.iter().filter(|member| member.is_serving) {
+        if let Some(urls) = &member.new_peer_urls {
+            lines.push(format!(
+                "{} is listed with the peer URLs {}. If its host has moved, run `member update {} --peer-urls {}`",
+                member.name,
+                member.peer_urls.join(","),
+                quote_argument(&member.name),
+                quote_argument(&urls.join(","))
+            ));
+        }
+    }
+    lines
 }

@@ -9,16 +9,16 @@ mod request;
 
 use std::path::Path;
 
+use etcdsh_change::recovery::check_replacement;
+use etcdsh_change::recovery::cluster_advice::advise_on_cluster;
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
+use etcdsh_change::recovery::warnings::describe_outsiders;
 use etcdsh_observe::state::cluster_choice::choose_cluster;
 use etcdsh_observe::state::facts::RecoveryFacts;
 use etcdsh_observe::state::inference::{infer_intended, infer_observed};
 use etcdsh_observe::state::states::ClusterDiagnosis;
 
 use self::line::ScenarioLine;
-use etcdsh_change::recovery::check_replacement;
-use etcdsh_change::recovery::cluster_advice::advise_on_cluster;
-use etcdsh_change::recovery::warnings::describe_outsiders;
 
 /// Describes the states of the members, and the plan or the refusal.
 fn describe_recovery(facts: &RecoveryFacts, mut request: RecoveryRequest) -> Vec<String> {

@@ -281,6 +281,14 @@ impl HostDriver for CommandDriver {
         }
         Ok(())
     }
+
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let mut paths = self.list_running_programs(ctx).await?;
+        let script = self.read_start_script(ctx).await.unwrap_or_default();
+        let named = split_words(&script).into_iter().filter(|word| word.starts_with('/') && word.ends_with("/etcd"));
+        paths.extend(named.map(str::to_owned));
+        Ok(paths)
+    }
 }
 
 impl CommandDriver {

@@ -10,6 +10,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{ClusterId, Revision};
+use etcdsh_base::member::ClusterMembership;
 use etcdsh_base::report::Row;
 use etcdsh_base::stream::{PageSender, RowStream, StreamKind};
 use etcdsh_base::units::{ClosureId, UtcTimestamp};
@@ -20,12 +21,11 @@ use etcdsh_client::profile::{Profile, SecretText, find_identity_files};
 use etcdsh_client::rpc::Cluster;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::encryption::Identities;
+use futures_util::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::call::data_source::DbFile;
 use crate::replay::Replay;
-use crate::view::ClusterView;
-use futures_util::future::LocalBoxFuture;
 
 /// Token that Ctrl-C cancels; each call has its own.
 pub type CancelToken = CancellationToken;
@@ -122,7 +122,7 @@ pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
 pub type SecretFn<'a> = &'a dyn Fn(&str) -> Result<SecretText>;
 
 /// Returns true if a backup of the profile shows more members than a cluster has. The crate that reads backups is above this one.
-pub type LargerBackupFn = for<'c> fn(&'c CallContext<'_>, &'c ClusterView) -> LocalBoxFuture<'c, bool>;
+pub type LargerBackupFn = for<'c> fn(&'c CallContext<'_>, &'c ClusterMembership) -> LocalBoxFuture<'c, bool>;
 
 /// Refuses to ask for a secret, for callers without a user.
 ///

@@ -96,7 +96,7 @@ impl MemberHasher {
     }
 
     /// Returns the corruption that the snapshot of a member has shown.
-    pub(crate) fn find_corruption(&self, id: MemberId) -> Option<String> {
+    pub fn find_corruption(&self, id: MemberId) -> Option<String> {
         self.snapshots.borrow().get(&id)?.facts.as_ref().err().cloned()
     }
 

@@ -222,13 +222,13 @@ pub async fn ask_endpoints(
 }
 
 /// Gathers the evidence about an observed cluster; none if that takes longer than a call may. No host is read if all members serve, and
-/// they are most of the hosts.
+/// nothing suggests that they are the wrong cluster.
 pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option<GatheredEvidence> {
     let profile = ctx.cluster.as_ref()?.profile();
     let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs()).unwrap_or_default();
     let is_replaced =
         || read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
-    let is_suspect = has_few_hosts(view, drivers.len()) || view.members.len() < drivers.len() && is_replaced();
+    let is_suspect = has_few_hosts(view, drivers.len()) || !drivers.is_empty() && is_replaced();
     let all_serve = view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member));
     let inspect = async |driver: &MemberDriver| {
         // ssh would hang on a host that is powered off.

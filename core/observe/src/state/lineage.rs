@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use etcdsh_base::id::{ClusterId, Revision};
+use etcdsh_base::units::UtcTimestamp;
 use serde::{Deserialize, Serialize};
 
 use super::data_copy::DataCopy;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use crate::view::ClusterView;
-use etcdsh_base::units::UtcTimestamp;
 
 /// The number of revisions that a restore adds by default.
 pub const DEFAULT_REVISION_BUMP: i64 = 1_000_000_000;
@@ -121,6 +121,15 @@ impl ClusterLineage {
 }
 
 impl ClusterEvidence {
+    /// Finds the cluster that has replaced the serving one on its hosts. A restore with etcdutl can give later data the old ID again.
+    pub fn find_successor_of_serving(&self) -> Option<Successor> {
+        let (successor, has_run) = self.lineage.find_successor(self.view.cluster_id)?;
+        let has_its_hosts = self.members.iter().any(|it| it.has_host && successor.members.contains(&it.name));
+        let is_later =
+            self.members.iter().any(|it| it.is_serving && it.copy().is_some_and(|copy| successor.precedes(copy)));
+        (has_run && has_its_hosts && !is_later).then_some(successor)
+    }
+
     /// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes since.
     pub fn find_built_from(&self, source: &str) -> Option<ClusterId> {
         let on_disk = self.members.get(self.find(source)?)?.owner.map(|owner| owner.cluster);

@@ -70,7 +70,7 @@ impl FactReader<'_> {
                 Ok(created) => staging = Some(created),
                 // A check must work with a state directory that is full or read-only.
                 Err(_) if self.depth == EvidenceDepth::Quick => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
         let name_directory = |at: usize| staging.as_ref().map(|staging| staging.path().join(at.to_string()));
@@ -171,7 +171,7 @@ impl FactReader<'_> {
             join_all(serving.map(|host| add_removed_members(self.ctx, &mut host.reading))).await;
         }
         if has_few_hosts(view, facts.hosts.len()) {
-            facts.profile.has_larger_backup = (self.ctx.has_larger_backup)(self.ctx, view).await;
+            facts.profile.has_larger_backup = (self.ctx.has_larger_backup)(self.ctx, &view.to_membership()).await;
         }
     }
 }

@@ -7,6 +7,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::{ClusterId, Revision};
 use etcdsh_base::text_file::read_text_up_to;
+use etcdsh_base::units::UtcTimestamp;
 
 use super::evidence::MemberEvidence;
 use super::gather::UNKNOWN_CLUSTER;
@@ -14,7 +15,6 @@ use super::lineage::{ClusterLineage, DEFAULT_REVISION_BUMP, LostMembers, Rebuild
 use crate::local_history::line_file::LineFile;
 use crate::revision_samples::{descendants, has_run, record_cluster_start};
 use crate::view::ClusterView;
-use etcdsh_base::units::UtcTimestamp;
 
 const RECORD_FORMAT: u32 = 1;
 const MAX_FILE_MEBIBYTES: u64 = 16;

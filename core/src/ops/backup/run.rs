@@ -7,7 +7,7 @@ use etcdsh_backup::copy::BackupCopier;
 use etcdsh_backup::directory::{BackupDirError, BackupJob};
 use etcdsh_backup::follow::settings::read_rule;
 use etcdsh_backup::history_map::{HistoryMap, NewBackup};
-use etcdsh_backup::identity::{BackupLineage, ClusterOrigin, HistoryFinder, HistoryId, LiveCluster};
+use etcdsh_backup::identity::{BackupLineage, ClusterOrigin, EventReader, HistoryFinder, HistoryId, LiveCluster};
 use etcdsh_backup::log::copy::{expire_copy, plan_copy_expiry};
 use etcdsh_backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
 use etcdsh_backup::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
@@ -341,7 +341,7 @@ impl SnapshotJob<'_> {
         let repository = BackupRepository::open(ctx, location)?;
         let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?;
         let (mut catalog, mut histories) = (self.inspect_location(ctx, &repository).await?, HistoryMap::default());
-        let live = LiveCluster::new(ctx.require_cluster()?, self.view);
+        let live = LiveCluster::new(ctx.require_cluster()?, self.view, EventReader::Backup);
         let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
             (Some(snapshot), Some((_, source, first))) => {
                 let new = NewBackup { backup: first, content: snapshot.path(), live: &live };

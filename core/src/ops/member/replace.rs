@@ -18,11 +18,11 @@ use etcdsh_client::rpc::AlarmKind;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
 use etcdsh_observe::hash::compare_for_plan;
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use etcdsh_observe::view::{DataComparison, MemberVerdict, same_urls};
 
 use crate::ops::prelude::*;
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     pub struct Args(

@@ -4,19 +4,19 @@ use etcdsh_backup::hints::warn_of_losses;
 use etcdsh_backup::point_in_time::open_newest;
 use etcdsh_change::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryPlan, RecoveryRequest, ReplacedData};
 use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::compare_with_member;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::states::ClusterDiagnosis;
+use etcdsh_observe::view::same_urls;
+use etcdsh_storage::restore::NewCluster;
 
 use super::disk_writes::find_doubt;
 use super::known_history::BackupListing;
 use super::later_writes::add_later_writes;
 use super::round::RoundInput;
 use crate::ops::prelude::*;
-use etcdsh_observe::state::cluster_choice::JoiningMember;
-use etcdsh_observe::view::same_urls;
-use etcdsh_storage::restore::NewCluster;
 
 /// Opens a snapshot, or the newest state of a location, and checks it.
 async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, DatabaseFacts)> {
@@ -157,14 +157,16 @@ impl RoundInput<'_> {
                     });
                 }
                 Some(_) => matched += 1,
-                None if host.disk == Ok(None) && profile.all_members.iter().all(|it| it.name != host.name) => {
+                None if host.disk == Ok(None)
+                    && profile.all_members.iter().all(|it| it.name != host.name || backup.removed.contains(&it.id)) =>
+                {
                     spare.push(host.name.clone())
                 }
                 None => {}
             }
         }
-        // A host with an endpoint has joined after the backup.
-        if self.diagnosis.best.is_none() && matched >= profile.endpoints {
+        // A host with an endpoint has joined after the backup, unless its member was removed before.
+        if self.diagnosis.best.is_none() && matched > 0 && matched + backup.removed.len() >= profile.endpoints {
             request.spare_hosts = spare;
         }
     }

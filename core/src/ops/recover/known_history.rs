@@ -94,6 +94,15 @@ impl RoundInput<'_> {
         if is_serving && history.missing.is_empty() {
             history.missing = self.list_losses_of_doctor(listing, has_key).await?;
         }
+        // After a rebuild, a wiped member bootstraps the replaced cluster again. Its ID does not show the revisions of the newer one.
+        if is_serving
+            && history.missing.is_empty()
+            && self.is_first
+            && self.interrupted.is_none()
+            && let Some(revision) = self.gathered.evidence.find_successor_of_serving().and_then(|it| it.revision)
+        {
+            history.missing.push(KnownState { file: None, revision, needs_identity: false });
+        }
         history.missing.sort_by_key(|state| std::cmp::Reverse(state.revision));
         history.missing.dedup();
         self.ctx.check_cancelled().map(|()| history)
@@ -111,7 +120,12 @@ impl RoundInput<'_> {
         let path = match (self.gathered.files.get(best.at).and_then(|files| files.database.clone()), &best.view) {
             (Some(path), _) => path,
             (None, Some(view)) if best.is_serving => {
-                self.gathered.hasher.load_snapshot(self.ctx, view).await?.path.clone()
+                let snapshot = self.gathered.hasher.load_snapshot(self.ctx, view).await?;
+                // The result names the corruption.
+                if snapshot.facts.is_err() {
+                    return Ok(false);
+                }
+                snapshot.path.clone()
             }
             _ => return Ok(false),
         };

@@ -1,5 +1,6 @@
 //! The steps of a rebuild or a restore, after the planner has chosen the data.
 
+use etcdsh_base::version::Version;
 use etcdsh_change::actions::recover_cluster::{RecoveryStep, find_programs};
 use etcdsh_change::actions::restore_cluster::ClusterRestore;
 use etcdsh_change::recovery::planner::{BackupCopy, NewData};
@@ -13,7 +14,6 @@ use etcdsh_storage::restore::NewCluster;
 use super::round::{PlannedRound, RoundInput};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
-use etcdsh_base::version::Version;
 
 /// The snapshot of a new cluster, as far as it is known before the members are stopped.
 struct PlannedSnapshot {

@@ -9,7 +9,7 @@ use etcdsh_change::recovery::by_hand::{
 };
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest};
 use etcdsh_change::recovery::refusal::RecoveryRefusal;
-use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_other_clusters};
+use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_old_peer_urls, warn_of_other_clusters};
 use etcdsh_change::recovery::{advise_on_member, endpoints};
 use etcdsh_change::report::PlannedStep;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
@@ -81,6 +81,7 @@ impl RecoveryRun {
         }
         let mut others = warn_of_other_clusters(diagnosis, request);
         others.extend(describe_outsiders(diagnosis, recovery, request));
+        others.extend(warn_of_old_peer_urls(diagnosis));
         let learners = diagnosis.members.iter().filter(|it| it.is_serving && !it.is_voter() && problems.is_empty());
         let learners = learners.filter(|_| recovery.steps.is_empty()).map(|it| {
             let (name, argument) = (&it.name, quote_argument(&it.name));
@@ -114,6 +115,16 @@ impl RecoveryRun {
         );
         problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
         problems.extend(warn_of_deleted_databases(ctx, diagnosis).await);
+        for member in diagnosis.members.iter().filter(|member| member.state.is_serving()) {
+            if let Some(problem) =
+                member.view.as_ref().and_then(|view| round.input.gathered.hasher.find_corruption(view.member.id))
+            {
+                problems.push(format!(
+                    "{} serves, but its database is corrupt ({problem}): stop it, and run `cluster recover`",
+                    member.name
+                ));
+            }
+        }
         if keeps_alarm(round, AlarmKind::Corrupt) && recovery.steps.is_empty() {
             problems.push(
                 "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"

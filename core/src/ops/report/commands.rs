@@ -5,7 +5,7 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_client::profile::{Profile, SettingOrigin};
 
 /// The first words of the commands that findings and remedies quote.
-const FIRST_WORDS: &str = "alarm backup change cluster compact defrag doctor downgrade hash health history keys leader \
+const FIRST_WORDS: &str = "alarm backup cert change cluster compact defrag doctor downgrade hash health history keys leader \
                            lease maintain member profile quorum restore rolling-restart snapshot space status undelete usage";
 /// The commands among them that take no connection settings.
 const OFFLINE_COMMANDS: [&str; 5] =

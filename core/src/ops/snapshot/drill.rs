@@ -13,6 +13,7 @@ use etcdsh_host::sandbox::{DataSeed, EphemeralSandbox, Sandbox, SandboxOptions, 
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::file_source::StopOnDrop;
 use etcdsh_observe::hash::{self, DataConsistency};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_storage::format::diff::{DiffOptions, DifferenceCounts};
 use etcdsh_storage::format::hashkv::compute_hashkv;
@@ -26,7 +27,6 @@ use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
 use crate::ops::sandbox::run_on_sandbox;
 use crate::ops::snapshot::diff::{DiscardDifferences, compare_with_cluster};
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     /// Parameters of `snapshot drill`.

@@ -14,6 +14,7 @@ use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::file_source::{find_snapshots, suggest_file};
 use etcdsh_observe::hash::{HASH_TIMEOUT, compare_members};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_storage::format::check::{self, FileCheckReport, check_file};
 use etcdsh_storage::format::hashkv::compute_hashkv;
@@ -27,7 +28,6 @@ use etcdsh_storage::format::v2::{V2Store, is_v2_store_used};
 use etcdsh_storage::format::wal::{self, WalSummary};
 
 use crate::ops::prelude::*;
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
 args! {
     /// Parameters of `snapshot verify`.

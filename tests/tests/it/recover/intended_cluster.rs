@@ -91,13 +91,21 @@ fn wiped_only_member_needs_a_choice_once() {
     let recover = |args| cluster.call_with_profile(&profile, "cluster recover", args);
     // It passes the revision of the backup.
     wipe_and_write(&cluster, &NAMES[..1], 4);
-    follow_refusal(&cluster, &profile, "writes_missing");
+    let help = recover(json!({})).unwrap_err().help().unwrap();
+    recover(parse_command_in(help.split_once("--source infra1`").unwrap().1)).unwrap();
     check_cluster(&cluster, 1, "/old\nv\n");
     assert_eq!(recover(json!({})).unwrap()["plan"], json!([]));
 
     wipe_and_write(&cluster, &NAMES[..1], 1);
-    assert!(recover(json!({})).unwrap_err().help().unwrap().contains("--source infra1"));
+    // The record of the restore is enough to show it.
+    let without_backups = Profile { backups: None, ..profile.clone() };
+    assert!(!passes_checks(&cluster, &without_backups));
+    for profile in [&profile, &without_backups] {
+        let refusal = cluster.call_with_profile(profile, "cluster recover", json!({})).unwrap_err();
+        assert!(refusal.help().unwrap().contains("--source infra1"), "{refusal:?}");
+    }
     recover(json!({ "source": "infra1" })).unwrap();
+    assert!(passes_checks(&cluster, &profile));
     cluster.kill(&NAMES[..1]);
     assert_eq!(recover(json!({})).unwrap()["ok"], true);
     check_cluster(&cluster, 1, "/new\nv\n");

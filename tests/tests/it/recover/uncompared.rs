@@ -2,7 +2,7 @@
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, record_rpc_calls};
+use etcdsh_tests::{TestCluster, find_program, record_rpc_calls, wait_until};
 use rstest::rstest;
 use serde_json::json;
 
@@ -28,22 +28,38 @@ fn user_without_the_root_role_is_refused(#[values("3.4", "3.7")] version: &str) 
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
 }
 
-/// Starts a cluster in which infra3 serves until it reads the first key.
-fn start_with_bad_page() -> BrokenCluster {
-    let broken = break_cluster("3.6", &[Nothing; 3]);
+/// Leaves a change log that has ended, whose last events a comparison would read from the leader.
+fn record_change_log(broken: &BrokenCluster) {
+    let mut follow = broken.cluster.command(find_program("etcdsh"));
+    let mut follow =
+        follow.args(["--profile", "sandbox", "--quiet", "backup", "follow"]).arg(&broken.backups).spawn().unwrap();
+    // The first key may be in the base snapshot.
+    for key in ["/base", "/logged"] {
+        broken.cluster.run_etcdctl(&["put", key, "1"]);
+        wait_until("the backup has the key", || {
+            let row = broken.cluster.caller.call_on_file(&broken.backups, "get", json!({ "key": key }));
+            row.map_err(|error| error.to_string())?.as_object().map(drop).ok_or(String::new())
+        });
+    }
+    follow.kill().and_then(|()| follow.wait()).unwrap();
+}
+
+/// Lets infra3 serve until it reads the first key.
+fn erase_first_key(broken: &BrokenCluster) {
     // Later writes no longer touch the page with the first key.
     for number in 0..12 {
         broken.cluster.run_etcdctl(&["put", &format!("/filler/{number}"), &"v".repeat(1500)]);
     }
     wait_until_stored(&broken.cluster, &["infra3"], "/filler/11");
     erase_pages(&broken.cluster, VALUE);
-    broken
 }
 
 #[test]
 fn no_check_or_dry_run_crashes_a_member_that_the_quorum_needs() {
-    let broken = start_with_bad_page();
+    let broken = break_cluster("3.6", &[Nothing; 3]);
     let cluster = &broken.cluster;
+    record_change_log(&broken);
+    erase_first_key(&broken);
     cluster.kill(&["infra2"]);
     let profile = Profile { backups: Some(broken.backups.clone()), ..cluster.profile() };
     for (name, args) in [
@@ -51,6 +67,7 @@ fn no_check_or_dry_run_crashes_a_member_that_the_quorum_needs() {
         ("quorum", json!({})),
         ("doctor", json!({})),
         ("maintain", json!({ "dry_run": true })),
+        ("backup follow", json!({ "dry_run": true })),
         ("member replace", json!({ "member": "infra2", "dry_run": true })),
         ("cluster recover", json!({ "dry_run": true })),
     ] {
@@ -58,7 +75,8 @@ fn no_check_or_dry_run_crashes_a_member_that_the_quorum_needs() {
             record_rpc_calls(cluster.member("infra1").client_url(), || cluster.call_with_profile(&profile, name, args));
         result.unwrap();
         assert!(
-            !calls.is_empty() && !calls.iter().any(|call| call.to_lowercase().contains("hash")),
+            !calls.is_empty()
+                && !calls.iter().any(|call| ["hash", "watch"].iter().any(|it| call.to_lowercase().contains(it))),
             "{name}: {calls:?}"
         );
         cluster.run_etcdctl_on("infra3", &["put", "/checked", name]);
@@ -70,7 +88,8 @@ fn no_check_or_dry_run_crashes_a_member_that_the_quorum_needs() {
 
 #[test]
 fn member_that_crashes_on_its_hash_is_replaced_in_the_same_run() {
-    let broken = start_with_bad_page();
+    let broken = break_cluster("3.6", &[Nothing; 3]);
+    erase_first_key(&broken);
     let report = broken.recover(json!({})).unwrap();
     assert!(report["ok"] == true && list_steps(&report).contains(&"add_member"), "{report:#}");
     broken.check_recovered();

@@ -1,5 +1,6 @@
 //! Plans the starts and the replacements, which keep the cluster and its ID.
 
+use etcdsh_base::id::MemberId;
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_host::DataOwner;
 use etcdsh_observe::state::coverage::DiscardPurpose;
@@ -14,7 +15,6 @@ use crate::actions::{
     RemoveMember, SaveSnapshot, StartMember,
 };
 use crate::recovery::refusal::RecoveryRefusal;
-use etcdsh_base::id::MemberId;
 
 const COMPARISON_REASON: &str = "new members copy the leader's data, so it must agree with the others";
 

@@ -241,7 +241,8 @@ pub(super) fn render_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
     let remedy = format!(
         "pass a backup location or a snapshot with `cluster recover --backup LOCATION`; earlier changes may have saved one in \
          `snapshots` of the state directory. Without any backup, run `data-dir repair DATA_DIR FILE --allow writes_missing` \
-         on the host with the most data. It saves every readable key, and you can pass its result as `--backup`{}",
+         on the host with the most data. It saves every readable key, and you can pass its result as `--backup`, \
+         again with `--allow writes_missing`{}",
         empty.unwrap_or_default()
     );
     refusal(RefusalCode::NoCopy, message, remedy)
@@ -495,16 +496,27 @@ pub(super) fn render_missing_writes(best: &DiagnosedMember<'_>, request: &Recove
         describe_holdings([best].into_iter()),
         states.join(", and ")
     );
-    let restore = if !best.is_serving && request.history.missing.iter().all(|state| state.needs_identity) {
+    let keep = format!("To keep the data of the members, run {}", format_source(request, best));
+    if !best.is_serving && request.history.missing.iter().all(|state| state.needs_identity) {
         let command = RecoverCommand::repeat(request).with_path("--identity", "KEY_FILE".as_ref());
-        format!("the backup is encrypted, so pass its key with {command}")
-    } else {
-        format!(
-            "check that the data volumes are mounted. To archive the members' data and restore a backup, run {}",
-            list_restores(request)
-        )
-    };
-    let remedy = format!("{restore}. To keep the data of the members instead, run {}", format_source(request, best));
+        return refusal(
+            RefusalCode::WritesMissing,
+            message,
+            format!("the backup is encrypted, so pass its key with {command}. {keep}"),
+        );
+    }
+    let mut choices =
+        [keep, format!("To archive the data of the members and restore a backup, run {}", list_restores(request))];
+    // The higher revision comes first, because the other one may be that of a member that has started empty.
+    let own = best.copy().and_then(|copy| Some(copy.database.as_ref().ok()?.revision));
+    if request.history.missing.iter().any(|state| Some(state.revision) > own) {
+        choices.reverse();
+    }
+    let other = if best.is_serving { "--live" } else { "DATA_DIR" };
+    let remedy = format!(
+        "check that the data volumes are mounted; `snapshot diff FILE {other}` shows what differs. {}",
+        choices.join(". ")
+    );
     refusal(RefusalCode::WritesMissing, message, remedy)
 }
 

@@ -9,15 +9,15 @@ use etcdsh_host::{CopiedPart, DataOwner, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::file_source::read_file;
 use etcdsh_observe::revision_samples::find_first_revision;
+use etcdsh_observe::state::compare_files;
+use etcdsh_observe::state::coverage::{CopyDifference, Coverage, DiscardPurpose};
+use etcdsh_observe::state::read_copy::read_database;
+use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::mvcc::for_each_row;
 
 use super::hosts::{RestoreRefusal, list_hosts};
 use super::plan::{PlannedRestore, RestoreRefusalCode};
-use etcdsh_observe::state::compare_files;
-use etcdsh_observe::state::coverage::{CopyDifference, Coverage, DiscardPurpose};
-use etcdsh_observe::state::read_copy::read_database;
-use etcdsh_observe::state::read_host::read_disk;
 
 /// The keys that etcdsh itself writes. Nothing is lost with them.
 const OWN_KEYS: [&str; 2] = [LOCK_KEY, PROBE_KEY];
