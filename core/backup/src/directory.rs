@@ -412,7 +412,7 @@ pub enum BackupDirError {
     #[error("the new snapshot {} is corrupt, so no older valid backup was deleted", path.display())]
     #[info(code = "backup_unsound")]
     #[help(
-        "run `snapshot verify` for details. Save a backup from another member with `--member`, and compare the members with `hash`"
+        "run `snapshot verify` for details. Save a backup from another member with `--member`, and run `cluster recover --dry-run`"
     )]
     SnapshotCorrupt { path: PathBuf },
 }

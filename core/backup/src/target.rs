@@ -471,7 +471,7 @@ struct WorkFileFailed {
 pub(crate) enum BackupTargetError {
     #[error("the snapshot of {member} is corrupt, so it was not stored, and no backup was deleted")]
     #[info(code = "backup_unsound")]
-    #[help("save a backup from another member with `--member`, and compare the members with `hash`")]
+    #[help("save a backup from another member with `--member`, and run `cluster recover --dry-run`")]
     SnapshotCorrupt { member: String },
     #[error("the file does not match the SHA-256 in its metadata file")]
     #[info(code = "backup_changed")]

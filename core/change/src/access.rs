@@ -84,7 +84,7 @@ pub async fn observe_lockout(ctx: &CallContext<'_>) -> Result<AccessView> {
 }
 
 /// Reads all users and roles. With authentication, this needs the root role.
-pub(crate) async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
+pub async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
     let deadline = cluster.call_deadline();
     let ask = |node: Arc<Node>| async move {
         let auth_enabled = node.is_auth_enabled(deadline).await?;

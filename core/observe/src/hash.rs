@@ -18,7 +18,7 @@ use etcdsh_base::{choice, codes, record};
 use etcdsh_client::rpc::{Cluster, ReadConsistency, StoreHash, name_revision_argument};
 use futures_util::future::join_all;
 
-pub use self::hasher::{LocalSnapshot, MemberHasher, NeededMember, can_spare};
+pub use self::hasher::{LocalSnapshot, MemberHasher, NeededMember, can_spare, may_scan_keys};
 use crate::call::context::CallContext;
 use crate::members::{ObserveDepth, observe_cluster};
 use crate::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView};

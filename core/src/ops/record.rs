@@ -2,7 +2,7 @@
 
 use etcdsh_backup::recorded::record_backups;
 use etcdsh_base::file::NewFile;
-use etcdsh_change::access::{USERS_AND_ROLES, observe_lockout};
+use etcdsh_change::access::{USERS_AND_ROLES, observe_access, observe_lockout};
 use etcdsh_change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
 use etcdsh_change::cluster_facts::gather_facts;
 use etcdsh_change::replay::name_host_check;
@@ -10,7 +10,7 @@ use etcdsh_host::MemberDriver;
 use etcdsh_observe::diagnosis::DoctorRow;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
 use etcdsh_observe::hash::{DATA_COMPARISON, compare_for_plan};
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
+use etcdsh_observe::hash::{MemberHasher, NeededMember, may_scan_keys};
 use etcdsh_observe::replay::{RECORDING_FORMAT, Recording};
 use etcdsh_observe::{HostAccess, observe_hosts};
 use futures_util::future::{join_all, join4};
@@ -148,11 +148,15 @@ async fn observe_all_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<
 async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
     let view = &ClusterView { hosting: recording.hosts.clone(), ..recording.facts.view.clone() };
     let steps: Vec<_> = view.members.iter().flat_map(|m| list_host_steps(&m.member)).collect();
+    let read_access = async {
+        let cluster = ctx.require_cluster()?;
+        if may_scan_keys(cluster, view).await { observe_lockout(ctx).await } else { observe_access(cluster).await }
+    };
     let (checks, space, comparison, access) = join4(
         join_all(steps.iter().map(|step| step.check_host(ctx, view, &[]))),
         timeout(SCAN_TIMEOUT, analyze_space(ctx, view)),
         timeout(SCAN_TIMEOUT, compare_for_plan(ctx, view, &MemberHasher::new(NeededMember::Skip))),
-        timeout(SCAN_TIMEOUT, observe_lockout(ctx)),
+        timeout(SCAN_TIMEOUT, read_access),
     )
     .await;
     for (step, checked) in steps.iter().zip(checks) {

@@ -227,6 +227,9 @@ pub(crate) async fn analyze_space(ctx: &CallContext<'_>, view: &ClusterView) -> 
     if let Some(replay) = ctx.replay() {
         return replay.recall(SPACE_BREAKDOWN);
     }
+    if !etcdsh_observe::hash::may_scan_keys(ctx.require_cluster()?, view).await {
+        return Ok(None);
+    }
     let serving = view.members.iter().filter(|m| m.is_serving() && !m.member.is_learner);
     let Some(member) = serving.max_by_key(|m| m.known_status().map(|status| status.db_size)) else { return Ok(None) };
     let (Some(status), Some(endpoint)) = (member.known_status(), &member.endpoint) else { return Ok(None) };

@@ -154,10 +154,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
     let (findings, facts) = split_exam(exam);
     let (members, prefixes) = match members {
         // The keys are read last, so that this load does not affect the findings.
-        Ok((Ok(members), live)) => {
-            let usage = run_part::<UsageOperation>(&live, [("depth", args.depth.into())].into_iter().collect());
-            (Ok(members), await_response(ctx, "all keys are read", "adding up key sizes", usage).await)
-        }
+        Ok((Ok(members), live)) => (Ok(members), read_prefixes(&live, facts.as_ref().ok(), args.depth).await),
         Ok((Err(why), _)) | Err(why) => (Err(why), Err("no member could be queried".to_owned())),
     };
     let remembered = || Some(read_remembered_members(&ctx.caller_dirs().state, profile)?.cluster_id);
@@ -218,6 +215,18 @@ fn split_exam(exam: Result<ClusterExamination>) -> (Fact<Vec<DoctorRow>>, Fact<C
         }
         Err(error) => (Err(error.to_single_line()), Err(no_facts())),
     }
+}
+
+async fn read_prefixes(ctx: &CallContext<'_>, facts: Option<&ClusterFacts>, depth: i64) -> Fact<Vec<UsageRow>> {
+    if let (Some(cluster), Some(facts)) = (&ctx.cluster, facts)
+        && !etcdsh_observe::hash::may_scan_keys(cluster, &facts.view).await
+    {
+        return Err(
+            "the keys are not read while the cluster tolerates no failure; `usage` reads them anyway".to_owned()
+        );
+    }
+    let usage = run_part::<UsageOperation>(ctx, [("depth", depth.into())].into_iter().collect());
+    await_response(ctx, "all keys are read", "adding up key sizes", usage).await
 }
 
 async fn read_members(ctx: &CallContext<'_>) -> Fact<Vec<(HealthRow, Option<StatusRow>)>> {
