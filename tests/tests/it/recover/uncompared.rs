@@ -32,7 +32,7 @@ fn user_without_the_root_role_is_refused(#[values("3.4", "3.7")] version: &str) 
 fn record_change_log(broken: &BrokenCluster) {
     let mut follow = broken.cluster.command(find_program("etcdsh"));
     let mut follow =
-        follow.args(["--profile", "sandbox", "--quiet", "backup", "follow"]).arg(&broken.backups).spawn().unwrap();
+        follow.args(["--profile", "sandbox", "backup", "follow", "--quiet"]).arg(&broken.backups).spawn().unwrap();
     // The first key may be in the base snapshot.
     for key in ["/base", "/logged"] {
         broken.cluster.run_etcdctl(&["put", key, "1"]);
