@@ -70,7 +70,8 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
     cluster.kill(&["infra3"]);
     cluster.wait_for_leader();
     let (unread, page) = write_page(home, &["--backups", "missing"]);
-    assert_eq!(unread, json!(["backups"]));
+    // A corrupt page would crash a member that the quorum needs.
+    assert_eq!(unread, json!(["space", "backups"]));
     assert!(
         find_part(&page, "findings").contains("member_unhealthy") && find_part(&page, "members").contains(">down<")
     );
