@@ -28,7 +28,10 @@ use crate::observe_keys::find_storage_prefixes;
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the user {user:?} already exists")]
 #[info(code = "user_exists", argument = "name", sent = SendState::Never)]
-#[help("to change the user's password, run `user password {}`", quote_argument(user))]
+#[help(
+    "pass `--if-missing` to accept that; to change the user's password, run `user password {}`",
+    quote_argument(user)
+)]
 pub struct UserExists {
     pub user: String,
 }

@@ -151,17 +151,21 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
         CheckedChange::Add => {
             let is_free = |name: &String| view.members.iter().all(|m| m.member.name != *name);
             let name = (0..).map(|number| format!("new-{number}")).find(is_free).unwrap_or_default();
-            let args = member::MemberAddArgs { name, peer_urls: vec![member.0.clone()], voter: false };
+            let args =
+                member::MemberAddArgs { name, peer_urls: vec![member.0.clone()], voter: false, if_missing: false };
             // `can` takes the URL in the argument `member`, so the error names that argument.
             member::MemberAdd::plan(view, args).map_err(|error| {
                 let help = error.help().unwrap_or_default();
                 BadArgument::invalid("member", format!("is not a valid peer URL: {error}"), help).into()
             })
         }
-        CheckedChange::Remove => member::MemberRemove::plan(view, member::MemberRemoveArgs { member: member.clone() }),
-        CheckedChange::Promote => {
-            member::MemberPromote::plan(view, member::MemberPromoteArgs { member: member.clone() })
+        CheckedChange::Remove => {
+            member::MemberRemove::plan(view, member::MemberRemoveArgs { member: member.clone(), if_exists: false })
         }
+        CheckedChange::Promote => member::MemberPromote::plan(
+            view,
+            member::MemberPromoteArgs { member: member.clone(), if_missing: false, if_exists: false },
+        ),
         CheckedChange::Replace => replace::MemberReplace::plan(view, to_replace_args(member)),
         CheckedChange::Defrag => {
             let args = defrag::Args {

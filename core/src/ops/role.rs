@@ -110,7 +110,10 @@ args! {
     pub struct RoleAddArgs(
         /// Name of the role.
         role: String,
-    ) {}
+    ) {
+        /// Do nothing if the role exists. That is no error without this option either.
+        if_missing: bool,
+    }
 }
 
 pub struct RoleAdd;
@@ -131,8 +134,11 @@ impl ClusterChange for RoleAdd {
         Ok(args)
     }
 
-    fn plan(view: &ClusterView, RoleAddArgs { role }: RoleAddArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, RoleAddArgs { role, if_missing }: RoleAddArgs) -> Result<ChangePlan> {
         check_new_name("role", &role)?;
+        if if_missing && view.require_access_view()?.roles.contains_key(&role) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
         let action = AccessChange::AddRole { role };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested"))
     }
@@ -142,7 +148,10 @@ args! {
     pub struct RoleDeleteArgs(
         /// Name of the role.
         role: String,
-    ) {}
+    ) {
+        /// Do nothing if the role does not exist.
+        if_exists: bool,
+    }
 }
 
 pub struct RoleDelete;
@@ -171,8 +180,11 @@ impl ClusterChange for RoleDelete {
         Ok(args)
     }
 
-    fn plan(view: &ClusterView, RoleDeleteArgs { role }: RoleDeleteArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, RoleDeleteArgs { role, if_exists }: RoleDeleteArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
+        if if_exists && !access.roles.contains_key(&role) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
         access.check_role(&role)?;
         let users: Vec<String> = access.list_users_with(&role).into_iter().map(escape_word).collect();
         let reason = match users.is_empty() {
@@ -258,6 +270,8 @@ args! {
         range_end: Option<KeyBytes>,
         /// Revoke the permission for all keys. Permissions for specific keys or ranges are kept.
         all: bool,
+        /// Do nothing if the role or the permission does not exist.
+        if_exists: bool,
     }
 }
 
@@ -287,13 +301,16 @@ impl ClusterChange for RoleRevoke {
 
     fn plan(
         view: &ClusterView,
-        RoleRevokeArgs { role, key, prefix, from, range_end, all }: RoleRevokeArgs,
+        RoleRevokeArgs { role, key, prefix, from, range_end, all, if_exists }: RoleRevokeArgs,
     ) -> Result<ChangePlan> {
         let (key, range_end) = KeyRangeArgs { key, range_end, prefix, from, all }.to_range()?;
         let access = view.require_access_view()?;
-        access.check_role(&role)?;
         let known = access.roles.get(&role).map(Vec::as_slice).unwrap_or_default();
         let Some(permission) = known.iter().find(|known| known.covers_exactly(&key.0, &range_end.0)) else {
+            if if_exists {
+                return Ok(ChangePlan::new(Self::SPEC.name, view));
+            }
+            access.check_role(&role)?;
             let known = known.iter().map(describe_permission).collect();
             return Err(PermissionNotFound { role, keys: describe_range(&key.0, &range_end.0), known }.into());
         };
@@ -403,7 +420,7 @@ mod tests {
     fn plan_names_the_users_and_root_stays() {
         let delete = |enabled, role: &str| {
             let view = view_with_users(enabled, "");
-            approve(&view, RoleDelete::plan(&view, RoleDeleteArgs { role: role.to_owned() }))
+            approve(&view, RoleDelete::plan(&view, RoleDeleteArgs { role: role.to_owned(), if_exists: false }))
                 .map_err(|error| error.code())
         };
         assert_eq!(delete(true, "reader").unwrap(), "delete_role: these users lose the role: ann");
@@ -435,7 +452,7 @@ mod tests {
                 &view,
                 RoleRevoke::plan(
                     &view,
-                    RoleRevokeArgs { role: "reader".to_owned(), key, prefix, from, range_end, all },
+                    RoleRevokeArgs { role: "reader".to_owned(), key, prefix, from, range_end, all, if_exists: false },
                 ),
             )
         };

@@ -86,6 +86,8 @@ args! {
         new_password_file: Option<SecretFile>,
         /// Add the user without a password, for authentication with a client certificate.
         no_password: bool,
+        /// Do nothing if the user exists. Its password then stays as it is.
+        if_missing: bool,
     }
 }
 
@@ -120,7 +122,7 @@ impl ClusterChange for UserAdd {
 
     fn plan(
         view: &ClusterView,
-        UserAddArgs { name, new_password_file, no_password }: UserAddArgs,
+        UserAddArgs { name, new_password_file, no_password, if_missing }: UserAddArgs,
     ) -> Result<ChangePlan> {
         check_new_name("name", &name)?;
         if no_password && new_password_file.is_some() {
@@ -133,6 +135,9 @@ impl ClusterChange for UserAdd {
             .into());
         }
         if view.require_access_view()?.users.contains_key(&name) {
+            if if_missing {
+                return Ok(ChangePlan::new(Self::SPEC.name, view));
+            }
             return Err(UserExists { user: name }.into());
         }
         let reason = match no_password {
@@ -214,7 +219,10 @@ args! {
     pub struct UserDeleteArgs(
         /// Name of the user.
         name: String,
-    ) {}
+    ) {
+        /// Do nothing if the user does not exist.
+        if_exists: bool,
+    }
 }
 
 pub struct UserDelete;
@@ -243,8 +251,11 @@ impl ClusterChange for UserDelete {
         Ok(args)
     }
 
-    fn plan(view: &ClusterView, UserDeleteArgs { name }: UserDeleteArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, UserDeleteArgs { name, if_exists }: UserDeleteArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
+        if if_exists && !access.users.contains_key(&name) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
         access.check_user(&name)?;
         let action = AccessChange::DeleteUser { user: name };
         let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested");
@@ -296,7 +307,10 @@ args! {
         name: String,
         /// Role to revoke.
         role: String,
-    ) {}
+    ) {
+        /// Do nothing if the user or the role does not exist.
+        if_exists: bool,
+    }
 }
 
 pub(crate) struct UserRevoke;
@@ -323,8 +337,11 @@ impl ClusterChange for UserRevoke {
         Ok(args)
     }
 
-    fn plan(view: &ClusterView, UserRevokeArgs { name, role }: UserRevokeArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, UserRevokeArgs { name, role, if_exists }: UserRevokeArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
+        if if_exists && !access.has_role(&name, &role) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
         access.check_user(&name)?;
         access.check_role(&role)?;
         let action = AccessChange::RevokeUserRole { user: name, role };
@@ -383,7 +400,13 @@ pub(crate) mod tests {
         let view = view_with_users(true, "root");
         let add = |name: &str, file: Option<&str>, no_password| {
             let new_password_file = file.map(|file| SecretFile(file.into()));
-            approve(&view, UserAdd::plan(&view, UserAddArgs { name: name.to_owned(), new_password_file, no_password }))
+            approve(
+                &view,
+                UserAdd::plan(
+                    &view,
+                    UserAddArgs { name: name.to_owned(), new_password_file, no_password, if_missing: false },
+                ),
+            )
         };
         assert_eq!(
             add("bob", None, false).unwrap(),
@@ -393,7 +416,7 @@ pub(crate) mod tests {
         let errors = [add("ann", None, false).unwrap_err(), add("bob", Some("p"), true).unwrap_err()];
         insta::assert_snapshot!(summarize_errors(errors), @r#"
         user_exists (name): "ann"
-          help: `user password ann`
+          help: `--if-missing` `user password ann`
         invalid_argument (no_password):
           help: `--new-password-file` `--no-password`
         "#);
@@ -418,7 +441,7 @@ pub(crate) mod tests {
     fn own_user_and_last_root_are_kept() {
         let delete = |enabled, caller, name: &str| {
             let view = view_with_users(enabled, caller);
-            approve(&view, UserDelete::plan(&view, UserDeleteArgs { name: name.to_owned() }))
+            approve(&view, UserDelete::plan(&view, UserDeleteArgs { name: name.to_owned(), if_exists: false }))
                 .map_err(|error| error.code())
         };
         assert_eq!(delete(true, "root", "ann").unwrap(), "delete_user: requested");
@@ -445,7 +468,7 @@ pub(crate) mod tests {
     fn own_role_root_is_kept() {
         let revoke = |enabled, caller, name: &str, role: &str| {
             let view = view_with_users(enabled, caller);
-            let args = UserRevokeArgs { name: name.to_owned(), role: role.to_owned() };
+            let args = UserRevokeArgs { name: name.to_owned(), role: role.to_owned(), if_exists: false };
             approve(&view, UserRevoke::plan(&view, args)).map_err(|error| error.code())
         };
         assert_eq!(revoke(true, "root", "ann", "reader").unwrap(), "revoke_user_role: requested");

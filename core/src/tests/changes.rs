@@ -182,14 +182,18 @@ fn invalid_arguments_of_changes() {
     let wanted = |name: &str| MemberRef(name.to_owned());
     let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
     let added = |name: &str, given: &[&str]| {
-        let args = member::MemberAddArgs { name: name.to_owned(), peer_urls: urls(given), voter: false };
+        let args =
+            member::MemberAddArgs { name: name.to_owned(), peer_urls: urls(given), voter: false, if_missing: false };
         member::MemberAdd::plan(&alone, args).map(drop).unwrap_err()
     };
     let errors = [
         LeaderMove::plan(&alone, Move { member: None }).map(drop).unwrap_err(),
-        member::MemberPromote::plan(&alone, member::MemberPromoteArgs { member: wanted("infra1") })
-            .map(drop)
-            .unwrap_err(),
+        member::MemberPromote::plan(
+            &alone,
+            member::MemberPromoteArgs { member: wanted("infra1"), if_missing: false, if_exists: false },
+        )
+        .map(drop)
+        .unwrap_err(),
         member::MemberUpdate::plan(&alone, member::MemberUpdateArgs { member: wanted("infra1"), peer_urls: urls(&[]) })
             .map(drop)
             .unwrap_err(),

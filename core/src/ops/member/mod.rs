@@ -3,7 +3,7 @@
 pub(crate) mod replace;
 
 use etcdsh_base::endpoint::parse_peer_urls;
-use etcdsh_base::member::check_member_name;
+use etcdsh_base::member::{NoSuchMember, check_member_name};
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
 use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
 use etcdsh_observe::view::MemberRole;
@@ -123,6 +123,8 @@ args! {
         peer_urls: Vec<String>,
         /// Add the member directly as a voter, instead of as a learner that is promoted later.
         voter: bool,
+        /// Do nothing if a member with this name and these peer URLs has already joined.
+        if_missing: bool,
     }
 }
 
@@ -154,7 +156,7 @@ impl ClusterChange for MemberAdd {
     type Args = MemberAddArgs;
 
     fn plan(view: &ClusterView, args: MemberAddArgs) -> Result<ChangePlan> {
-        let MemberAddArgs { name, peer_urls: given, voter } = args;
+        let MemberAddArgs { name, peer_urls: given, voter, if_missing } = args;
         let name = check_member_name(name)?;
         let reason = if voter {
             "`--voter` was given"
@@ -162,6 +164,9 @@ impl ClusterChange for MemberAdd {
             "a learner does not vote, so it cannot break quorum while it catches up"
         };
         let peer_urls = parse_peer_urls(&given)?;
+        if if_missing && view.confirmed && view.find_by_peer_urls(&peer_urls).is_some_and(|it| it.member.name == name) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
     }
 }
@@ -170,7 +175,12 @@ args! {
     pub struct MemberPromoteArgs(
         /// Learner to promote: name, ID in hex, or URL.
         member: MemberRef,
-    ) {}
+    ) {
+        /// Do nothing if the member is already a voter.
+        if_missing: bool,
+        /// Do nothing if there is no such learner: the member is a voter, or does not exist.
+        if_exists: bool,
+    }
 }
 
 pub(crate) struct MemberPromote;
@@ -184,7 +194,7 @@ impl ClusterChange for MemberPromote {
                   stricter than that of etcd, which accepts a learner with 90% of the leader's log, even if \
                   millions of entries are missing.\n\n\
                   The promotion is refused if the learner does not respond. It is also refused if the member is \
-                  already a voter, because that is usually a mistake.",
+                  already a voter, unless you pass `--if-missing`.",
         search: &["etcdctl", "voter", "learner", "vote"],
         input: Some(PipedInput::Members),
         examples: &[example!("Promote a learner", member = "infra4")],
@@ -192,11 +202,18 @@ impl ClusterChange for MemberPromote {
     };
     type Args = MemberPromoteArgs;
 
-    fn plan(view: &ClusterView, MemberPromoteArgs { member }: MemberPromoteArgs) -> Result<ChangePlan> {
-        let target = view.select_member(&member)?;
+    fn plan(view: &ClusterView, args: MemberPromoteArgs) -> Result<ChangePlan> {
+        if args.if_exists && is_absent(view, &args.member) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
+        let target = view.select_member(&args.member)?;
         if !target.member.is_learner {
+            if args.if_missing || args.if_exists {
+                return Ok(ChangePlan::new(Self::SPEC.name, view));
+            }
             let problem = format!("refers to {}, which is already a voter", target.member.display_name());
-            return Err(BadArgument::invalid("member", problem, "run `member list` to find the learners").into());
+            let help = "run `member list` to find the learners, or pass `--if-missing` to accept a voter";
+            return Err(BadArgument::invalid("member", problem, help).into());
         }
         Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("member", target.member.id.to_string())
@@ -204,11 +221,19 @@ impl ClusterChange for MemberPromote {
     }
 }
 
+/// Returns whether a quorum confirms that there is no such member, and no alarm of it.
+fn is_absent(view: &ClusterView, member: &MemberRef) -> bool {
+    view.confirmed && view.select_alarm_owner(member).is_err_and(|error| error.code() == NoSuchMember::UNKNOWN)
+}
+
 args! {
     pub struct MemberRemoveArgs(
         /// Member name, ID in hex, or URL.
         member: MemberRef,
-    ) {}
+    ) {
+        /// Do nothing if the member does not exist.
+        if_exists: bool,
+    }
 }
 
 pub(crate) struct MemberRemove;
@@ -231,7 +256,10 @@ impl ClusterChange for MemberRemove {
     };
     type Args = MemberRemoveArgs;
 
-    fn plan(view: &ClusterView, MemberRemoveArgs { member }: MemberRemoveArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, MemberRemoveArgs { member, if_exists }: MemberRemoveArgs) -> Result<ChangePlan> {
+        if if_exists && is_absent(view, &member) {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
         // An interrupted run may have removed the member and left its alarms.
         let id = view.select_alarm_owner(&member)?;
         // The ID is stored, because another member may get the name.
