@@ -13,8 +13,8 @@ args! {
         /// What runs while the lock is held.
         command: ClosureId,
     ) {
-        /// Time after which the lock of a holder that has died is free.
-        ttl: ElapsedTime = "10s",
+        /// Time after which the lock of a holder that has died is free. It must outlast an election.
+        ttl: ElapsedTime = "60s",
         /// Time limit for getting the lock; by default there is none.
         wait: Option<ElapsedTime>,
         /// Take no lock. The command does not run either, except in the dry run of a Rhai script.
@@ -75,7 +75,7 @@ impl Operation for LockOperation {
         }
         let (ttl, start) = (Duration::from_secs(ttl.to_duration().as_secs()), Instant::now());
         if ttl < Duration::from_secs(2) {
-            return Err(BadArgument::invalid("ttl", "is less than two seconds", "pass a duration such as 10s").into());
+            return Err(BadArgument::invalid("ttl", "is less than two seconds", "pass a duration such as 60s").into());
         }
         let call = |held: HeldLock, is_called: bool| {
             let waited = start.elapsed().into();

@@ -98,7 +98,7 @@ impl SurfaceList {
                 let long = full.split('(').next().unwrap();
                 // A parameter may take more types later.
                 let types = kind.strip_prefix("oneof<").and_then(|types| types.strip_suffix('>')).unwrap_or_default();
-                for kind in types.split(", ").chain([kind.as_str()]) {
+                for kind in types.split(", ").chain([kind.as_str(), ""]) {
                     [&full, long].iter().for_each(|param| self.add(format!("nushell {name} {param} {kind}")));
                 }
             }
@@ -288,6 +288,9 @@ fn nushell(pipeline: &str) -> String {
     run(find_nu(), &["-n", "--no-std-lib", "--plugins", &plugin, "-c", pipeline])
 }
 
+/// Released defaults that were wrong. With this one, an ordinary election ended the lock.
+const CORRECTED: [&str; 1] = ["default lock(ttl) 10s"];
+
 /// Returns the items of a release that are missing now, and the new parameters that are required.
 fn find_breaking_changes(
     frozen: &BTreeSet<String>,
@@ -296,7 +299,7 @@ fn find_breaking_changes(
 ) -> Vec<String> {
     let exists = |line: &String| match line.strip_prefix("word ") {
         Some(word) => all_texts.contains(word),
-        None => current.0.contains(line),
+        None => current.0.contains(line) || CORRECTED.contains(&line.as_str()),
     };
     let mut changes: Vec<String> = frozen.iter().filter(|line| !exists(line)).cloned().collect();
     for entry in CATALOGUE {
