@@ -2,6 +2,8 @@
 
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::units::ShareOfWhole;
+use etcdsh_base::value::to_value;
+use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_change::recovery::observe_and_diagnose;
 use etcdsh_change::report::{QuorumReport, QuorumVerdict};
 use etcdsh_client::rpc::AlarmKind;
@@ -161,6 +163,13 @@ record! {
     }
 }
 
+args! {
+    pub struct HealthArgs() {
+        /// Wait up to this long until every member is healthy, and fail otherwise.
+        wait: Option<ElapsedTime>,
+    }
+}
+
 pub(crate) struct HealthOperation;
 
 impl Operation for HealthOperation {
@@ -179,13 +188,26 @@ impl Operation for HealthOperation {
                   Run `quorum` to see what the result means for the cluster as a whole.",
         multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         search: &["etcdctl", "endpoint", "check", "alive", "sick", "broken"],
-        examples: &[example!("Check every member"), example!("Check multiple clusters at once", profiles = "prod-*")],
+        examples: &[
+            example!("Check every member"),
+            example!("Wait for a restarted member", wait = "1min"),
+            example!("Check multiple clusters at once", profiles = "prod-*"),
+        ],
         ..READS
     };
-    type Args = NoArgs;
+    type Args = HealthArgs;
     type Report = Vec<HealthRow>;
 
-    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<HealthRow>> {
+    async fn run(ctx: &CallContext<'_>, args: HealthArgs) -> Result<Vec<HealthRow>> {
+        match args.wait {
+            Some(limit) => Box::pin(wait_until_healthy(ctx, limit)).await,
+            None => Self::check_members(ctx).await,
+        }
+    }
+}
+
+impl HealthOperation {
+    async fn check_members(ctx: &CallContext<'_>) -> Result<Vec<HealthRow>> {
         let observe = async { complete_view(ctx, observe_with_hosts(ctx, ObserveDepth::Reads).await?).await };
         let view = observe_and_diagnose(ctx, observe).await.map_err(|error| {
             add_known_rows(ctx, error, |view, member| {
@@ -216,6 +238,58 @@ impl Operation for HealthOperation {
         }
         Ok(rows)
     }
+}
+
+/// Returns the rows once all are healthy. A script must not go on after a timeout, so that is an error, which has the rows too.
+async fn wait_until_healthy(ctx: &CallContext<'_>, limit: ElapsedTime) -> Result<Vec<HealthRow>> {
+    let polling =
+        poll_until(ctx, "all members are healthy", limit.to_duration(), async || match poll_health(ctx).await {
+            Err(error) if is_no_response(&error) || error.is_retryable() => {
+                Ok(WaitStatus::NotYet(error.to_single_line()))
+            }
+            status => status,
+        });
+    if ctx.replay().is_none()
+        && let Ok(Ok(rows)) = tokio::time::timeout(limit.to_duration(), polling).await
+    {
+        return Ok(rows);
+    }
+    // However the wait has failed, this check reports the cause.
+    let rows = HealthOperation::check_members(ctx).await?;
+    let names = list_unhealthy(&rows);
+    if names.is_empty() {
+        return Ok(rows);
+    }
+    let error = Error::from(StillUnhealthy { limit, names });
+    // The exit code comes from the rows, unless it would be that of success.
+    let has_failure = rows.iter().any(|row| !matches!(row.verdict, MemberVerdict::Healthy | MemberVerdict::NotReached));
+    let rows = to_value(&rows).ok();
+    Err(if has_failure { error.with_refused_plan(rows) } else { error.with_rows(rows) })
+}
+
+/// Makes the full check only if all members seem healthy, because it examines the hosts of the others.
+async fn poll_health(ctx: &CallContext<'_>) -> Result<WaitStatus<Vec<HealthRow>>> {
+    let quiet = ctx.for_part().with_events(&|_| {});
+    let view = observe_members(&quiet, ObserveDepth::Reads).await?.require_access()?;
+    let mut rows: Vec<_> = view.members.iter().map(|member| build_health_row(&view, member, &[], None)).collect();
+    if list_unhealthy(&rows).is_empty() {
+        rows = HealthOperation::check_members(&quiet).await?;
+    }
+    let names = list_unhealthy(&rows).join(", ");
+    Ok(if names.is_empty() { WaitStatus::Ready(rows) } else { WaitStatus::NotYet(format!("waiting for {names}")) })
+}
+
+fn list_unhealthy(rows: &[HealthRow]) -> Vec<String> {
+    let unhealthy = rows.iter().filter(|row| row.verdict != MemberVerdict::Healthy);
+    unhealthy.map(|row| row.name.clone().unwrap_or_else(|| row.member_id.to_string())).collect()
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} did not become healthy within {}", names.join(", "), limit.to_words())]
+#[info(code = "wait_timeout", retryable)]
+struct StillUnhealthy {
+    limit: ElapsedTime,
+    names: Vec<String>,
 }
 
 /// One recovery repairs all members, so only the first row describes it.
