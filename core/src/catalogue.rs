@@ -32,6 +32,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::downgrade::DowngradeCancel>>(),
     make_entry::<ops::keys::GetOperation>(),
     make_entry::<ops::keys::KeysOperation>(),
+    make_entry::<ops::ls::LsOperation>(),
     make_entry::<ops::history::HistoryOperation>(),
     make_entry::<ops::watch::WatchOperation>(),
     make_entry::<ops::usage::UsageOperation>(),
@@ -40,12 +41,14 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::kube::list::KubeUsage>(),
     make_entry::<ChangeOperation<ops::kube::repair::KubeRepair>>(),
     make_entry::<ChangeOperation<ops::put::PutOperation>>(),
+    make_entry::<ops::edit::EditOperation>(),
     make_entry::<ChangeOperation<ops::delete::DeleteOperation>>(),
     make_entry::<ChangeOperation<ops::undelete::UndeleteOperation>>(),
     make_entry::<ChangeOperation<ops::import::ImportOperation>>(),
     make_entry::<ops::lock::LockOperation>(),
     make_entry::<ops::lease::LeaseList>(),
     make_entry::<ChangeOperation<ops::lease::LeaseGrant>>(),
+    make_entry::<ChangeOperation<ops::lease::LeaseRenew>>(),
     make_entry::<ChangeOperation<ops::lease::LeaseRevoke>>(),
     make_entry::<ops::auth::AuthStatus>(),
     make_entry::<ChangeOperation<ops::auth::AuthEnable>>(),
@@ -95,6 +98,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::change::undo::ChangeUndo>>(),
     make_entry::<ops::profile_init::ProfileInit>(),
     make_entry::<ops::profile::ProfileList>(),
+    make_entry::<ops::profile::ProfileUse>(),
     make_entry::<ops::profile::ProfileShow>(),
     make_entry::<ops::profile::ProfileEnv>(),
     make_entry::<ops::sandbox::SandboxStart>(),
@@ -139,6 +143,8 @@ pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("rhai: order", "reports the errors of its closure, which Rhai's own ignores"),
     ("rhai: order_by", "reports the errors of its closure, which Rhai's own ignores"),
     ("rhai: run_script", "is part of the script testing API"),
+    ("rhai: base64_decode", "decodes base64; Nushell has `decode base64`"),
+    ("rhai: base64_encode", "encodes base64; Nushell has `encode base64`"),
     ("rhai: blob", "refuses a length that would exhaust the memory, unlike Rhai's own"),
     ("rhai: confirm", "prompts the user; Nushell has `input`"),
     ("rhai: connect", "returns a cluster handle, which only Rhai has"),
@@ -208,16 +214,24 @@ const SYNONYMS: &[(&str, Option<&str>)] = &[
     ("defragment", Some("defrag")),
     ("del", Some("delete")),
     ("disarm", Some("alarm disarm")),
+    ("drill", Some("snapshot drill")),
+    ("export", Some("keys")),
     ("leader", Some("status")),
     ("promote", Some("member promote")),
     ("prune", Some("backup run")),
     ("reboot", Some("rolling-restart")),
+    ("recover", Some("cluster recover")),
+    ("renew", Some("lease renew")),
+    ("repair", Some("cluster recover")),
     ("replace", Some("member replace")),
     ("restart", Some("rolling-restart")),
     ("restore", Some("snapshot restore")),
+    ("resume", Some("change resume")),
     ("role get", Some("role list")),
     ("role grant permission", Some("role grant")),
     ("role revoke permission", Some("role revoke")),
+    ("undo", Some("change undo")),
+    ("use", Some("profile use")),
     ("user get", Some("user list")),
     ("user grant role", Some("user grant")),
     ("user passwd", Some("user password")),
@@ -280,7 +294,7 @@ mod tests {
     #[case("endpoint status", Some("status"))]
     #[case("hashkv", Some("hash"))]
     #[case("help", None)]
-    #[case("lease keep-alive", None)]
+    #[case("lease keep-alive", Some("lease renew"))]
     #[case("lease timetolive", Some("lease list"))]
     #[case("migrate", None)]
     #[case("move-leader", Some("leader move"))]
@@ -311,7 +325,6 @@ mod tests {
     #[case("helth", Some("health"))]
     #[case("kill", None)]
     #[case("leader", Some("status"))]
-    #[case("ls", None)]
     #[case("member delete", Some("member remove"))]
     #[case("member ls", Some("member list"))]
     #[case("member removee", Some("member remove"))]
@@ -319,6 +332,7 @@ mod tests {
     #[case("member_lst", Some("member list"))]
     #[case("membr_add", Some("member add"))]
     #[case("prune", Some("backup run"))]
+    #[case("recover", Some("cluster recover"))]
     #[case("remove", None)]
     #[case("restart", Some("rolling-restart"))]
     #[case("restore", Some("snapshot restore"))]

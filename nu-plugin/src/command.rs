@@ -1,6 +1,7 @@
 //! Nushell commands for the operations of the catalogue.
 
 use std::io::Write;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,6 +12,7 @@ use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::editor::run_editor;
 use etcdsh_core::frontend::piped_input::PipedCall;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
@@ -23,7 +25,7 @@ use nu_protocol::{
     DynamicSuggestion, Example, HandlerGuard, IntoSpanned, LabeledError, PipelineData, ShellError, SignalAction,
     Signature, Spanned, Value as NuValue,
 };
-use rustix::process::{Signal, getppid, kill_process};
+use rustix::process::{Signal, getpgid, getppid, kill_process};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
 use crate::error::to_labeled_error;
@@ -112,6 +114,7 @@ impl OperationCommand {
                     notices.clear_line();
                     read_secret(engine, &piped, what, call.head)
                 },
+                editor: Some(&|path| open_editor(&shell, path)),
                 cancel: cancel.clone(),
                 ..OperationCall::new(self.entry, args, &shell.dirs)
             })
@@ -129,6 +132,12 @@ impl OperationCommand {
             (interrupts, piped.streams),
         )
     }
+}
+
+/// Runs the editor in Nushell's process group, because that of a plugin may not read from the terminal. Asking for the foreground
+/// would suspend a Nushell that runs a script.
+fn open_editor(shell: &CallerShell<'_>, path: &Path) -> Result<()> {
+    run_editor(&shell.dirs, path, getpgid(getppid()).ok())
 }
 
 /// Cancels a token on Ctrl-C until the returned guard is dropped.

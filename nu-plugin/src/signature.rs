@@ -25,19 +25,6 @@ const COLUMN_ORDER_HELP: &str = "\
 Long and empty columns come last, so that each row fits on one line. To show a hidden column or to set the order, use Nushell's \
 select command.";
 
-/// The short forms of frequent flags. Each has one meaning in all commands, and `--allow` has none.
-const SHORT_FLAGS: [(&str, char); 9] = [
-    ("dry_run", 'n'),
-    ("profile", 'P'),
-    ("endpoints", 'e'),
-    ("prefix", 'p'),
-    ("members", 'm'),
-    ("limit", 'l'),
-    ("revision", 'r'),
-    ("keys_only", 'k'),
-    ("file", 'f'),
-];
-
 /// Returns the category of all etcd commands in `help commands`.
 pub fn command_category() -> Category {
     Category::Custom("etcd".to_owned())
@@ -91,7 +78,7 @@ fn list_input_types(entry: &CatalogueEntry) -> Vec<Type> {
 
 fn build_positional(entry: &CatalogueEntry, param: &Param) -> nu_protocol::Parameter {
     let doc = translate_text(param.trimmed_doc());
-    let mut argument = PositionalArg::new(param.name, syntax_shape(param.kind)).desc(doc);
+    let mut argument = PositionalArg::new(param.name, choose_syntax(param)).desc(doc);
     argument.completion = fixed_completion(param.kind);
     if param.required && !entry.accepts_piped(param) {
         return argument.required();
@@ -106,13 +93,13 @@ fn build_flag(entry: &CatalogueEntry, param: &Param) -> Flag {
         flag.desc.push_str(" Nushell also reads profiles from $env.config.plugins.etcd.profiles.");
     }
     flag.required = param.required && !entry.accepts_piped(param);
-    flag.short = SHORT_FLAGS.iter().find(|(name, _)| *name == param.name).map(|(_, short)| *short);
+    flag.short = param.short_flag();
     if param.kind == Kind::Bool {
         return flag;
     }
     flag.completion = fixed_completion(param.kind);
     flag.default_value = param.default_value().map(|value| to_nu(value, Span::unknown()));
-    flag.arg(syntax_shape(param.kind))
+    flag.arg(choose_syntax(param))
 }
 
 fn fixed_completion(kind: Kind) -> Option<Completion> {
@@ -122,7 +109,16 @@ fn fixed_completion(kind: Kind) -> Option<Completion> {
     }
 }
 
-/// Returns the syntax shape of a parameter.
+fn choose_syntax(param: &Param) -> SyntaxShape {
+    match param.kind {
+        _ if param.takes_seconds() => SyntaxShape::OneOf(vec![SyntaxShape::Duration, SyntaxShape::Int]),
+        // A record may also be written in JSON.
+        Kind::Map => SyntaxShape::OneOf(vec![SyntaxShape::record(), SyntaxShape::String]),
+        kind => syntax_shape(kind),
+    }
+}
+
+/// Returns the syntax shape of a kind.
 fn syntax_shape(kind: Kind) -> SyntaxShape {
     match kind {
         Kind::Bool => SyntaxShape::Boolean,

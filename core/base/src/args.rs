@@ -34,6 +34,29 @@ impl Param {
         self.doc.trim()
     }
 
+    /// Returns whether it is a duration that may also be typed as a number of seconds, as in etcdctl. Others need a unit, because an
+    /// age of 7 may mean days.
+    pub fn takes_seconds(&self) -> bool {
+        self.name == "ttl"
+    }
+
+    /// Returns the short form of a frequent flag. Each has one meaning in all commands, and `--allow` has none.
+    pub fn short_flag(&self) -> Option<char> {
+        Some(match self.name {
+            _ if self.positional => return None,
+            "dry_run" => 'n',
+            "profile" => 'P',
+            "endpoints" => 'e',
+            "prefix" => 'p',
+            "members" => 'm',
+            "limit" => 'l',
+            "revision" => 'r',
+            "keys_only" => 'k',
+            "file" => 'f',
+            _ => return None,
+        })
+    }
+
     /// Returns the default as a value of the parameter's kind.
     pub fn default_value(&self) -> Option<Value> {
         self.default.map(|text| self.kind.parse_literal(text))
@@ -128,6 +151,7 @@ fn resolve_value(
             }
             Ok(Value::Text(absolute(&path).to_string_lossy().into_owned()))
         }
+        Some(Value::Text(text)) if param.takes_seconds() => Ok(Kind::Int.parse_literal(&text)),
         Some(value) => Ok(value),
     }
 }
@@ -457,7 +481,7 @@ macro_rules! typed {
 typed! {
     i64 = Int, u32 = Int, f64 = Float, String = Text, Value = Map, std::path::PathBuf = Path,
     crate::units::ByteSize = Size, crate::units::ShareOfWhole = Share, crate::units::ElapsedTime = Elapsed, crate::units::UtcTimestamp = Time,
-    crate::units::KeyBytes = KeyBytes, crate::units::ClosureId = Closure,
+    crate::units::KeyBytes = KeyBytes, crate::units::ValueBytes = KeyBytes, crate::units::ClosureId = Closure,
     crate::id::MemberId = Text, crate::id::ClusterId = Text, crate::id::LeaseId = Text, crate::id::Revision = Int,
 }
 

@@ -4,29 +4,91 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor};
 use std::path::{Path, PathBuf};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::Value as Json;
 
 use crate::args::{Kind, Typed};
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::text_file::read_text;
 use crate::units::KeyBytes;
 
-/// A row of `keys`. Other columns are ignored.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(expecting = "a row with the field key")]
+/// A key of the input.
+#[derive(Debug, Clone)]
 pub struct KeyRow {
     pub key: KeyBytes,
-    #[serde(default)]
     pub value: Option<KeyBytes>,
-    #[serde(default)]
-    pub lease: Option<IgnoredAny>,
-    #[serde(default)]
+    pub has_lease: bool,
     pub mod_revision: Option<i64>,
+    /// True if it may also be an item from the list in etcdctl's output, whose key and value are in base64.
+    pub is_ambiguous: bool,
 }
 
-impl Typed for KeyRow {
+/// The rows in one object: a row of `keys`, or all those in the output of `etcdctl get -w json`.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(try_from = "RowFields")]
+pub struct RowGroup(Vec<KeyRow>);
+
+/// The fields of such an object. Others are ignored.
+#[derive(Deserialize)]
+#[serde(expecting = "a row with the field key")]
+struct RowFields {
+    key: Option<KeyBytes>,
+    value: Option<KeyBytes>,
+    mod_revision: Option<i64>,
+    create_revision: Option<IgnoredAny>,
+    version: Option<IgnoredAny>,
+    /// etcdctl has no such field.
+    size: Option<IgnoredAny>,
+    /// `keys` writes a string or null, and etcdctl a number or nothing.
+    #[serde(default = "get_omitted_lease")]
+    lease: Json,
+    header: Option<IgnoredAny>,
+    kvs: Option<Vec<RowFields>>,
+}
+
+fn get_omitted_lease() -> Json {
+    0.into()
+}
+
+impl RowFields {
+    fn into_row(self) -> Result<KeyRow, &'static str> {
+        let key = self.key.ok_or("has a row without the field key")?;
+        let has_counters = self.create_revision.is_some() && self.mod_revision.is_some() && self.version.is_some();
+        let is_ambiguous = has_counters && self.size.is_none() && self.lease.is_number() && decode_base64(&key).is_ok();
+        let has_lease = !self.lease.is_null() && self.lease != 0;
+        Ok(KeyRow { key, value: self.value, has_lease, mod_revision: self.mod_revision, is_ambiguous })
+    }
+}
+
+fn decode_base64(text: &KeyBytes) -> Result<KeyBytes, &'static str> {
+    STANDARD.decode(&text.0).map(KeyBytes).map_err(|_| "has a key or value in kvs that is not base64")
+}
+
+impl TryFrom<RowFields> for RowGroup {
+    type Error = &'static str;
+
+    fn try_from(fields: RowFields) -> Result<Self, Self::Error> {
+        if fields.key.is_some() || fields.header.is_none() && fields.kvs.is_none() {
+            return Ok(RowGroup(vec![fields.into_row()?]));
+        }
+        let items = fields.kvs.unwrap_or_default();
+        // etcdctl omits an empty value, and with --keys-only all values.
+        let has_values = items.iter().any(|item| item.value.is_some());
+        let mut rows = Vec::new();
+        for item in items {
+            let row = item.into_row()?;
+            let value = has_values.then_some(decode_base64(&row.value.unwrap_or_default())?);
+            rows.push(KeyRow { key: decode_base64(&row.key)?, value, is_ambiguous: false, ..row });
+        }
+        Ok(RowGroup(rows))
+    }
+}
+
+impl Typed for RowGroup {
     const KIND: Kind = Kind::Map;
 }
 
@@ -34,7 +96,7 @@ impl Typed for KeyRow {
 #[derive(Debug, Clone)]
 pub enum RowInput {
     File(PathBuf),
-    Rows(Vec<KeyRow>),
+    Rows(Vec<RowGroup>),
 }
 
 impl Typed for RowInput {
@@ -61,25 +123,27 @@ impl<'de> Deserialize<'de> for RowInput {
 }
 
 impl RowInput {
-    /// Passes on each row. A file in UTF-8 is not held in memory.
+    /// Passes on each row. A file in UTF-8 is not held in memory, unless it is etcdctl's.
     ///
     /// # Errors
     /// The file cannot be read or has something else than rows, or `accept` failed.
     pub fn read_rows(self, accept: &mut dyn FnMut(KeyRow) -> Result<()>) -> Result<()> {
         let path = match self {
-            RowInput::Rows(rows) => return rows.into_iter().try_for_each(accept),
+            RowInput::Rows(rows) => return rows.into_iter().flat_map(|group| group.0).try_for_each(accept),
             RowInput::File(path) => path,
         };
         let text = open_text(&path).map_err(|source| RowsUnreadable::File { path: path.clone(), source })?;
         let (mut json, mut failure) = (serde_json::Deserializer::from_reader(text), None);
         while json.end().is_err() {
-            let mut keep_failure = |row| accept(row).map_err(|error| failure = Some(error)).is_ok();
+            let mut keep_failure = |group: RowGroup| {
+                group.0.into_iter().try_for_each(&mut *accept).map_err(|error| failure = Some(error)).is_ok()
+            };
             if let Err(error) = json.deserialize_any(RowsVisitor(&mut keep_failure)) {
                 // The parser's message may quote a value.
                 let problem = match error.classify() {
                     serde_json::error::Category::Eof => "it ends in the middle of a row",
                     serde_json::error::Category::Data => {
-                        "each row needs a key, and keys and values must be strings or arrays of bytes"
+                        "each row needs a key, and keys and values must be strings or arrays of bytes, or base64 in kvs"
                     }
                     _ => "it is not JSON",
                 };
@@ -105,7 +169,7 @@ fn open_text(path: &Path) -> io::Result<BufReader<Box<dyn io::Read>>> {
 }
 
 /// Reads one row, or an array of rows, until the function returns false.
-struct RowsVisitor<'v>(&'v mut dyn FnMut(KeyRow) -> bool);
+struct RowsVisitor<'v>(&'v mut dyn FnMut(RowGroup) -> bool);
 
 impl<'de> Visitor<'de> for RowsVisitor<'_> {
     type Value = ();
@@ -115,7 +179,9 @@ impl<'de> Visitor<'de> for RowsVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, row: A) -> Result<(), A::Error> {
-        self.0(KeyRow::deserialize(MapAccessDeserializer::new(row))?).then_some(()).ok_or_else(|| de::Error::custom(""))
+        self.0(RowGroup::deserialize(MapAccessDeserializer::new(row))?)
+            .then_some(())
+            .ok_or_else(|| de::Error::custom(""))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<(), A::Error> {
@@ -133,7 +199,7 @@ enum RowsUnreadable {
     #[help("check the path and its permissions")]
     File { path: PathBuf, source: io::Error },
     #[error("cannot read the rows from {}, at line {line}: {problem}", path.display())]
-    #[help("pass the output of `keys` with -o jsonl or -o json")]
+    #[help("pass the output of `keys` with -o jsonl or -o json, or that of etcdctl get with -w json")]
     Content { path: PathBuf, line: usize, problem: &'static str },
 }
 
@@ -157,9 +223,23 @@ mod tests {
     #[case("{\"key\":\"a\"}\n{\"key\":[98],\"size\":1}\n")]
     #[case("\u{feff}\r\n{\"key\":\"a\"}\r\n\r\n{\"key\":\"b\"}")]
     #[case("[\n {\"key\":\"a\"},\n {\"key\":\"b\"}\n]\n")]
+    #[case(r#"{"header":{},"kvs":[{"key":"YQ==","value":"YQ=="},{"key":"Yg=="}],"count":2} {"header":{}}"#)]
     fn rows_are_read_however_they_were_saved(#[case] text: &str) {
         let utf16: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!([read(text.as_bytes()), read(&utf16)], [(); 2].map(|()| Ok(vec![b"a".to_vec(), b"b".to_vec()])));
+    }
+
+    #[rstest]
+    #[case(r#""key":"YQ==","create_revision":2,"mod_revision":2,"version":1"#, true)]
+    #[case(r#""key":"YQ==","create_revision":2,"mod_revision":2,"version":1,"lease":7"#, true)]
+    #[case(r#""key":"YQ==","create_revision":2,"mod_revision":2,"version":1,"lease":null"#, false)]
+    #[case(r#""key":"YQ==","create_revision":2,"mod_revision":2,"version":1,"size":4"#, false)]
+    #[case(r#""key":"/a","create_revision":2,"mod_revision":2,"version":1"#, false)]
+    #[case(r#""key":"YQ==","value":"YQ==","mod_revision":2"#, false)]
+    fn only_the_fields_of_etcdctl_are_ambiguous(#[case] fields: &str, #[case] expected: bool) {
+        let group: RowGroup = serde_json::from_str(&format!("{{{fields}}}")).unwrap();
+        assert_eq!(group.0[0].is_ambiguous, expected);
+        assert_ne!(group.0[0].key.0, b"a");
     }
 
     #[rstest]

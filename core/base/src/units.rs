@@ -33,6 +33,10 @@ pub struct ClosureId(pub u64);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct KeyBytes(pub Vec<u8>);
 
+/// A value in a result. Unlike a key, it is also text if its lines end in CRLF.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValueBytes(pub Vec<u8>);
+
 impl ShareOfWhole {
     /// Calculates a share; returns `None` unless the whole is positive.
     #[expect(clippy::cast_precision_loss, reason = "a share needs no more digits")]
@@ -142,6 +146,21 @@ impl Serialize for KeyBytes {
     }
 }
 
+impl Serialize for ValueBytes {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match decode_value(&self.0) {
+            Some(text) => serializer.serialize_str(text),
+            None => serializer.serialize_bytes(&self.0),
+        }
+    }
+}
+
+/// Returns a value as text if its lines are printable. A CR that does not end a line could overwrite it on a terminal.
+pub fn decode_value(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    text.lines().all(|line| printable_text(line.as_bytes()).is_some()).then_some(text)
+}
+
 impl<'de> Deserialize<'de> for KeyBytes {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct KeyBytesVisitor;
@@ -244,6 +263,12 @@ mod tests {
     #[case(b"\x7f", false)]
     fn only_printable_bytes_are_text(#[case] bytes: &[u8], #[case] is_text: bool) {
         assert_eq!(printable_text(bytes).is_some(), is_text);
+    }
+
+    #[test]
+    fn value_may_have_cr_only_at_the_end_of_a_line() {
+        let is_text = |text: &str| decode_value(text.as_bytes()).is_some();
+        assert_eq!(["a\r\nb\r\n", "a\rb", "a\r", "a\r\r\n"].map(is_text), [true, false, false, false]);
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub mod observe_keys;
 pub mod overrides;
 pub mod recovery;
 pub mod refusals;
+mod rejected_writes;
 pub mod repair;
 pub mod replay;
 pub mod replay_faults;
@@ -341,12 +342,26 @@ async fn carry_out(
     ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     if options.dry_run {
+        let rejections = ctx.run_cancellable(rejected_writes::predict_rejections(ctx, &view, &plan)).await?;
+        plan.refusals.extend(rejections);
+        // The dry run of a script has not written its files.
+        if let Some(request @ PasswordRequest { file: Some(_), .. }) = password
+            && !ctx.predicts_result
+            && ctx.replay().is_none()
+            && !plan.steps.is_empty()
+        {
+            request.read(ctx)?;
+        }
         let predict_start = |action: &ChangeAction| match action {
             ChangeAction::AddMember(add) if ctx.predicts_result => add.predict_start(&predict_view(&plan, &view)),
             _ => None,
         };
         let start = plan.actions().find_map(predict_start);
-        return Ok(ChangeReport { start, ..report_dry_run(plan, &view, &options.allow) });
+        return Ok(ChangeReport {
+            start,
+            diff: view.inputs.diff.clone(),
+            ..report_dry_run(plan, &view, &options.allow)
+        });
     }
     // Without a quorum the lock cannot be acquired.
     let needs_lock = view.confirmed && plan.has_step(|it| it.needs_lock);

@@ -173,6 +173,26 @@ pub async fn find_storage_prefixes(cluster: &Arc<Cluster>) -> Result<BTreeSet<Ve
     Ok(found)
 }
 
+/// Refines the use of several Kubernetes keys that are to be deleted, if all of them are events.
+///
+/// # Errors
+/// The cluster cannot be read.
+pub async fn mark_events(ctx: &CallContext<'_>, keys: &KeySelection, observed: &mut ObservedKeys) -> Result<()> {
+    if observed.kubernetes.is_none() || matches!(keys, KeySelection::Key(_)) {
+        return Ok(());
+    }
+    let cluster = ctx.require_cluster()?;
+    let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+    let found = KubernetesSearch { cluster, node: &node }.find_prefixes_of([keys.first_key()], 1).await?;
+    for prefix in found.into_iter().chain(KNOWN_PREFIXES.map(Vec::from)) {
+        let events = [prefix.as_slice(), b"/events/"].concat();
+        if keys.list_ranges().iter().all(|(start, _)| start.starts_with(&events)) {
+            observed.kubernetes = Some(KubernetesUse::Events);
+        }
+    }
+    Ok(())
+}
+
 /// Finds Kubernetes keys by their names. An API server can have any storage prefix, and several can share a cluster.
 /// Keys that the user may not read count as missing.
 struct KubernetesSearch<'s> {
@@ -342,7 +362,7 @@ pub fn suggest_for_encrypted(keys: &KeySelection, old_state: Option<&str>) -> St
 }
 
 /// Refuses to change a Kubernetes object, or to restore it from an older state, which `kube get` finds with these
-/// arguments. The refusal can be overridden for one key at a time.
+/// arguments. The refusal can be overridden for one key at a time, and for events.
 ///
 /// # Errors
 /// There are several keys, or only Kubernetes itself may change the key. Nothing overrides that.
@@ -361,6 +381,11 @@ pub fn refuse_kubernetes_key(
         (KeySelection::Key(_), Some(KubernetesUse::Encrypted)) => {
             let message = format!("{} is an encrypted Kubernetes object", keys.label());
             let remedy = suggest_for_encrypted(keys, old_state.as_deref());
+            Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
+        }
+        (_, Some(KubernetesUse::Events)) => {
+            let message = format!("{} selects Kubernetes events", keys.label());
+            let remedy = "if the API server works, delete them with kubectl; a purge in etcd cannot be undone";
             Ok(Some(refusal(RefusalCode::KubernetesKey, message, remedy)))
         }
         (_, Some(kind)) => Err(KubernetesKeysRefused { keys: keys.clone(), kind, old_state }.into()),
@@ -407,6 +432,7 @@ pub fn refuse_unexpected_count(observed: &ObservedKeys, expected: Option<i64>) -
 #[error("{} {}", keys.label(), self.problem())]
 #[info(code = RefusalCode::KubernetesKey.word(), sent = SendState::Never)]
 #[help(if let KeySelection::List(_) = keys, "remove the Kubernetes keys from the list, and {}", suggest_api_server(keys, old_state.as_deref()))]
+#[help(if old_state.is_none() && matches!(keys, KeySelection::Prefix(prefix) if prefix.0.ends_with(b"/events")), "to select only events, end the prefix with a slash")]
 #[help(if let KeySelection::Prefix(_) = keys, "use a longer prefix that excludes the Kubernetes keys, or {}", suggest_api_server(keys, old_state.as_deref()))]
 #[help(if let KubernetesUse::Internal = kind, "Kubernetes writes this key itself; restart the API server if the key seems wrong")]
 #[help(suggest_api_server(keys, old_state.as_deref()))]

@@ -30,10 +30,10 @@ const RECOVER: &[RefusalCode] = &[
 /// Returns the codes that can refuse an operation. One that continues or reverts another change has them all.
 pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
     let groups: &[&[RefusalCode]] = match operation {
-        "put" | "undelete" => &[&[KubernetesKey, NoSnapshot]],
+        "put" | "edit" | "undelete" => &[&[KubernetesKey, NoSnapshot]],
         "delete" | "import" | "kube repair" => &[&[KubernetesKey, UnexpectedCount, NoSnapshot]],
         "lease revoke" => &[&[LeaseInUse, KubernetesKey, UnexpectedCount, NoSnapshot]],
-        "lease grant" => &[],
+        "lease grant" | "lease renew" => &[],
         "compact" => &[&[MemberNotReached, CorruptAlarm]],
         "alarm disarm" => &[&[MemberNotReached, CorruptAlarm, SpaceNotFree]],
         "leader move" => &[&[MemberNotReached, CorruptAlarm, StalePlan, BadTransferee]],

@@ -229,9 +229,11 @@ record! {
         /// For membership commands, the start settings of an added member, as environment variables.
         #[role(Detail)]
         start: Option<Value>,
-        /// For `lease grant`, the ID of the lease.
+        /// For `lease grant` and `put --ttl`, the ID of the lease.
         #[role(Detail)]
         lease_id: Option<etcdsh_base::id::LeaseId>,
+        /// For `edit` and the dry run of `import`, the old and new values as a unified diff.
+        diff: Option<String>,
     }
 }
 
@@ -252,6 +254,7 @@ impl ChangeReport {
             journal: journal.map(|path| path.to_string_lossy().into_owned()),
             member_id: None,
             start: None,
+            diff: None,
             lease_id: plan
                 .actions()
                 .find_map(|it| if let crate::ChangeAction::GrantLease(grant) = it { Some(grant.id) } else { None }),

@@ -31,6 +31,8 @@ pub struct PlanInputs {
     pub new_value: Option<NewValue>,
     /// The edits of many keys.
     pub difference: Option<crate::edits::KeyDifference>,
+    /// The old and new values, for a dry run.
+    pub diff: Option<String>,
     /// The action that reverts an earlier run, as a journal has it.
     pub reversal: Option<serde_json::Value>,
     /// The users and roles, if the plan changes them.

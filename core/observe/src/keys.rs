@@ -592,6 +592,8 @@ struct CompactedDuringScan;
 /// The use of a key by Kubernetes. If two apply, the later variant takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KubernetesUse {
+    /// Events, and no other keys. They expire anyway, so they may be deleted together.
+    Events,
     /// An object of the API server.
     Object,
     /// An object that the API server has encrypted.

@@ -20,7 +20,7 @@ use etcdsh_base::value::{Record, Value, parse_elapsed};
 use etcdsh_change::report::interrupted_after_end;
 use etcdsh_client::profile::{Profile, discover_endpoints};
 use etcdsh_client::rpc::Cluster;
-use etcdsh_observe::call::context::{CallContext, ClosureFn, InputFn, NotRecorded, SecretFn, refuse_secret};
+use etcdsh_observe::call::context::{CallContext, ClosureFn, EditorFn, InputFn, NotRecorded, SecretFn, refuse_secret};
 use etcdsh_observe::call::data_source::DataSource;
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::call::spec::{Capability, OperationEffect, OperationSpec, OperationTarget};
@@ -150,6 +150,8 @@ pub struct OperationCall<'a> {
     pub output: Option<&'a std::fs::File>,
     /// Asks the user for a secret, such as a new password; `refuse_secret` if there is no user.
     pub secrets: SecretFn<'a>,
+    /// Opens a file in the user's editor, if the caller can do that.
+    pub editor: Option<EditorFn<'a>>,
     /// Cancelled by Ctrl-C.
     pub cancel: CancellationToken,
     /// True if a dry run also fills in what a real run would have created, so that a script can go on.
@@ -175,6 +177,7 @@ impl<'a> OperationCall<'a> {
             input: None,
             output: None,
             secrets: &refuse_secret,
+            editor: None,
             cancel: CancellationToken::new(),
             predicts_result: false,
             follows_dry_run: false,
@@ -287,6 +290,7 @@ impl OperationRunner {
                 input: call.input,
                 output: call.output,
                 secrets: call.secrets,
+                editor: call.editor,
                 predicts_result: call.predicts_result,
                 follows_dry_run: call.follows_dry_run,
                 simulated_runs: call.simulated_runs,

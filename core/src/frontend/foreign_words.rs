@@ -7,7 +7,7 @@ use etcdsh_base::args::{Kind, Param};
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::call::spec::OperationEffect;
 
-use crate::catalogue::{CATALOGUE, find_entry, suggest_operation};
+use crate::catalogue::{CATALOGUE, COMMAND_PARAM, find_entry, suggest_operation};
 
 /// The equivalent of another program's option in etcdsh.
 #[derive(Clone, Copy)]
@@ -56,6 +56,7 @@ const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
     ("get,keys", "--count-only", Lacking("`usage --prefix PREFIX --depth 0` counts keys")),
     ("get,keys", "--order= --sort-by= --min-mod-rev= --max-mod-rev= --min-create-rev= --max-create-rev=",
         Lacking("`keys` takes `--sort-by` with a column, such as -mod_revision; to filter the rows, process the output of -o jsonl")),
+    ("ls", "--prefix -p", Same("")),
     ("watch", "--prev-kv", Same("--previous")),
     ("watch", "--progress-notify", Similar("")),
     ("put,delete", "--prev-kv", Lacking("omit this option; `history KEY` shows earlier values")),
@@ -87,10 +88,9 @@ const COMMANDS: &[(&str, &str)] = &[
         "check perf,check datascale",
         "etcdsh does not run load tests; `doctor` checks the disks and the network under the current load",
     ),
-    (
-        "lease keep-alive,txn,elect",
-        "use etcdctl for this command; `profile env` prints the connection settings for etcdctl",
-    ),
+    ("export", "`etcdsh keys -o jsonl` writes the keys and values in a form that can be imported"),
+    ("lease keep-alive", "`lease renew ID` renews a lease once; repeat it within the time to live"),
+    ("txn,elect", "use etcdctl for this command; `profile env` prints the connection settings for etcdctl"),
     (
         "make-mirror",
         "to copy keys once, save the output of `keys --prefix PREFIX` with -o jsonl, and run `import FILE` on the other cluster",
@@ -170,11 +170,24 @@ fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> 
     }
 }
 
+/// Returns the short form of a flag on the command line, unless kubectl or the user's own command may have the same one.
+pub fn find_short_flag(entry: &CatalogueEntry, param: &Param) -> Option<char> {
+    let short = param.short_flag()?;
+    let is_foreign = OPTIONS.iter().any(|(operations, options, _)| {
+        operations.split(',').any(|name| name == entry.spec.name) && options.contains(&format!("-{short}="))
+    });
+    (!is_foreign && entry.all_params().all(|param| param.name != COMMAND_PARAM)).then_some(short)
+}
+
 fn find_option(entry: Option<&'static CatalogueEntry>, option: &str) -> Option<&'static Param> {
-    let name = option.strip_prefix("--")?.replace('-', "_");
+    let name = option.strip_prefix("--").unwrap_or_default().replace('-', "_");
+    let is_short = |param: &Param| {
+        let short = entry.map_or(param.short_flag(), |entry| find_short_flag(entry, param));
+        short.is_some_and(|short| option.chars().eq(['-', short]))
+    };
     let own = entry.into_iter().flat_map(CatalogueEntry::all_params);
     own.chain(etcdsh_observe::call::data_source::list_source_params())
-        .find(|param| !param.positional && param.name == name)
+        .find(|param| !param.positional && param.name == name || is_short(param))
 }
 
 /// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a switch.

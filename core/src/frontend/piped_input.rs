@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Cursor, Read};
 
 use etcdsh_base::args::{Kind, Param};
 use etcdsh_base::caller_dirs::CallerDirs;
-use etcdsh_base::error::CallInterrupted;
+use etcdsh_base::error::{CallInterrupted, find_similar_name};
 use etcdsh_base::member::NoSuchMember;
 use etcdsh_base::report::OperationOutput;
 use etcdsh_observe::call::context::CancelToken;
@@ -47,6 +47,8 @@ pub struct PipedCall {
     bytes: Option<RefCell<Box<dyn Read>>>,
     /// A single item that selects a member if the cluster has one of this name.
     possible_member: Option<String>,
+    /// A single item that names no member, so that the call takes all of them.
+    ignored_member: Option<String>,
     /// The backups for each of which the operation runs.
     backups: Vec<Value>,
 }
@@ -95,7 +97,16 @@ impl PipedCall {
         dirs: &CallerDirs,
     ) -> Result<Self> {
         let (streams, backups) = (StandardStreams::default(), Vec::new());
-        let mut call = PipedCall { entry, args, settings, streams, bytes: None, possible_member: None, backups };
+        let mut call = PipedCall {
+            entry,
+            args,
+            settings,
+            streams,
+            bytes: None,
+            possible_member: None,
+            ignored_member: None,
+            backups,
+        };
         let bytes: Box<dyn Read> = match input {
             PipedData::NoItem if call.find_open_input() == Some(PipedInput::Members) => {
                 return Err(InputRefused::NoMember { operation: entry.spec.name }.into());
@@ -202,6 +213,12 @@ impl PipedCall {
                 return self.set_members(vec![read_member(&item)?]);
             }
             Some(PipedInput::Members) => self.possible_member = read_member(&item).ok(),
+            // The last two fields are those of etcdctl's output.
+            Some(PipedInput::Keys | PipedInput::Rows)
+                if ["key", "kvs", "header"].into_iter().any(|name| field(name).is_some()) =>
+            {
+                self.args.insert("rows", Value::List(vec![item]));
+            }
             Some(PipedInput::Backup) if field("path").is_some() => self.set_target(read_backup(&item)?),
             Some(PipedInput::Value) if item != Value::Null => self.set_target(item),
             _ => {}
@@ -247,11 +264,15 @@ impl PipedCall {
         }
     }
 
+    /// Returns whether the target is a list of members, and not a single one.
+    fn takes_members(&self) -> bool {
+        self.list_targets().first().is_some_and(|param| param.kind != Kind::Member)
+    }
+
     fn set_members(&mut self, mut members: Vec<String>) -> Result<()> {
         let mut seen = BTreeSet::new();
         members.retain(|member| seen.insert(member.clone()));
-        let takes_list = self.list_targets().first().is_some_and(|param| param.kind != Kind::Member);
-        match (takes_list, members.len()) {
+        match (self.takes_members(), members.len()) {
             (true, _) => {
                 self.args.insert("allow_empty", true);
                 self.set_target(Value::List(members.into_iter().map(Value::Text).collect()));
@@ -330,7 +351,7 @@ impl PipedCall {
         Some(read.map(|_| content))
     }
 
-    /// Makes a single item the target if it names a member of the cluster.
+    /// Makes a single item the target if it names a member of the cluster. So does a misspelled name, which the operation then refuses.
     ///
     /// # Errors
     /// The members are not known, so the item may have been meant.
@@ -349,11 +370,22 @@ impl PipedCall {
             cancel: cancel.clone(),
             ..OperationCall::new(&FIND_MEMBER, args, dirs)
         };
-        let is_found = |row: &Value| row.as_record().and_then(|row| row.get("found")) == Some(&Value::Bool(true));
-        match runner.run_call(call)? {
-            OperationOutput::Value(Value::List(rows)) if rows.iter().any(is_found) => self.set_members(vec![member]),
-            _ => Ok(()),
+        let OperationOutput::Value(Value::List(rows)) = runner.run_call(call)? else { return Ok(()) };
+        let is_true =
+            |column| rows.iter().filter_map(Value::as_record).any(|row| row.get(column) == Some(&Value::Bool(true)));
+        // A loop over profiles passes their names, with which those of the members often begin.
+        let is_profile = match source {
+            Some(DataSource::Cluster(profile)) => profile.name.as_ref() == Some(&member),
+            Some(DataSource::Clusters(selected)) => selected.iter().any(|profile| profile.name == member),
+            _ => false,
+        };
+        if is_true("found") || is_true("similar") && !is_profile {
+            return self.set_members(vec![member]);
         }
+        if self.takes_members() {
+            self.ignored_member = Some(member);
+        }
+        Ok(())
     }
 
     /// Runs the call: once, or once for each piped backup. A backup whose run fails gets a warning, and a row that is not `ok`.
@@ -365,6 +397,11 @@ impl PipedCall {
         run: impl Fn(Record) -> Result<OperationOutput>,
         warn: impl Fn(String),
     ) -> Result<OperationOutput> {
+        if let Some(item) = &self.ignored_member {
+            warn(format!(
+                "{item:?} from the pipeline names no member, so all members are selected; put `null |` before the command to confirm that"
+            ));
+        }
         let Some(param) = self.list_targets().first().copied().filter(|_| !self.backups.is_empty()) else {
             return run(self.args.clone()).map(|output| match output {
                 OperationOutput::Value(value) => OperationOutput::Value(self.streams.hide_copy_in(value)),
@@ -434,6 +471,8 @@ record! {
     pub struct MemberMatch {
         /// True if at least one member matches.
         found: bool,
+        /// True if it may be the misspelled name or the old ID of a member.
+        similar: bool,
     }
 }
 
@@ -453,6 +492,34 @@ impl Operation for FindMember {
     async fn run(ctx: &CallContext<'_>, args: FindMemberArgs) -> Result<Vec<MemberMatch>> {
         let view = observe_with_hosts(ctx, ObserveDepth::Status).await?;
         let is_unknown = view.select_member(&args.member).is_err_and(|error| error.code() == NoSuchMember::UNKNOWN);
-        Ok(vec![MemberMatch { found: !is_unknown }])
+        let similar = view.members.iter().any(|known| resembles_member(&args.member.0, &known.member.name));
+        Ok(vec![MemberMatch { found: !is_unknown, similar }])
+    }
+}
+
+fn resembles_member(text: &str, name: &str) -> bool {
+    let text = text.trim().to_lowercase();
+    let name = name.to_lowercase();
+    let [letters, known] = [&text, &name].map(|word| word.replace(|letter: char| !letter.is_alphabetic(), ""));
+    let is_id = text.len() >= 12 && text.parse::<MemberId>().is_ok();
+    is_id || !name.is_empty() && (letters == known || find_similar_name(&text, &[&name]).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case("infra9", "infra1", true)]
+    #[case("INFAR1", "infra1", true)]
+    #[case("infra1,infra2", "infra1", true)]
+    #[case("m12", "m1", true)]
+    #[case("8e9e05c52164694d", "infra1", true)]
+    #[case("prod", "infra1", false)]
+    #[case("7", "", false)]
+    fn misspelled_members_are_recognised(#[case] text: &str, #[case] name: &str, #[case] expected: bool) {
+        assert_eq!(resembles_member(text, name), expected);
     }
 }

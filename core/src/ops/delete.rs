@@ -1,10 +1,12 @@
 //! The operation `delete`.
 
-use etcdsh_base::key_rows::{KeyRow, RowInput};
+use etcdsh_base::key_rows::{KeyRow, RowGroup, RowInput};
 use etcdsh_base::text_file::decode_text;
 use etcdsh_change::actions::DeleteKeys;
 use etcdsh_change::actions::write_keys::check_mod_revision;
-use etcdsh_change::observe_keys::{observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys};
+use etcdsh_change::observe_keys::{
+    mark_events, observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys,
+};
 use etcdsh_observe::keys::{ObservedKeys, label_key};
 use serde::Deserialize;
 
@@ -31,7 +33,7 @@ args! {
         /// Delete the key only if it still has this mod_revision.
         mod_revision: Option<i64>,
         /// Rows of `keys` to delete, in a script. Nothing is deleted unless each key still has the mod_revision of its row.
-        rows: Option<Vec<KeyRow>>,
+        rows: Option<Vec<RowGroup>>,
         /// File with such rows, in JSON or JSON Lines.
         rows_file: Option<PathBuf>,
         /// Expected number of keys to delete. Required for more than 10 keys; a dry run shows the number.
@@ -52,7 +54,8 @@ impl ClusterChange for DeleteOperation {
                   of keys is deleted in transactions of 128 keys each, and the command stops at the first \
                   transaction that fails.\n\n\
                   `change undo` or `undelete` can restore the keys until etcd compacts its history.\n\n\
-                  Kubernetes objects are refused; delete them through the API server.",
+                  Kubernetes objects are refused; delete them through the API server. `--allow kubernetes_key` \
+                  overrides that for one object, or for any number of events.",
         search: &["etcdctl", "remove", "rm", "prefix"],
         input: Some(PipedInput::Keys),
         examples: &[
@@ -74,7 +77,8 @@ impl ClusterChange for DeleteOperation {
             return prepare_list(ctx, view, args).await;
         }
         let keys = select_keys(args.key.clone(), args.prefix.clone())?;
-        let (observed, _) = observe_keys(ctx, &keys).await?;
+        let (mut observed, _) = observe_keys(ctx, &keys).await?;
+        mark_events(ctx, &keys, &mut observed).await?;
         if let Some(key) = args.key.as_ref().filter(|_| ctx.resume_state().is_none() || observed.count > 0) {
             check_mod_revision(key, args.mod_revision, observed.mod_revision)?;
         }
@@ -114,7 +118,8 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
     let Some(state) = ctx.resume_state() else {
         let revisions = read_revisions(&args)?;
         let listed = read_list(ctx, &args, &revisions)?;
-        let (observed, found) = observe_list(ctx, &listed).await?;
+        let (mut observed, found) = observe_list(ctx, &listed).await?;
+        mark_events(ctx, &KeySelection::List(listed.clone()), &mut observed).await?;
         revisions
             .iter()
             .try_for_each(|(key, expected)| check_mod_revision(key, Some(*expected), found.get(key).copied()))?;
@@ -136,7 +141,8 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
         _ => None,
     });
     let (listed, revision) = planned.unwrap_or((Vec::new(), Revision(0)));
-    let (observed, existing) = observe_list(ctx, &listed).await?;
+    let (mut observed, existing) = observe_list(ctx, &listed).await?;
+    mark_events(ctx, &KeySelection::List(listed), &mut observed).await?;
     let expect = Some(observed.count);
     view.inputs.keys = Some(ObservedKeys { revision, ..observed });
     Ok(Args { keys: Some(existing.into_keys().collect()), expect, ..args })

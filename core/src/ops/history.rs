@@ -124,7 +124,7 @@ record! {
 #[serde(untagged)]
 pub(crate) enum HistoryValue {
     /// The value as it is stored.
-    Bytes(KeyBytes),
+    Bytes(ValueBytes),
     /// The Kubernetes object in the value.
     Object(Record),
 }
@@ -140,7 +140,7 @@ impl HistoryRow {
             version: Some(item.version),
             create_revision: Some(item.create_revision),
             size: Some(ByteSize::new(item.key.len() as u64 + item.value.len() as u64)),
-            value: Some(HistoryValue::Bytes(KeyBytes(item.value))),
+            value: Some(HistoryValue::Bytes(ValueBytes(item.value))),
             lease: item.lease,
             ..HistoryRow::from_deletion(item.key, item.mod_revision)
         }

@@ -1,8 +1,8 @@
 //! The operation `import`.
 
-use etcdsh_base::key_rows::{KeyRow, RowInput};
+use etcdsh_base::key_rows::{KeyRow, RowGroup, RowInput};
 use etcdsh_change::actions::edit_keys::list_keys;
-use etcdsh_change::actions::write_keys::read_revision;
+use etcdsh_change::actions::write_keys::{check_mod_revision, read_revision};
 use etcdsh_change::engine::lock::LOCK_KEY;
 use etcdsh_change::observe_keys::{
     find_kubernetes_use, find_storage_prefixes, find_use_below, find_use_by_value, refuse_kubernetes_key,
@@ -13,6 +13,7 @@ use etcdsh_observe::edits::{DifferenceBuilder, EditFile, EditWriter};
 use etcdsh_observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 
+use crate::ops::edit::diff::ShortDiff;
 use crate::ops::prelude::*;
 
 /// The number of keys and of bytes of the input that are compared with the cluster at once.
@@ -20,11 +21,12 @@ const COMPARED: (usize, usize) = (5_000, 8 << 20);
 
 args! {
     pub struct Args(
-        /// File with the rows of `keys`, in JSON Lines or JSON. On the command line, - is standard input. Rhai also takes the rows here.
+        /// File with the rows of `keys`, in JSON Lines or JSON, or with the output of etcdctl get -w json.
+        /// On the command line, - is standard input. Rhai also takes the rows here.
         file: Option<RowInput>,
     ) {
         /// The rows themselves, in a script.
-        rows: Option<Vec<KeyRow>>,
+        rows: Option<Vec<RowGroup>>,
         /// Prefix that all keys of the input must have.
         prefix: Option<KeyBytes>,
         /// Write the keys with this prefix in place of `--prefix`.
@@ -33,6 +35,8 @@ args! {
         prune: bool,
         /// Expected number of keys that `--prune` deletes; a dry run shows the number.
         expect: Option<i64>,
+        /// Write nothing unless each key still has the mod_revision of its row; 0 if it must not exist.
+        if_unchanged: bool,
         /// Accept rows with a lease. They are written without one, and never expire.
         without_lease: bool,
         /// Save a snapshot first, so that the old values can be restored even after a compaction.
@@ -47,7 +51,7 @@ impl ClusterChange for ImportOperation {
         name: "import",
         summary: "Write many keys, from the rows that `keys` returns.",
         details: "The whole input is checked and compared with the cluster before the first write, and keys that already have \
-                  their value are left alone. A dry run shows the difference. The keys are written in transactions of up to 128, \
+                  their value are left alone. A dry run shows a diff of the values. The keys are written in transactions of up to 128, \
                   and the command stops if another client has changed one of them meanwhile.\n\n\
                   `change undo` reverts the run, also an interrupted one, until etcd compacts its history. A copy of the input is \
                   kept in the state directory while the command runs. Memory use does not depend on the number of keys if they are \
@@ -95,7 +99,7 @@ impl ClusterChange for ImportOperation {
             ctx.warn("the input has no rows".to_owned());
         }
         let keys = pruned.clone().unwrap_or(KeySelection::List(first));
-        let mut comparison = Comparison::begin(ctx, &keys).await?;
+        let mut comparison = Comparison::begin(ctx, &keys, args.if_unchanged).await?;
         match &pruned {
             Some(prefix) => comparison.compare_prefix(ctx, &wanted, prefix).await?,
             None => comparison.compare_rows(ctx, &wanted).await?,
@@ -111,6 +115,7 @@ impl ClusterChange for ImportOperation {
         let (revision, first) = (comparison.revision, first.unwrap_or_default());
         view.inputs.keys =
             Some(ObservedKeys { revision, count: difference.count(), first, mod_revision: None, kubernetes });
+        view.inputs.diff = comparison.diff.finish();
         view.inputs.difference = Some(difference);
         Ok(args)
     }
@@ -156,6 +161,9 @@ fn check_options(args: &Args) -> Result<Option<KeySelection>> {
         () if args.to_prefix.is_some() && args.prefix.is_none() => {
             ("to_prefix", "requires `--prefix`", "pass the prefix that it replaces")
         }
+        () if args.if_unchanged && args.to_prefix.is_some() => {
+            ("if_unchanged", "cannot be combined with `--to-prefix`", "omit it: the revisions are those of other keys")
+        }
         () if args.prune && target.is_none() => ("prune", "requires a prefix that is not empty", "pass `--prefix`"),
         () if args.expect.is_some() && !args.prune => {
             ("expect", "requires `--prune`", "omit it: without that, no key is deleted")
@@ -165,33 +173,41 @@ fn check_options(args: &Args) -> Result<Option<KeySelection>> {
     Err(BadArgument::invalid(argument, problem, help).into())
 }
 
+/// Returns the edit for a row, with the revision at which the row was read.
+fn check_row(row: KeyRow, args: &Args) -> Result<KeyEdit> {
+    let from = args.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
+    let to = args.to_prefix.as_ref().map_or(from, |prefix| &prefix.0);
+    let refuse = |problem, help| Err(RowRefused { key: label_key(&row.key.0), problem, help }.into());
+    match row.key.0.strip_prefix(from).map(|rest| [to, rest].concat()) {
+        _ if row.is_ambiguous => refuse(
+            "may be in base64: its row has the fields of etcdctl",
+            "pass the whole output of etcdctl, not only kvs; to write the rows as they are, remove the field version",
+        ),
+        None => refuse("does not have the prefix", "pass the prefix of the input as `--prefix`"),
+        Some(key) if key.is_empty() || key == LOCK_KEY.as_bytes() => refuse("cannot be written", "remove the row"),
+        _ if row.value.is_none() => refuse("has no value", "read the rows with their values, without `--keys-only`"),
+        _ if row.has_lease && !args.without_lease => {
+            refuse("has a lease", "remove such rows, or pass `--without-lease` to write keys that never expire")
+        }
+        _ if args.if_unchanged && row.mod_revision.is_none_or(i64::is_negative) => {
+            refuse("has no valid mod_revision", "keep that column, and set it to 0 for a new key")
+        }
+        Some(key) => {
+            let unchanged = Revision(row.mod_revision.unwrap_or(0));
+            Ok(KeyEdit { key, value: row.value.map(|value| value.0), lease: None, unchanged })
+        }
+    }
+}
+
 /// Checks all rows, and returns them sorted, with the first key if there is one.
 fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(EditFile, Vec<KeyBytes>)> {
     let (mut writer, mut last, mut is_sorted) = (EditWriter::create_temporary(ctx)?, Vec::new(), true);
-    let from = args.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
-    let to = args.to_prefix.as_ref().map_or(from, |prefix| &prefix.0);
-    input.read_rows(&mut |KeyRow { key, value, lease, .. }| {
+    input.read_rows(&mut |row| {
         ctx.check_cancelled()?;
-        let refuse = |problem, help| Err(RowRefused { key: label_key(&key.0), problem, help }.into());
-        let key = match key.0.strip_prefix(from).map(|rest| [to, rest].concat()) {
-            None => return refuse("does not have the prefix", "pass the prefix of the input as `--prefix`"),
-            Some(key) if key.is_empty() || key == LOCK_KEY.as_bytes() => {
-                return refuse("cannot be written", "remove the row");
-            }
-            _ if value.is_none() => {
-                return refuse("has no value", "read the rows with their values, without `--keys-only`");
-            }
-            _ if lease.is_some() && !args.without_lease => {
-                return refuse(
-                    "has a lease",
-                    "remove such rows, or pass `--without-lease` to write keys that never expire",
-                );
-            }
-            Some(key) => key,
-        };
-        is_sorted &= last < key;
-        last.clone_from(&key);
-        writer.add_edit(&KeyEdit { key, value: value.map(|value| value.0), lease: None, unchanged: Revision(0) })
+        let edit = check_row(row, args)?;
+        is_sorted &= last < edit.key;
+        last.clone_from(&edit.key);
+        writer.add_edit(&edit)
     })?;
     let mut wanted = writer.finish(false)?;
     if !is_sorted {
@@ -225,17 +241,37 @@ struct Comparison {
     has_met_keys: bool,
     /// The number of keys that lose their lease.
     detached: usize,
+    /// True if each key must have the mod_revision of its row.
+    is_conditional: bool,
+    diff: ShortDiff,
 }
 
 impl Comparison {
-    async fn begin(ctx: &CallContext<'_>, keys: &KeySelection) -> Result<Self> {
+    async fn begin(ctx: &CallContext<'_>, keys: &KeySelection, is_conditional: bool) -> Result<Self> {
         let cluster = ctx.require_cluster()?;
         let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
         let revision =
             if keys.first_key().is_empty() { Revision(0) } else { read_revision(cluster, &node, keys).await? };
         let (storage_prefixes, builder) =
             (find_storage_prefixes(cluster).await?, DifferenceBuilder::new(ctx, revision)?);
-        Ok(Comparison { node, revision, storage_prefixes, builder, kubernetes: None, has_met_keys: false, detached: 0 })
+        Ok(Comparison {
+            node,
+            revision,
+            storage_prefixes,
+            builder,
+            kubernetes: None,
+            has_met_keys: false,
+            detached: 0,
+            is_conditional,
+            diff: ShortDiff::default(),
+        })
+    }
+
+    fn add_row(&mut self, row: KeyEdit, old: Option<&KeyValue>) -> Result<()> {
+        if self.is_conditional {
+            check_mod_revision(&KeyBytes(row.key.clone()), Some(row.unchanged.0), old.map(|old| old.mod_revision))?;
+        }
+        self.add_key(row.key, row.value, old)
     }
 
     /// Adds the edit that gives a key its new value, or deletes it, unless nothing would change.
@@ -251,6 +287,7 @@ impl Comparison {
         if let Some(kind) = by_name.max(by_value).filter(|_| self.kubernetes.is_none()) {
             self.kubernetes = Some((key.clone(), kind));
         }
+        self.diff.add_key(&key, old.map(|old| old.value.as_slice()), value.as_deref());
         self.builder.add_edit(&KeyEdit {
             key,
             value,
@@ -266,22 +303,21 @@ impl Comparison {
         let merge = async |page: Vec<KeyValue>| {
             for old in page {
                 self.has_met_keys = true;
-                let mut value = None;
+                let mut is_listed = false;
                 while let Some(row) = next.take_if(|row| row.key <= old.key) {
-                    if row.key == old.key {
-                        value = row.value
-                    } else {
-                        self.add_key(row.key, row.value, None)?
-                    }
+                    is_listed = row.key == old.key;
+                    self.add_row(row, is_listed.then_some(&old))?;
                     next = reader.read_edit()?;
                 }
-                self.add_key(old.key.clone(), value, Some(&old))?;
+                if !is_listed {
+                    self.add_key(old.key.clone(), None, Some(&old))?;
+                }
             }
             Ok(())
         };
         read_stored_keys(ctx, prefix, &source, false, merge).await?;
         while let Some(row) = next {
-            self.add_key(row.key, row.value, None)?;
+            self.add_row(row, None)?;
             next = reader.read_edit()?;
         }
         Ok(())
@@ -310,7 +346,7 @@ impl Comparison {
             self.has_met_keys |= count != Some(0);
             for row in rows {
                 let old = found.0.binary_search_by(|old| old.key.cmp(&row.key)).ok().and_then(|at| found.0.get(at));
-                self.add_key(row.key, row.value, old)?;
+                self.add_row(row, old)?;
             }
         }
     }

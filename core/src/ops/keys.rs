@@ -81,7 +81,10 @@ impl Operation for GetOperation {
 }
 
 args! {
-    pub struct KeysArgs() {
+    pub struct KeysArgs(
+        /// Same as `--prefix`.
+        under: Option<KeyBytes>,
+    ) {
         /// List only keys with this prefix.
         prefix: Option<KeyBytes>,
         /// Key to start from.
@@ -106,7 +109,7 @@ record! {
         /// Key: a string, or bytes if it is not printable text.
         key: KeyBytes,
         /// Value: a string, or bytes if it is not printable text.
-        value: Option<KeyBytes>,
+        value: Option<ValueBytes>,
         /// Size of key and value.
         size: Option<ByteSize>,
         /// Version of the key: 1 when it is created, incremented by each write.
@@ -126,7 +129,7 @@ impl KeyValueRow {
         let size = ByteSize::new(item.key.len() as u64 + item.value.len() as u64);
         KeyValueRow {
             key: KeyBytes(item.key),
-            value: (!keys_only).then_some(KeyBytes(item.value)),
+            value: (!keys_only).then_some(ValueBytes(item.value)),
             version: item.version,
             create_revision: item.create_revision,
             mod_revision: item.mod_revision,
@@ -155,6 +158,7 @@ impl Operation for KeysOperation {
             example!("List ten keys, starting at a specific key", from = "/registry/", limit = 10),
             example!("List the keys with a prefix in a snapshot", prefix = "/registry/pods/", db = "backup.db"),
         ],
+        value_names: &[("under", "PREFIX")],
         ..READS
     };
     type Args = KeysArgs;
@@ -162,7 +166,10 @@ impl Operation for KeysOperation {
 
     async fn run(ctx: &CallContext<'_>, args: KeysArgs) -> Result<RowStream<KeyValueRow>> {
         let revision = resolve_revision(ctx, args.revision, args.at).await?;
-        let args = KeysArgs { revision, at: None, ..args };
+        if args.under.is_some() && args.prefix.is_some() {
+            return Err(BadArgument::invalid("prefix", "is given twice", "pass one prefix").into());
+        }
+        let args = KeysArgs { revision, at: None, prefix: args.prefix.or(args.under), under: None, ..args };
         let limit = check_limit(args.limit)?;
         let query = build_query(&args)?.filter(|_| limit != Some(0));
         match (ctx.read_source()?, query) {
@@ -285,6 +292,7 @@ mod tests {
         #[case] range: Option<(&[u8], &[u8])>,
     ) {
         let args = KeysArgs {
+            under: None,
             prefix: key_bytes(prefix),
             from: key_bytes(from),
             limit: None,

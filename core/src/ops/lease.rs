@@ -1,7 +1,7 @@
-//! The operations `lease list`, `lease grant` and `lease revoke`.
+//! The operations `lease list`, `lease grant`, `lease renew` and `lease revoke`.
 
 use etcdsh_change::actions::revoke_lease::{LeaseNotFound, describe_loss, observe_lease, refuse_if_needed};
-use etcdsh_change::actions::{GrantLease, RevokeLease};
+use etcdsh_change::actions::{GrantLease, RenewLease, RevokeLease};
 use etcdsh_client::rpc::LiveLease;
 use etcdsh_storage::format::leases::{LeaseKeyCount, read_leases};
 use futures_util::StreamExt;
@@ -103,12 +103,29 @@ impl Operation for LeaseList {
 
 args! {
     pub struct GrantArgs(
-        /// Time to live, in whole seconds. etcd raises one that is shorter than about two seconds.
+        /// Time to live: a duration, or a number of seconds. etcd raises one that is shorter than about two seconds.
         ttl: ElapsedTime,
     ) {
         /// Lease ID in hex; by default a random one.
         id: Option<LeaseId>,
     }
+}
+
+pub(super) fn check_ttl(ttl: ElapsedTime) -> Result<()> {
+    if ttl.to_duration() < Duration::from_secs(1) {
+        return Err(BadArgument::invalid("ttl", "is less than a second", "pass a duration such as 60s").into());
+    }
+    Ok(())
+}
+
+pub(super) fn choose_lease_id() -> LeaseId {
+    // etcd reads an ID as a signed number, and chooses one itself for 0.
+    LeaseId((etcdsh_base::random::random_number() >> 1).max(1))
+}
+
+pub(super) fn add_grant(plan: ChangePlan, id: LeaseId, ttl: ElapsedTime) -> ChangePlan {
+    let action = GrantLease { id, seconds: ttl.to_duration().as_secs() };
+    plan.with_step(action, format!("it expires after {}", ttl.to_words()))
 }
 
 pub(crate) struct LeaseGrant;
@@ -117,20 +134,18 @@ impl ClusterChange for LeaseGrant {
     const SPEC: OperationSpec = OperationSpec {
         name: "lease grant",
         summary: "Create a lease, for keys that expire.",
-        details: "The column `lease_id` has the ID for `put --lease`. Nothing renews the lease, so its keys are deleted when \
-                  the time has passed.",
+        details: "The column `lease_id` has the ID for `put --lease`. Its keys are deleted when the time has passed, \
+                  unless `lease renew` restarts it.",
         search: &["etcdctl", "ttl", "expire", "create"],
         examples: &[example!("Create a lease for ten minutes", ttl = "10min")],
+        raw_column: Some("lease_id"),
         ..changes(Capability::Write)
     };
     type Args = GrantArgs;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: GrantArgs) -> Result<GrantArgs> {
-        if args.ttl.to_duration() < Duration::from_secs(1) {
-            return Err(BadArgument::invalid("ttl", "is less than a second", "pass a duration such as 60s").into());
-        }
-        // etcd reads an ID as a signed number, and chooses one itself for 0.
-        let id = args.id.unwrap_or_else(|| LeaseId((etcdsh_base::random::random_number() >> 1).max(1)));
+        check_ttl(args.ttl)?;
+        let id = args.id.unwrap_or_else(choose_lease_id);
         let lease = view.inputs.lease.insert(observe_lease(ctx.require_cluster()?, id).await?);
         if id.0 == 0 || lease.keys.is_some() && ctx.resume_state().is_none() {
             return Err(BadArgument::invalid(
@@ -146,10 +161,39 @@ impl ClusterChange for LeaseGrant {
     fn plan(view: &ClusterView, GrantArgs { ttl, id }: GrantArgs) -> Result<ChangePlan> {
         let id = id.ok_or_else(|| Error::internal("the lease has no ID"))?;
         let plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("id", id.to_string());
-        Ok(plan.with_step(
-            GrantLease { id, seconds: ttl.to_duration().as_secs() },
-            format!("it expires after {}", ttl.to_words()),
-        ))
+        Ok(add_grant(plan, id, ttl))
+    }
+}
+
+args! {
+    pub struct RenewArgs(
+        /// Lease ID in hex, as `lease list` shows it.
+        lease: LeaseId,
+    ) {}
+}
+
+pub(crate) struct LeaseRenew;
+
+impl ClusterChange for LeaseRenew {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "lease renew",
+        summary: "Restart the time to live of a lease.",
+        details: "The lease is renewed once. Its keys are not written, so watchers get no event. A lease that has \
+                  expired cannot be renewed.",
+        search: &["etcdctl", "ttl", "heartbeat", "keep", "alive", "keepalive", "refresh"],
+        examples: &[example!("Renew a lease", lease = "694d5765fc71500b")],
+        value_names: &[("lease", "LEASE-ID")],
+        ..changes(Capability::Write)
+    };
+    type Args = RenewArgs;
+
+    async fn prepare_args(ctx: &CallContext<'_>, _view: &mut ClusterView, args: RenewArgs) -> Result<RenewArgs> {
+        observe_lease(ctx.require_cluster()?, args.lease).await?.keys.ok_or(LeaseNotFound(args.lease))?;
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, args: RenewArgs) -> Result<ChangePlan> {
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(RenewLease { id: args.lease }, "requested"))
     }
 }
 
@@ -157,7 +201,10 @@ args! {
     pub struct Args(
         /// Lease ID in hex, as `lease list` shows it.
         lease: LeaseId,
-    ) {}
+    ) {
+        /// Do nothing if the lease does not exist.
+        if_exists: bool,
+    }
 }
 
 pub(crate) struct LeaseRevoke;
@@ -184,9 +231,12 @@ impl ClusterChange for LeaseRevoke {
         Ok(args)
     }
 
-    fn plan(view: &ClusterView, Args { lease: id }: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, Args { lease: id, if_exists }: Args) -> Result<ChangePlan> {
         let lease = view.inputs.lease.as_ref().ok_or_else(|| Error::internal("the lease was not observed"))?;
         if lease.keys.is_none() {
+            if if_exists {
+                return Ok(ChangePlan::new(Self::SPEC.name, view));
+            }
             return Err(LeaseNotFound(id).into());
         }
         let plan = ChangePlan::new(Self::SPEC.name, view);
@@ -210,7 +260,8 @@ mod tests {
             let keys = keys.map(|keys| keys.iter().map(|key| key.as_bytes().to_vec()).collect());
             let mut view = build_view(build_voters(3));
             view.inputs.lease = Some(LeaseView { id: LeaseId(7), keys });
-            approve(&view, LeaseRevoke::plan(&view, Args { lease: LeaseId(7) })).map_err(|error| error.code())
+            approve(&view, LeaseRevoke::plan(&view, Args { lease: LeaseId(7), if_exists: false }))
+                .map_err(|error| error.code())
         };
         assert_eq!(revoke(Some(&["/a", "/b"])).unwrap(), "revoke_lease: 2 keys are deleted with the lease: /a, /b");
         assert_eq!(revoke(Some(&["/registry/events/x"])), Err("lease_in_use"));

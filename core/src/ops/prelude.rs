@@ -14,7 +14,7 @@ pub(crate) use etcdsh_base::event::OperationEvent;
 pub(crate) use etcdsh_base::id::{ClusterId, LeaseId, MemberId, Revision};
 pub(crate) use etcdsh_base::member::{Member, MemberRef};
 pub(crate) use etcdsh_base::stream::RowStream;
-pub(crate) use etcdsh_base::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, escape_word};
+pub(crate) use etcdsh_base::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, ValueBytes, escape_word};
 pub(crate) use etcdsh_base::value::{Record, Value};
 pub(crate) use etcdsh_base::version::{Version, VersionSpec};
 pub(crate) use etcdsh_base::{args, choice, record};
@@ -53,6 +53,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     examples: &[],
     listed_by: &[],
     value_names: &[],
+    raw_column: None,
     input: None,
 };
 

@@ -1,6 +1,9 @@
-//! The operations `profile list`, `profile show` and `profile env`.
+//! The operations `profile list`, `profile use`, `profile show` and `profile env`.
 
-use etcdsh_client::profile::{Profile, describe_profiles};
+use etcdsh_client::profile::{
+    EditedConfig, Profile, ProfileName, SettingLayers, describe_profiles, normalize_name, read_config_files,
+    resolve_profile,
+};
 
 use super::prelude::*;
 
@@ -49,6 +52,93 @@ impl Operation for ProfileList {
         };
         Ok(profiles.into_iter().map(build_row).collect())
     }
+}
+
+args! {
+    pub struct UseArgs(
+        /// Name of the profile.
+        name: ProfileName,
+    ) {
+        /// Check the profile without changing the default.
+        dry_run: bool,
+    }
+}
+
+record! {
+    /// The new default profile.
+    pub struct DefaultProfile {
+        /// Summary of the result.
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        summary: String,
+        /// Name of the profile.
+        #[role(Detail)]
+        name: String,
+        /// The default that the file had before; null if it had none.
+        #[role(Detail)]
+        previous: Option<String>,
+        /// True if the file was written.
+        #[role(Detail)]
+        changed: bool,
+        /// Always true, because a problem is an error.
+        #[role(Detail)]
+        ok: bool,
+    }
+}
+
+pub(crate) struct ProfileUse;
+
+impl Operation for ProfileUse {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "profile use",
+        summary: "Make a profile the default.",
+        details: "The name is written to your config.toml, so it applies to all your shells and jobs that name no \
+                  cluster. Flags, environment variables and Nushell's own configuration still take precedence.",
+        search: &["switch", "select", "default", "set"],
+        target: OperationTarget::Nothing,
+        examples: &[example!("Switch to another cluster", name = "prod")],
+        ..changes(Capability::Files)
+    };
+    type Args = UseArgs;
+    type Report = DefaultProfile;
+
+    async fn run(ctx: &CallContext<'_>, args: UseArgs) -> Result<DefaultProfile> {
+        let dirs = ctx.caller_dirs();
+        let name = normalize_name(&args.name.0);
+        let flags = Record::from_iter([("profile", Value::from(name.as_str()))]);
+        resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, dirs)?;
+        let (file, settings) = read_config_files(dirs)?.into_iter().next().unwrap_or_default();
+        if let Some(setting) = ["endpoints", "discovery_srv", "hosts"].into_iter().find(|it| settings.get(it).is_some())
+        {
+            return Err(DefaultOverridden { file, setting }.into());
+        }
+        let previous = settings.get("profile").and_then(Value::as_text).map(normalize_name);
+        let is_new = previous.as_ref() != Some(&name);
+        let changed = is_new && !args.dry_run;
+        if changed {
+            EditedConfig::with_default(&file, &name)?.save()?;
+        }
+        for variable in ["ETCDSH_PROFILE", "ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"] {
+            if dirs.variables.read(variable).is_some_and(|value| value != name) {
+                ctx.warn(format!("{variable} is set, and takes precedence over the default profile"));
+            }
+        }
+        let shown = escape_word(&name);
+        let summary = match (is_new, changed) {
+            (false, _) => format!("The default profile is already {shown}"),
+            (true, false) => format!("Dry run: the default profile would be {shown}"),
+            (true, true) => format!("The default profile is now {shown}"),
+        };
+        Ok(DefaultProfile { summary, name, previous, changed, ok: true })
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} sets {setting} outside its profiles, which would override that of the default profile", file.display())]
+#[info(code = "invalid_config", sent = SendState::Never)]
+#[help("move the settings of that cluster under a heading [profiles.NAME]")]
+struct DefaultOverridden {
+    file: PathBuf,
+    setting: &'static str,
 }
 
 record! {

@@ -10,6 +10,7 @@ use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::keys::{KubernetesUse, NewValue};
 
 use crate::ops::keys::check_key;
+use crate::ops::lease::{add_grant, check_ttl, choose_lease_id};
 use crate::ops::prelude::*;
 
 /// The default of etcd's `--max-request-bytes`.
@@ -32,6 +33,8 @@ args! {
         stdin: bool,
         /// ID of a lease to attach, in hex. The key is deleted when the lease expires.
         lease: Option<LeaseId>,
+        /// Attach a new lease with this time to live: a duration, or a number of seconds.
+        ttl: Option<ElapsedTime>,
         /// Write only if the key still has this mod_revision; 0 if it must not exist.
         mod_revision: Option<i64>,
         /// Save a snapshot first, so that the old value can be restored even after a compaction.
@@ -55,6 +58,7 @@ impl ClusterChange for PutOperation {
         examples: &[
             example!("Write a string", key = "/config/limit", value = "10"),
             example!("Write the content of a file", key = "/config/ca", file = "ca.pem"),
+            example!("Write a key that expires", key = "/alive/web1", value = "up", ttl = "1min"),
             example!("Show what would be overwritten", key = "/config/limit", value = "10", dry_run = true),
         ],
         value_names: &[("lease", "ID")],
@@ -73,9 +77,6 @@ impl ClusterChange for PutOperation {
                 "etcd rejects requests over 1.5 MiB unless its --max-request-bytes has been raised".to_owned();
             ctx.send_event(&OperationEvent::Warning { message });
         }
-        if let Some(lease) = args.lease {
-            check_lease(ctx, lease).await?;
-        }
         let (mut observed, current) = observe_keys(ctx, &keys).await?;
         if is_kubernetes_value(&value) {
             observed.kubernetes.get_or_insert(KubernetesUse::Object);
@@ -84,8 +85,9 @@ impl ClusterChange for PutOperation {
             Some(state) => is_resumed_write_done(state, &keys, current.as_ref(), &value)?,
             None => check_mod_revision(&args.key, args.mod_revision, observed.mod_revision).map(|()| false)?,
         };
+        let lease = choose_lease(ctx, &args).await?;
         view.inputs.keys = Some(observed);
-        view.inputs.new_value = (!is_done).then(|| NewValue { value: value.into(), lease: args.lease });
+        view.inputs.new_value = (!is_done).then(|| NewValue { value: value.into(), lease });
         Ok(args)
     }
 
@@ -109,6 +111,9 @@ impl ClusterChange for PutOperation {
             let action = SaveSnapshot { path: None, except: None };
             plan = plan.with_step(action, "keep a copy of the old value that survives a compaction");
         }
+        if let (Some(id), Some(ttl)) = (new_value.lease, args.ttl) {
+            plan = add_grant(plan, id, ttl);
+        }
         let unchanged = observed.mod_revision.unwrap_or(Revision(0));
         Ok(plan.with_step(PutKey { key: args.key, unchanged, revision: observed.revision }, reason))
     }
@@ -120,7 +125,7 @@ fn read_value(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<u8>> {
     match (&args.value, &args.file, args.stdin) {
         (Some(value), None, false) => Ok(value.0.clone()),
         (None, Some(_), false) | (None, None, true) => {
-            read_input(ctx, args.file.as_deref(), "value")?.ok_or_else(refuse_large_value)
+            read_input(ctx, args.file.as_deref(), "value")?.ok_or_else(|| refuse_large_value(&args.key.0))
         }
         (None, None, false) => refuse_argument(
             "value",
@@ -157,6 +162,18 @@ fn read_file(path: &Path, limit: usize) -> std::io::Result<Vec<u8>> {
     let mut content = Vec::new();
     File::open(path)?.take(limit as u64 + 1).read_to_end(&mut content)?;
     Ok(content)
+}
+
+/// Returns the lease of the key: an existing one, or the one that the plan grants.
+async fn choose_lease(ctx: &CallContext<'_>, args: &Args) -> Result<Option<LeaseId>> {
+    match (args.lease, args.ttl) {
+        (None, None) => Ok(None),
+        (Some(lease), None) => check_lease(ctx, lease).await.map(|()| Some(lease)),
+        (None, Some(ttl)) => check_ttl(ttl).map(|()| Some(choose_lease_id())),
+        (Some(_), Some(_)) => {
+            Err(BadArgument::invalid("ttl", "cannot be combined with `--lease`", "pass only one of the two").into())
+        }
+    }
 }
 
 async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
@@ -235,7 +252,7 @@ mod tests {
 
     fn build_args(key: &str) -> Args {
         let (key, value) = (KeyBytes(key.as_bytes().to_vec()), Some(KeyBytes(b"secret".to_vec())));
-        Args { key, value, file: None, stdin: false, lease: None, mod_revision: None, snapshot_first: true }
+        Args { key, value, file: None, stdin: false, lease: None, ttl: None, mod_revision: None, snapshot_first: true }
     }
 
     #[test]

@@ -44,7 +44,7 @@ record! {
         /// Key: a string, or bytes if it is not printable text.
         key: KeyBytes,
         /// New value: a string, or bytes if it is not printable text. Null for a delete, as are the following columns.
-        value: Option<KeyBytes>,
+        value: Option<ValueBytes>,
         /// Version of the key: 1 when it is created, incremented by each write.
         #[role(Detail)]
         version: Option<i64>,
@@ -55,18 +55,18 @@ record! {
         #[role(Detail)]
         lease: Option<LeaseId>,
         /// Previous value. Null if it was not requested, if the key did not exist, or if the value has been compacted.
-        previous: Option<KeyBytes>,
+        previous: Option<ValueBytes>,
     }
 }
 
 impl From<KeyChange> for WatchRow {
     fn from(KeyChange { revision, key, put, previous }: KeyChange) -> Self {
         let change = if put.is_some() { KeyChangeKind::Put } else { KeyChangeKind::Delete };
-        let (key, previous) = (KeyBytes(key), previous.map(|previous| KeyBytes(previous.value)));
+        let (key, previous) = (KeyBytes(key), previous.map(|previous| ValueBytes(previous.value)));
         let (version, create_revision) =
             (put.as_ref().map(|put| put.version), put.as_ref().map(|put| put.create_revision));
         let lease = put.as_ref().and_then(|put| put.lease);
-        let value = put.map(|put| KeyBytes(put.value));
+        let value = put.map(|put| ValueBytes(put.value));
         WatchRow { revision, change, key, value, version, create_revision, lease, previous }
     }
 }

@@ -64,7 +64,7 @@ impl CommandRunner {
         if files.is_empty() {
             return Err("no scripts found; their names end in .rhai".to_owned());
         }
-        for file in files {
+        for file in &files {
             let (source, text) = match read_script(&file.to_string_lossy()) {
                 Ok(found) => found,
                 Err(problem) => {
@@ -106,6 +106,10 @@ impl CommandRunner {
                 }
                 rows.push(row);
             }
+        }
+        if format.is_none() && worst == 0 && rows.is_empty() {
+            let scripts = if files.len() == 1 { "1 script".to_owned() } else { format!("{} scripts", files.len()) };
+            let _ = self.output.write_message(&format!("No mistakes found in {scripts}"));
         }
         let Some(format) = format else { return Ok(worst) };
         let (layout, columns) = (self.output.text_layout(usize::MAX), Some(FindingRow::COLUMNS));

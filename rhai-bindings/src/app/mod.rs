@@ -18,7 +18,7 @@ use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::output::monitoring::NagiosState;
 use etcdsh_core::profile::SettingLayers;
 use etcdsh_core::report::OperationOutput;
-use etcdsh_core::value::Record;
+use etcdsh_core::value::{Record, Value};
 use tempfile::TempDir;
 
 use crate::commands::call::{CliCall, check_dry_run};
@@ -342,7 +342,7 @@ impl CommandRunner {
                         self.output.mark_echoed_keys();
                         self.received.exit_code()
                     }
-                    codes::INVALID_ARGUMENT => EXIT_USAGE,
+                    codes::INVALID_ARGUMENT if !has_done_step(&error) => EXIT_USAGE,
                     _ => EXIT_FAILURE,
                 };
                 let code = runner.write_monitored_failure(&call, &error).unwrap_or(code);
@@ -354,6 +354,13 @@ impl CommandRunner {
         std::mem::forget(session);
         code
     }
+}
+
+/// Returns whether a change had an effect before it failed. The exit code of a usage error would deny that.
+fn has_done_step(error: &etcdsh_core::Error) -> bool {
+    let Some(Value::Record(report)) = error.partial_report() else { return false };
+    let steps = report.get("steps").and_then(Value::as_list).unwrap_or_default();
+    steps.iter().filter_map(Value::as_record).any(|step| step.get("outcome").and_then(Value::as_text) == Some("done"))
 }
 
 /// Creates a private directory that is deleted when it is dropped.

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::text_file::{decode_text, read_text};
@@ -100,7 +101,10 @@ impl CommandRunner {
         };
         let (layout, language) = (self.output.text_layout(usize::MAX), CommandLanguage::Rhai);
         let mut out = io::BufWriter::new(io::stdout().lock());
-        let done = ResultWriter { format, layout, columns: None, language }.write(&mut out, data);
+        let has_effect = interpreter.session.has_effect.load(Ordering::Relaxed);
+        let writer = ResultWriter { format, layout, columns: None, language };
+        let writer = if has_effect { self.output.fall_back_to_json(writer, &data) } else { writer };
+        let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
         let done = out.flush().map_err(WriteResultError::from).and(done);
         drop(running);
@@ -113,7 +117,7 @@ impl CommandRunner {
             Err(WriteResultError::Io(error)) => self.report_write_error(&error),
             Err(WriteResultError::Unsuitable(problem)) => {
                 self.output.write_problem(problem);
-                EXIT_USAGE
+                if has_effect { EXIT_FAILURE } else { EXIT_USAGE }
             }
         }
     }

@@ -3,13 +3,16 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, ValueEnum};
-use etcdsh_core::args::{Args, BadArgument, is_dry_run_flag};
+use etcdsh_core::args::{Args, BadArgument, DRY_RUN, Kind, is_dry_run_flag};
+use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::data_source::{SelectionArgs, selects_multiple_clusters};
+use etcdsh_core::file::NewFile;
 use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{Column, ColumnRole, ReportShape};
+use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::value::Record;
 
 use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY, has_verdict};
@@ -100,6 +103,40 @@ impl CliCall {
         }
     }
 
+    /// Returns true if the call may change something.
+    pub fn has_effect(&self) -> bool {
+        self.entry.spec.effect != OperationEffect::Reads && self.args.get(DRY_RUN).is_none()
+    }
+
+    /// Checks before a change that its result can be written.
+    ///
+    /// # Errors
+    /// The result does not fit the format, or the output file cannot be created.
+    pub fn check_output(&self, dirs: &CallerDirs) -> etcdsh_core::Result<()> {
+        // A broken file for monitoring must not prevent a scheduled backup.
+        if !self.has_effect() || self.command.is_some() || self.output.is_for_monitoring() {
+            return Ok(());
+        }
+        if let Some(path) = &self.output_file {
+            NewFile::create(&dirs.absolute_path(path), true)
+                .map_err(|error| error.with_renamed_argument("path", "output_file"))?;
+        }
+        if self.output != OutputFormat::Raw || self.quiet {
+            return Ok(());
+        }
+        let is_nested =
+            |column: &&Column| matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)) | Kind::Map);
+        let problem = match self.columns {
+            None if self.result_shape().columns().iter().any(|column| column.name == "value") => return Ok(()),
+            None => format!("is raw, but `{}` returns no single value", self.entry.spec.name),
+            Some(columns) => match columns.iter().find(is_nested) {
+                Some(column) => format!("is raw, but the column {} has records", column.name),
+                None => return Ok(()),
+            },
+        };
+        Err(BadArgument::invalid(OUTPUT, problem, "use -o json, or choose plain values with --columns").into())
+    }
+
     /// Reads the call of an operation. Returns `None` for a command of `etcdsh` itself.
     ///
     /// # Errors
@@ -120,6 +157,7 @@ impl CliCall {
         let names = match matches.try_get_many::<String>(COLUMNS) {
             Ok(Some(names)) => names.map(String::as_str).collect(),
             _ if output == OutputFormat::Raw && args.get("keys_only").is_some() => vec!["key"],
+            _ if output == OutputFormat::Raw => Vec::from_iter(entry.spec.raw_column),
             _ => Vec::new(),
         };
         let columns = choose_shape(entry, true).columns();

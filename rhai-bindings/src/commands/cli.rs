@@ -125,7 +125,7 @@ pub enum CliCommand {
     },
     /// Print the reference of all Rhai functions, or the help of one.
     Docs {
-        /// Function, operation or topic, such as `defer`, `member_add` or `member add`.
+        /// Function, operation, topic or error code, such as `defer`, `member add` or `no_quorum`.
         #[arg(value_name = "NAME", conflicts_with = "format")]
         name: Vec<String>,
         /// Connection flags.

@@ -29,6 +29,7 @@ use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::script::session::ScriptSession;
 use crate::terminal::secret_input::{InterruptibleInput, read_secret};
+use crate::terminal::typeahead::open_editor;
 
 /// Exit codes of commands that succeeded but found a problem.
 const EXIT_WARNING: i32 = 3;
@@ -94,6 +95,7 @@ impl CliRunner<'_> {
     /// The operation failed.
     pub fn run(&self, call: &CliCall, source: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
         call.check_selection()?;
+        call.check_output(&self.session.setup.dirs)?;
         call.templates.iter().try_for_each(|template| template.check_program(self.session))?;
         call.command.iter().try_for_each(|command| command.check_program(self.session))?;
         let (_scope, stop_closure) = call.command.as_ref().map(|_| self.session.interrupt.begin_scope()).unzip();
@@ -135,6 +137,7 @@ impl CliRunner<'_> {
             output: output.as_ref(),
             input: self.has_input.then_some(&|limit| read_input(self.session, limit)),
             secrets: &|what| read_secret(&self.session.interrupt, what),
+            editor: Some(&|path| open_editor(&self.session.setup.dirs, path)),
             cancel: self.session.interrupt.stop_token(),
             ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.dirs)
         })
@@ -228,6 +231,7 @@ impl CliRunner<'_> {
             columns: chosen.or(Some(columns)),
             language: CommandLanguage::Cli,
         };
+        let writer = if call.has_effect() { self.output.fall_back_to_json(writer, &data) } else { writer };
         let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.

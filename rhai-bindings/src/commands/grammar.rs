@@ -5,6 +5,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory, ValueEnum, value_parser};
 use etcdsh_core::args::Args;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::data_source::{SelectionArgs, list_source_params};
+use etcdsh_core::frontend::foreign_words::find_short_flag;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::multi_cluster::ClusterColumns;
@@ -107,9 +108,12 @@ fn build_command(name: &str, word: &'static str, options: &GrammarOptions) -> Co
 }
 
 fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &GrammarOptions) -> Command {
-    let own = entry.all_params().map(|param| ParamGroup::Operation.build_argument(Some(&entry.spec), param, options));
+    let own = entry.all_params().map(|param| {
+        ParamGroup::Operation.build_argument(Some(&entry.spec), param, options).short(find_short_flag(entry, param))
+    });
     let source = entry.spec.target.source_params();
-    let source = source.map(|param| ParamGroup::Connection.build_argument(None, param, options));
+    let source = source
+        .map(|param| ParamGroup::Connection.build_argument(None, param, options).short(find_short_flag(entry, param)));
     // Commands for one cluster take these options too, to explain why they refuse them.
     let selection =
         SelectionArgs::PARAMS.iter().map(|param| ParamGroup::Connection.build_argument(None, param, options));

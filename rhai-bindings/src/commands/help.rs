@@ -34,14 +34,16 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         &[
             ("get", "Read one key"),
             ("keys", "List keys and their values"),
+            ("ls", "List one level of keys, with counts"),
             ("history", "List earlier versions and deletions of keys"),
             ("watch", "Stream events of keys as they happen"),
             ("put", "Write a key"),
+            ("edit", "Change a value in an editor, or with a JSON merge patch"),
             ("delete", "Delete keys"),
             ("undelete", "Restore deleted keys from the history or a backup"),
             ("usage", "Show which key prefixes use the most space"),
             ("import", "Write many keys, from the rows of `keys`"),
-            ("lease", "List, grant and revoke leases"),
+            ("lease", "List, grant, renew and revoke leases"),
             ("lock", "Run a command while holding a lock"),
             ("kube", "Read and repair Kubernetes objects without an API server"),
         ],
@@ -98,7 +100,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Setup",
         &[
-            ("profile", "List and show connection profiles"),
+            ("profile", "Create, list, select and show connection profiles"),
             ("sandbox", "Start, break and stop local test clusters"),
             ("completion", "Print the completion script for bash, zsh, fish or nushell"),
             ("man", "Write the manual pages into a directory"),

@@ -13,6 +13,7 @@ use serde_json::{Map, Value as Json};
 
 use crate::render::display::{ColourRole, TextLayout, cut_text, wrap_text};
 use crate::render::language::CommandLanguage;
+use crate::render::result_output::{OutputFormat, ResultData, ResultWriter};
 use crate::script::report::{FailureReport, format_report};
 use crate::script::session::{EventFn, PrintFn, ScriptSession};
 use crate::script::source::SourceTexts;
@@ -151,6 +152,15 @@ impl OutputStreams {
     /// Standard error is closed.
     pub fn write_failure(&self, report: &FailureReport, shown: &str) -> io::Result<()> {
         if self.json_events { self.write_json_event("failed", report.json_fields()) } else { self.write_message(shown) }
+    }
+
+    /// Returns a writer for the result of a change. After a change, it is too late to refuse the format.
+    pub fn fall_back_to_json<E>(&self, writer: ResultWriter, data: &ResultData<E>) -> ResultWriter {
+        let Some(problem) = writer.find_problem(data) else { return writer };
+        if !self.json_events {
+            let _ = self.write_message(&format!("warning: the result is written as JSON, because {problem}"));
+        }
+        ResultWriter { format: OutputFormat::Json, ..writer }
     }
 
     /// Writes an error that is not about a script.

@@ -72,7 +72,7 @@ impl ParamGroup {
     /// Builds the argument of a parameter.
     pub fn build_argument(self, spec: Option<&OperationSpec>, param: &'static Param, options: &GrammarOptions) -> Arg {
         let arg = Arg::new(self.argument_id(param)).value_name(choose_value_name(self, spec, param));
-        let arg = if param.positional { arg } else { arg.long(param.name.replace('_', "-")) };
+        let arg = if param.positional { arg } else { arg.long(param.name.replace('_', "-")).short(param.short_flag()) };
         let arg = match param.kind {
             Kind::Bool => arg.action(ArgAction::SetTrue),
             Kind::Closure if param.name == COMMAND_PARAM => arg.num_args(1..).value_parser(ValueParser::os_string()),

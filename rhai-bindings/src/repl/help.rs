@@ -50,7 +50,7 @@ pub(super) fn help_text(engine: &Engine, topic: &str, layout: TextLayout) -> Str
     find_help(engine, topic, layout).unwrap_or_else(|problem| problem)
 }
 
-/// Returns the help of an operation, a variable or a function, or the operations of a topic.
+/// Returns the help of an operation, a variable, a function or a code, or the operations of a topic.
 ///
 /// # Errors
 /// There is none.
@@ -67,8 +67,7 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
     if !functions.is_empty() {
         // The forms of a function often share their help.
         let shown = functions.chunk_by(|a, b| a.1 == b.1).map(|forms| {
-            let signatures: Vec<_> =
-                forms.iter().map(|(signature, _)| bold_text(&signature.replace("&mut ", ""), layout)).collect();
+            let signatures: Vec<_> = forms.iter().map(|(signature, _)| bold_text(signature, layout)).collect();
             format!(
                 "{}\n\n{}",
                 signatures.join("\n"),
@@ -78,6 +77,9 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
         return Ok(shown.collect::<Vec<_>>().join("\n\n"));
     }
     let about = list_operations(layout, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
+    if let Some(page) = docs::describe_code(topic.trim_start_matches("etcd::")) {
+        return Ok(format!("{about}\n\n{}", format_markdown(&page, layout)).trim_start().to_owned());
+    }
     if !about.is_empty() {
         return Ok(about);
     }

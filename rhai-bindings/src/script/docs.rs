@@ -15,6 +15,50 @@ use rhai::Engine;
 use crate::render::rhai_syntax::{format_call, translate_text};
 use crate::script::script_io::IoFunction;
 
+/// The generated page of all codes.
+pub(crate) static ERROR_PAGE: &str = include_str!("../../../docs/reference/errors.md");
+
+/// Returns the messages and remedies of a code as Markdown.
+pub fn describe_code(code: &str) -> Option<String> {
+    let (_, rest) = ERROR_PAGE.split_once(&format!("\n## `{code}`\n"))?;
+    let mut page = format!("# The code {code}");
+    for line in rest.lines().take_while(|line| !line.starts_with('#')) {
+        match line.trim_matches('|').split_once(" | ") {
+            Some((" message" | " ---", _)) => {}
+            Some((message, remedies)) => {
+                page.extend(["\n\n", message.trim()]);
+                for remedy in remedies.trim().split_terminator("<br>") {
+                    page.extend(["\n- ", remedy]);
+                }
+            }
+            None if line.is_empty() => {}
+            None => page.extend(["\n\n", line]),
+        }
+    }
+    Some(page.replace("\\|", "|"))
+}
+
+/// Returns a signature of Rhai's own with the names that scripts have for the types.
+fn rename_types(signature: &str) -> String {
+    let plain = signature.replace("&mut ", "").replace("&str", "string");
+    let plain = match plain.strip_suffix(", Box<EvalAltResult>>") {
+        Some(start) => start.replacen("Result<", "", 1),
+        None => plain,
+    };
+    let names = [
+        ("ImmutableString", "string"),
+        ("String", "string"),
+        ("Dynamic", "any"),
+        ("FnPtr", "Fn"),
+        ("Array", "array"),
+        ("Blob", "blob"),
+        ("Map", "map"),
+        ("i64", "int"),
+        ("f64", "float"),
+    ];
+    names.iter().fold(plain, |text, (rust, script)| text.replace(rust, script))
+}
+
 /// Returns the parameters of the function with this number of arguments, followed by its return type, in the form of
 /// Rhai's metadata.
 pub fn function_signature(entry: &CatalogueEntry, arguments: usize) -> Vec<String> {
@@ -121,11 +165,16 @@ pub fn function_docs(engine: &Engine, name: &str, with_rhais_own: bool) -> Vec<(
             (found.name == name).then(|| {
                 let page =
                     found.comments.iter().map(|comment| strip_comment_marks(comment)).collect::<Vec<_>>().join("\n");
-                (found.gen_signature(|kind| kind.into()), page.trim().to_owned())
+                (rename_types(&found.gen_signature(|kind| kind.into())), page.trim().to_owned())
             })
         },
         with_rhais_own,
     );
+    if with_rhais_own {
+        // Ours replaces the one with the same signature.
+        let ours = function_docs(engine, name, false);
+        found.retain(|form| ours.contains(form) || ours.iter().all(|(signature, _)| *signature != form.0));
+    }
     found.sort();
     found.dedup();
     found

@@ -18,8 +18,8 @@ use crate::script::session::ScriptSession;
 use crate::script::source::SourceTexts;
 use crate::script::stop_reason::StopReason;
 use crate::script::{
-    aggregates, functions, json, memory, operations, options, patterns, quantities, script_io, sized_functions, stream,
-    tables,
+    aggregates, encoding, functions, json, memory, operations, options, patterns, quantities, script_io,
+    sized_functions, stream, tables,
 };
 
 /// Stack size of the thread that runs scripts. In a debug build, each nested Rhai call needs tens of kilobytes.
@@ -112,6 +112,7 @@ impl Interpreter {
         options::register_options(&mut engine, &session);
         sized_functions::register_sized_functions(&mut engine);
         json::register_conversions(&mut engine, &session);
+        encoding::register_base64(&mut engine, &session);
         aggregates::register_aggregates(&mut engine, &session);
         patterns::register_patterns(&mut engine, &session);
         let (deferred, caught) = (Arc::<DeferredCalls>::default(), Arc::<CaughtValues>::default());

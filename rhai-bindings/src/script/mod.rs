@@ -9,6 +9,7 @@ pub mod cleanup;
 pub mod cluster;
 mod comparers;
 pub mod docs;
+pub(crate) mod encoding;
 pub mod engine;
 pub mod error;
 pub mod field_help;

@@ -2,6 +2,7 @@
 //! from the operation specs.
 
 use std::any::TypeId;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -28,6 +29,7 @@ use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::terminal::secret_input::read_secret;
+use crate::terminal::typeahead::open_editor;
 
 /// The parameter with which an operation replaces a file.
 const FORCE: &str = "force";
@@ -110,6 +112,10 @@ fn run_operation(
     let simulation = session.simulation();
     simulation.filter(|_| capability != Capability::Sandbox).map(|it| it.start_added(session)).transpose()?;
     let count_runs = || simulation.map_or(0, |simulation| simulation.count_runs());
+    let editor = |path: &Path| {
+        check_allowed(session, Capability::Exec, "an editor").and_then(|()| open_editor(&session.setup.dirs, path))
+    };
+    session.has_effect.fetch_or(capability != Capability::Read, Ordering::Relaxed);
     let answer = session.driver()?.run_call(OperationCall {
         source: source.clone(),
         simulated_runs: simulation.is_some().then_some(&count_runs),
@@ -117,6 +123,7 @@ fn run_operation(
         closures: &closures,
         events: &*session.setup.events,
         secrets: &|what| read_secret(&session.interrupt, what),
+        editor: simulation.is_none().then_some(&editor),
         cancel: session.interrupt.stop_token(),
         predicts_result: is_dry_run,
         follows_dry_run: is_held_back && session.has_held_back.swap(true, Ordering::Relaxed),

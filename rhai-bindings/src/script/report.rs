@@ -392,6 +392,16 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
         report.notes.push(("help", "test for it with != () first".to_owned()));
         return;
     }
+    if name.starts_with(|first: char| first.is_ascii_punctuation() && first != '_') {
+        report.headline = match name {
+            "!" => format!("expected true or false, found {arguments}"),
+            _ => format!("the operator {name} does not accept {}", arguments.replace(", ", " and ")),
+        };
+        if arguments.contains("()") {
+            report.notes.push(("help", "() stands for a missing value; test for it with == ()".to_owned()));
+        }
+        return;
+    }
     if let Some(entry) = docs::find_operation(name) {
         report.headline = format!("{name} does not accept the argument types ({arguments})");
         report.notes.push(("help", docs::call_usage(entry)));

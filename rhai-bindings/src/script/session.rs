@@ -132,6 +132,8 @@ pub struct ScriptSession {
     has_printed: AtomicBool,
     /// True once the dry run of the script has made a change a dry run.
     pub(super) has_held_back: AtomicBool,
+    /// True once an operation has been called that may change something.
+    pub(crate) has_effect: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
     declared_dry_run: OnceLock<bool>,
     script_io: OnceLock<Arc<dyn ScriptIo>>,
@@ -155,6 +157,7 @@ impl ScriptSession {
             has_read_words,
             has_printed,
             has_held_back: AtomicBool::new(false),
+            has_effect: AtomicBool::new(false),
             declared_dry_run,
             script_io,
             simulation: OnceLock::new(),

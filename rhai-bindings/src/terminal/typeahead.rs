@@ -1,9 +1,12 @@
 //! Keeps input that is typed during an evaluation for the next prompt.
 
 use std::io;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::frontend::editor::run_editor;
 use rustix::termios::{InputModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 /// Terminal settings before they were changed.
@@ -36,19 +39,30 @@ impl Drop for TypeaheadGuard {
 }
 
 /// Gives another program the original terminal settings, until dropped.
-pub(crate) struct OriginalTerminal(());
+pub(crate) struct OriginalTerminal {
+    was_changed: bool,
+}
 
 impl OriginalTerminal {
     pub(crate) fn restore() -> Self {
+        let was_changed = lock_settings().is_some();
         restore_terminal();
-        OriginalTerminal(())
+        OriginalTerminal { was_changed }
     }
 }
 
 impl Drop for OriginalTerminal {
     fn drop(&mut self) {
-        std::mem::forget(TypeaheadGuard::change_terminal());
+        if self.was_changed {
+            std::mem::forget(TypeaheadGuard::change_terminal());
+        }
     }
+}
+
+/// Runs the user's editor with the original terminal settings.
+pub(crate) fn open_editor(dirs: &CallerDirs, path: &Path) -> etcdsh_core::Result<()> {
+    let _terminal = OriginalTerminal::restore();
+    run_editor(dirs, path, None)
 }
 
 /// Reports whether keys wait for the line editor.

@@ -41,6 +41,7 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         examples: &[],
         listed_by: &[],
         value_names: &[],
+        raw_column: None,
         input: None,
     }
 }

@@ -45,6 +45,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         examples: &[],
         listed_by: &[],
         value_names: &[],
+        raw_column: None,
         input: None,
     }
 }

@@ -41,6 +41,11 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
             let [nu] = bench.measure(1, [cluster.nu_command(&script)])?;
             table.add_time(&format!("{version}: `{script}` in Nushell"), nu.median_time(), None);
         }
+        let lines = ["etcdsh keys --keys-only -o jsonl", "etcdsh ls bench/ -o jsonl", "etcdsh ls -o jsonl"];
+        let [all, flat, nested] = bench.measure(runs, lines.map(|line| cluster.command(line)))?;
+        for (rows, ours) in [("a row for each key", flat), ("one row", nested)] {
+            table.add_comparison(&format!("{version}: `ls`, {rows}"), "`keys --keys-only`", [&ours, &all], Some(1.0));
+        }
         let lines = [
             "sync",
             "etcdsh health",

@@ -69,9 +69,9 @@ impl Action for EditKeys {
         let (marks, mut next) = (SentMarks::create(&self.locate_list(&step.ctx.caller_dirs().state))?, 0);
         if let Some(largest) = largest {
             // The condition is never true, so this only shows whether the members accept the size.
-            let probe = [KeyEdit { unchanged: Revision(-1), ..largest }];
+            let probe = [KeyEdit { key: largest.key.clone(), unchanged: Revision(-1), ..largest }];
             let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, false, deadline).await).await;
-            sent.map_err(|error| if is_too_large(&error) { refuse_large_value() } else { error })?;
+            sent.map_err(|error| if is_too_large(&error) { refuse_large_value(&largest.key) } else { error })?;
         }
         let (mut reader, mut running) = (difference.edits.read_edits()?, FuturesUnordered::new());
         let (mut done, mut revisions, mut failure) = (0, None::<(Revision, Revision)>, None);

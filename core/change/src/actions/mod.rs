@@ -15,6 +15,7 @@ pub(crate) mod move_leader;
 pub(crate) mod promote_member;
 pub mod recover_cluster;
 pub(crate) mod remove_member;
+pub(crate) mod renew_lease;
 pub mod restart_member;
 pub mod restore_cluster;
 pub(crate) mod restore_keys;
@@ -122,6 +123,7 @@ list_actions! {
     restore_keys::RestoreKeys = "restore_keys",
     edit_keys::EditKeys = "edit_keys",
     grant_lease::GrantLease = "grant_lease",
+    renew_lease::RenewLease = "renew_lease",
     revoke_lease::RevokeLease = "revoke_lease",
     // Each of the following is an enum, whose variants have their own words.
     ;

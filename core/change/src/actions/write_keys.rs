@@ -55,7 +55,7 @@ impl Action for PutKey {
         match put.await {
             Ok(Some(revision)) => Ok(report_write(1, "written", revision)),
             Ok(None) => Err(KeysChanged { keys }.into()),
-            Err(error) if is_too_large(&error) => Err(refuse_large_value()),
+            Err(error) if is_too_large(&error) => Err(refuse_large_value(&self.key.0)),
             Err(error) => Err(explain_denial(step, &keys, error).await),
         }
     }
@@ -122,6 +122,10 @@ impl Action for DeleteKeys {
     }
 
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
+        // A purge of events cannot be undone.
+        if run.allows(RefusalCode::KubernetesKey) && !matches!(self.keys, KeySelection::Key(_)) {
+            return Some(report.find_step(Self::WORD)?.detail.clone());
+        }
         describe_undo(run, report, Self::WORD)
     }
 }
@@ -259,8 +263,9 @@ pub(super) fn is_too_large(error: &Error) -> bool {
 }
 
 /// Returns the error for a value that the members do not accept.
-pub fn refuse_large_value() -> Error {
-    let problem = "is too large for the members' --max-request-bytes, which is 1.5 MiB by default";
+pub fn refuse_large_value(key: &[u8]) -> Error {
+    let problem =
+        format!("of {} is too large for the members' --max-request-bytes, which is 1.5 MiB by default", label_key(key));
     BadArgument::invalid("value", problem, "store a smaller value, or split it over several keys").into()
 }
 

@@ -52,17 +52,7 @@ impl ProfileDraft {
     /// # Errors
     /// The file cannot be read or extended.
     pub fn edit_file(&self, path: &Path) -> Result<EditedConfig> {
-        let unreadable = |source| ProfileError::Unreadable { path: path.to_owned(), source };
-        let bytes = match fs::read(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(unreadable)?,
-        };
-        let old = decode_text(&bytes).map_err(unreadable)?;
-        parse_file(path, &old)?;
-        let text = self.insert_into(&old);
-        text.parse::<Table>().map_err(|_| ProfilesNotTables(path.to_owned()))?;
-        let text = if bytes.contains(&b'\r') { text.replace('\n', "\r\n") } else { text };
-        Ok(EditedConfig { path: path.to_owned(), name: self.name.clone(), text })
+        EditedConfig::edit(path, &self.name, |old| self.insert_into(old))
     }
 
     fn replaces(&self, setting: &str) -> bool {
@@ -164,6 +154,36 @@ pub struct EditedConfig {
 }
 
 impl EditedConfig {
+    fn edit(path: &Path, name: &str, change: impl FnOnce(&str) -> String) -> Result<Self> {
+        let unreadable = |source| ProfileError::Unreadable { path: path.to_owned(), source };
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(unreadable)?,
+        };
+        let old = decode_text(&bytes).map_err(unreadable)?;
+        parse_file(path, &old)?;
+        let text = change(&old);
+        text.parse::<Table>().map_err(|_| ProfilesNotTables(path.to_owned()))?;
+        let text = if bytes.contains(&b'\r') { text.replace('\n', "\r\n") } else { text };
+        Ok(EditedConfig { path: path.to_owned(), name: name.to_owned(), text })
+    }
+
+    /// Returns the file with another default profile, without writing it.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn with_default(path: &Path, name: &str) -> Result<Self> {
+        Self::edit(path, name, |old| {
+            let mut text = old.to_owned();
+            let quoted = Toml::from(name).to_string();
+            match Document::parse(old).ok().and_then(|document| document.get("profile")?.as_value()?.span()) {
+                Some(span) => text.replace_range(span, &quoted),
+                None => text.insert_str(0, &format!("profile = {quoted}\n")),
+            }
+            text
+        })
+    }
+
     /// Reads the profile as a later call will.
     ///
     /// # Errors

@@ -82,6 +82,20 @@ impl Node {
         ignore_denial(self.ask_range(query, deadline).await)
     }
 
+    /// Returns whether a write of this size would exceed the member's `--max-request-bytes`. No request reports that setting, but the
+    /// server's limit for any message is 512 KiB above it, so a padded read shows it.
+    pub async fn is_too_large(&self, size: usize, deadline: Instant) -> bool {
+        /// A `RangeRequest`. The server keeps only the last key, so the padding never reaches its log.
+        #[derive(Clone, PartialEq, prost::Message)]
+        struct PaddedRange {
+            #[prost(bytes = "vec", repeated, tag = "1")]
+            keys: Vec<Vec<u8>>,
+        }
+        let request = PaddedRange { keys: vec![vec![0; size + (512 << 10)], vec![0]] };
+        let answer = self.send_raw_read::<_, PbRangeResponse>(RANGE_PATH, request, MAX_RESPONSE, deadline).await;
+        answer.is_err_and(|error| Error::from(error).code() == codes::TOO_LARGE)
+    }
+
     async fn ask_range(&self, query: &RangeQuery, deadline: Instant) -> Result<RangePage> {
         let answer = self.send_raw_read(RANGE_PATH, build_request(query), MAX_RESPONSE, deadline).await?;
         let PbRangeResponse { header, kvs, more, count } = answer;

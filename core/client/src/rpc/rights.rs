@@ -128,6 +128,14 @@ impl Node {
         Error::from(KeysDenied { user, roles, verb, access, keys: format_range(key, end) }).at_endpoint(self.endpoint())
     }
 
+    /// Returns the permissions of the user, if they are known to limit its access.
+    pub async fn read_own_permissions(&self, deadline: Instant) -> Option<Vec<PermissionRecord>> {
+        let (_, roles) = self.read_own_roles().await?;
+        let is_enabled = ignore_denial(self.is_auth_enabled(deadline).await).ok()?.unwrap_or(true);
+        let is_limited = is_enabled && roles.iter().all(|role| role.name != "root");
+        is_limited.then(|| roles.into_iter().flat_map(|role| role.permissions).collect())
+    }
+
     /// Every user may read its own roles.
     async fn read_own_roles(&self) -> Option<(String, Vec<RoleRecord>)> {
         let cluster = self.cluster.upgrade()?;

@@ -437,6 +437,11 @@ impl ClusterWriter<'_> {
         LeaseLock { node: self.node }.grant_lease_with_id(id, ttl, deadline).await.map(drop)
     }
 
+    /// Restarts the time to live of a lease.
+    pub async fn renew_lease(&self, id: LeaseId, deadline: Instant) -> Result<()> {
+        LeaseLock { node: self.node }.renew_lease(id, deadline).await
+    }
+
     /// Revokes a lease, which deletes all keys that are attached to it.
     ///
     /// # Errors

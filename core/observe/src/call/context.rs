@@ -121,6 +121,9 @@ pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
 /// Asks the user for a secret. The argument describes the secret.
 pub type SecretFn<'a> = &'a dyn Fn(&str) -> Result<SecretText>;
 
+/// Lets the user edit a file, and waits until that is done.
+pub type EditorFn<'a> = &'a dyn Fn(&Path) -> Result<()>;
+
 /// Returns true if a backup of the profile shows more members than a cluster has. The crate that reads backups is above this one.
 pub type LargerBackupFn = for<'c> fn(&'c CallContext<'_>, &'c ClusterMembership) -> LocalBoxFuture<'c, bool>;
 
@@ -147,6 +150,7 @@ pub struct CallContext<'a> {
     /// Standard output, if it takes the place of the file that the call writes.
     pub output: Option<&'a std::fs::File>,
     pub secrets: SecretFn<'a>,
+    pub editor: Option<EditorFn<'a>>,
     pub has_larger_backup: LargerBackupFn,
     /// True if a dry run also fills in what a real run would have created.
     pub predicts_result: bool,
@@ -183,6 +187,7 @@ impl<'a> CallContext<'a> {
             input: None,
             output: None,
             secrets: &refuse_secret,
+            editor: None,
             has_larger_backup: |_, _| Box::pin(std::future::ready(false)),
             predicts_result: false,
             follows_dry_run: false,
@@ -354,6 +359,7 @@ impl CallContext<'_> {
             input: self.input,
             output: self.output,
             secrets: self.secrets,
+            editor: self.editor,
             has_larger_backup: self.has_larger_backup,
             predicts_result: self.predicts_result,
             follows_dry_run: self.follows_dry_run,

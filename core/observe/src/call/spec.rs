@@ -34,6 +34,8 @@ pub struct OperationSpec {
     pub listed_by: &'static [(&'static str, &'static str)],
     /// For help: parameters, each with a name for its value that says more than its type or its own name.
     pub value_names: &'static [(&'static str, &'static str)],
+    /// The column that the raw format writes, if the result has no value of a key.
+    pub raw_column: Option<&'static str>,
     /// What it takes from a pipeline. A target with a file also takes the bytes of one.
     pub input: Option<PipedInput>,
 }
@@ -57,8 +59,8 @@ impl PipedInput {
     /// Describes the accepted input.
     pub fn describe(self) -> &'static str {
         match self {
-            PipedInput::Keys => "a list of keys or rows of `keys`, or lines of text with `--stdin`",
-            PipedInput::Rows => "rows of `keys`, as a table or in JSON",
+            PipedInput::Keys => "a list of keys, rows of `keys` or `get`, or lines of text with `--stdin`",
+            PipedInput::Rows => "rows of `keys` or `get`, as a table or in JSON",
             PipedInput::Value => "the value, as text or bytes",
             PipedInput::Members => "names of members, or rows with member_id or name, such as those of `member list`",
             PipedInput::Backup => "rows of `backup list`, or a list of paths",

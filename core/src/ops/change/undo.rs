@@ -32,7 +32,7 @@ impl ClusterChange for ChangeUndo {
     const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
         summary: "Restore the keys that a change overwrote or deleted.",
-        details: "The command reverts a run of `put`, `delete` or `import`; other changes cannot be undone. Keys that another \
+        details: "The command reverts a run of `put`, `edit`, `delete` or `import`; other changes cannot be undone. Keys that another \
                   client has modified since the run are left unchanged.\n\n\
                   The old values are read from etcd's history, which keeps them until the next compaction. A run \
                   with `--snapshot-first` can be reverted as long as its snapshot exists.",
@@ -315,7 +315,7 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
 #[error("run {id} has no write that can be undone")]
 #[info(code = "nothing_to_undo", argument = "id", sent = SendState::Never)]
 #[help(
-    "only completed runs of `put`, `delete` and `import` can be undone; `change show {id}` shows the steps of this run. To \
+    "only completed runs of `put`, `edit`, `delete` and `import` can be undone; `change show {id}` shows the steps of this run. To \
      restore other deleted keys, use `undelete`"
 )]
 struct NothingToUndo {

@@ -384,9 +384,9 @@ record! {
         /// The lease on the second side, in hex.
         lease_b: Option<LeaseId>,
         /// The value on the first side.
-        value_a: Option<KeyBytes>,
+        value_a: Option<ValueBytes>,
         /// The value on the second side.
-        value_b: Option<KeyBytes>,
+        value_b: Option<ValueBytes>,
     }
 }
 
@@ -416,8 +416,8 @@ impl From<KeyDifference> for KeyDiffRow {
             size_b: size(&b),
             lease_a: lease(&a),
             lease_b: lease(&b),
-            value_a: a.and_then(|item| item.value).map(KeyBytes),
-            value_b: b.and_then(|item| item.value).map(KeyBytes),
+            value_a: a.and_then(|item| item.value).map(ValueBytes),
+            value_b: b.and_then(|item| item.value).map(ValueBytes),
         }
     }
 }

@@ -131,6 +131,15 @@ impl ResultWriter {
         Ok(())
     }
 
+    /// Returns why a complete result does not fit the format.
+    pub fn find_problem<E>(self, data: &ResultData<E>) -> Option<&'static str> {
+        let ResultData::Value(value) = data else { return None };
+        match self.write::<()>(&mut io::sink(), ResultData::Value(value.clone())) {
+            Err(WriteResultError::Unsuitable(problem)) => Some(problem),
+            _ => None,
+        }
+    }
+
     fn write_rows<E>(
         self,
         out: &mut dyn Write,

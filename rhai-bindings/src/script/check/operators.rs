@@ -8,12 +8,13 @@ use rhai::{Array, Dynamic, EvalAltResult, Expr, FnCallExpr, INT, Map, Position, 
 use super::calls::{list_written_items, merge_maps};
 use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, suggest_name};
 use super::types::{BOOLEAN, INTEGER, ScriptType, TEXT, TextType};
+use crate::script::docs::ERROR_PAGE;
 use crate::script::quantities::{NumberUnit, read_time};
 
 /// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it
 /// complete.
 pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let lines = include_str!("../../../../docs/reference/errors.md").lines();
+    let lines = ERROR_PAGE.lines();
     lines.filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`')).collect()
 });
 

@@ -98,7 +98,7 @@ fn mistakes_lead_to_the_right_command() {
         (&["rolling-restart", "ssh {nme} reboot"], "{name}"),
         (&["rolling-restart", "infra2"], "--members"),
         (&["defrag", "infra2"], "--members infra2"),
-        (&["keys", "/registry/", "-o", "json"], "--prefix /registry/"),
+        (&["usage", "/registry/", "-o", "json"], "--prefix /registry/"),
     ] {
         let output = run(typed);
         assert_eq!(output.code, 2, "{typed:?}: {}", output.stderr);

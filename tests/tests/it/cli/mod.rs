@@ -1,6 +1,7 @@
 //! The command line and the interactive shell.
 
 mod commands;
+mod everyday;
 mod log;
 mod progress;
 pub(crate) mod repl;

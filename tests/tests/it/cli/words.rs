@@ -8,7 +8,7 @@ use crate::changes::procedure_faults::start_without_tls;
 
 /// Runs a line in bash, and checks its exit code.
 #[track_caller]
-fn run(home: &TestHome, code: i32, line: &str) -> ProgramOutput {
+pub(super) fn run(home: &TestHome, code: i32, line: &str) -> ProgramOutput {
     let script = format!("PATH={}:$PATH; {line}", find_program("etcdsh").parent().unwrap().display());
     let mut bash = home.command("bash".into());
     let output = ProgramOutput::run(bash.env("ETCDSH_PROFILE", "sandbox").args(["-o", "pipefail", "-c", &script]));
@@ -96,6 +96,9 @@ fn words_of_etcdctl_and_kubectl_are_accepted_or_lead_to_a_command_that_works() {
         ("watch /x --prefix --rev=3 --prev-kv --limit 1 --columns value -o raw", "2\n"),
         ("member list -w table --dial-timeout 3s --no-headers --columns name", "infra1\n"),
         ("defrag --cluster -q", ""),
+        ("defrag -n --cluster --columns executed -o raw", "false\n"),
+        ("keys /x -k -o raw", "/x\n"),
+        ("keys -p /x --rev 2 --print-value-only", "1\n"),
         ("kube get secret/x -n prod -oyaml | grep namespace", "  namespace: prod\n"),
         ("kube list secrets -A --columns name -o raw", "x\n"),
     ] {
@@ -116,6 +119,8 @@ fn words_of_etcdctl_and_kubectl_are_accepted_or_lead_to_a_command_that_works() {
         ("del /y --prefix=false --dry-run", "delete /y --dry-run"),
         ("delete /x /y --dry-run", "delete --dry-run --keys /x --keys /y"),
         ("delete /y --prefix", "delete --prefix /y"),
+        ("export", "keys -o jsonl"),
+        ("recover -n", "cluster recover -n"),
         ("compaction 3", "compact --revision 3"),
     ] {
         assert_eq!(find_command(&etcdsh(2, typed)), format!("etcdsh {expected}"));

@@ -43,6 +43,9 @@ fn piped_keys_are_used_or_refused() {
             ("let new = {a: null}; '/x' | etcd put /x ($new | get a)", json!("etcd::invalid_argument")),
             ("etcd put /x other --mod-revision (etcd get /none).mod_revision?", json!("etcd::invalid_argument")),
             ("[{name: bob}] | each {|user| etcd user add $user.name --no-password } | get ok", json!([true])),
+            ("etcd get /x | update key /w | etcd import; etcd keys /w | length", json!(1)),
+            ("etcd get /w | etcd delete | get ok", json!(true)),
+            ("etcd lease grant 60 | get ok", json!(true)),
             ("^true | etcd put /x", refused()),
             ("etcd keys -p /x | to json | etcd import | get ok", json!(true)),
             ("try { 0x[] | etcd keys } catch { 'unreadable' }", json!("unreadable")),
@@ -88,6 +91,8 @@ fn piped_members_and_backups_are_the_target() {
             (&restarted("{name: infra2}"), json!(["infra2"])),
             (&restarted("'prod'"), all()),
             (&restarted("{name: prod, range: 1..2}"), all()),
+            (&restarted("'infra9'"), json!("etcd::member_not_found")),
+            ("[infra9] | each { try { etcd defrag -n } catch { 'refused' } }", json!(["refused"])),
             (&restarted("[infra9]"), json!("etcd::member_not_found")),
             (&restarted("{name: infra2, member_id: abc}"), json!("etcd::member_not_found")),
             ("[] | etcd defrag | get steps", json!([])),
@@ -119,6 +124,7 @@ fn piped_members_and_backups_are_the_target() {
             ),
         ],
     );
+    assert!(cluster.run_nu("'prod' | etcd defrag -n -P sandbox").stderr.contains("all members are selected"));
     // The hosts name the members of a cluster that is down.
     cluster.kill(&["infra1", "infra2", "infra3"]);
     check_pipelines(&cluster, &[("'prod' | etcd rolling-restart -n | get plan | length", json!(3))]);

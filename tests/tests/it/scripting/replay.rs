@@ -159,7 +159,7 @@ fn tests_on_a_recording_pass() {
     let (code, shown) =
         run_at_home(&home, &["test", "--replay", "prod.json", "care_test.rhai", directory.to_str().unwrap()]);
     assert!(code == 0 && shown.contains("care_test.rhai::test_") && shown.contains("faults.rhai::test_"), "{shown}");
-    assert_eq!(run_at_home(&home, &["check", "care_test.rhai"]), (0, String::new()));
+    assert_eq!(run_at_home(&home, &["check", "care_test.rhai"]), (0, "No mistakes found in 1 script\n".to_owned()));
     assert!(!home.caller_dirs().state.exists());
 }
 

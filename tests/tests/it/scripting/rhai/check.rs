@@ -21,7 +21,7 @@ fn mistakes_are_found_without_running(directory: ScriptDir) {
     directory
         .write("bad.rhai", "print(\"ran\");\nlet x = etcd.helth();\nfoo(x);\netcd.keys(#{ prefx: 1 });\nprint(y);\n");
     let (code, out, err) = run_to_end(&mut directory.etcdsh(&["check", "good.rhai"]));
-    assert_eq!((code, out.as_str(), err.as_str()), (0, "", ""));
+    assert_eq!((code, out.as_str(), err.as_str()), (0, "", "No mistakes found in 1 script\n"));
     let (code, out, err) = run_to_end(&mut directory.etcdsh(&["check", "good.rhai", "bad.rhai"]));
     assert_eq!((code, out.as_str()), (1, ""));
     let expected = [
@@ -73,7 +73,7 @@ fn runbook_scripts_have_no_mistakes(directory: ScriptDir) {
         if script.extension().is_some_and(|extension| extension == "rhai") {
             assert_eq!(
                 run_to_end(&mut directory.etcdsh(&["check", script.to_str().unwrap()])),
-                (0, String::new(), String::new())
+                (0, String::new(), "No mistakes found in 1 script\n".to_owned())
             );
         }
     }

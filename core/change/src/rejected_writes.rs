@@ -1,0 +1,108 @@
+//! The writes that etcd would reject. Only a dry run looks for them, because a real run gets etcd's own response.
+
+use etcdsh_base::error::Result;
+use etcdsh_base::units::KeyBytes;
+use etcdsh_client::rpc::{AlarmKind, ReadConsistency, covers_range, find_reader};
+use etcdsh_observe::ClusterView;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::keys::KeySelection;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_storage::format::schema::{KeyAccess, PermissionRecord};
+
+use crate::{ChangeAction, ChangePlan};
+
+/// The size of the smallest transaction, without its key and value.
+const TRANSACTION_OVERHEAD: usize = 30;
+/// A size that is not worth a probe.
+const SMALL_REQUEST: usize = 1024;
+
+/// What decides whether etcd accepts the writes of a plan.
+#[derive(Default)]
+struct PlannedWrites<'p> {
+    /// None if the user may write all keys.
+    permissions: Option<Vec<&'p PermissionRecord>>,
+    /// The first keys that the user may not write.
+    denied: Option<String>,
+    /// The size of the largest request, and its key.
+    largest: Option<(usize, String)>,
+    needs_space: bool,
+}
+
+impl PlannedWrites<'_> {
+    fn add_plan(&mut self, plan: &ChangePlan) -> Result<()> {
+        for action in plan.actions() {
+            match action {
+                ChangeAction::PutKey(put) => {
+                    self.add_key(put.key.clone(), plan.new_value.as_ref().map(|new| &*new.value));
+                }
+                ChangeAction::DeleteKeys(deletion) => self.check_permission(&deletion.keys),
+                ChangeAction::RestoreKeys(_) | ChangeAction::GrantLease(_) => self.needs_space = true,
+                _ => {}
+            }
+        }
+        if let Some(difference) = &plan.difference {
+            let mut edits = difference.edits.read_edits()?;
+            while let Some(edit) = edits.read_edit()? {
+                self.add_key(KeyBytes(edit.key), edit.value.as_deref());
+            }
+        }
+        Ok(())
+    }
+
+    fn add_key(&mut self, key: KeyBytes, value: Option<&[u8]>) {
+        let key = KeySelection::Key(key);
+        self.check_permission(&key);
+        let Some(value) = value else { return };
+        self.needs_space = true;
+        // The condition has the key too.
+        let size = 2 * key.first_key().len() + value.len() + TRANSACTION_OVERHEAD;
+        if self.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
+            self.largest = Some((size, key.label()));
+        }
+    }
+
+    fn check_permission(&mut self, keys: &KeySelection) {
+        let (Some(permissions), None) = (&self.permissions, &self.denied) else { return };
+        let mut ranges = keys.list_ranges().into_iter();
+        if let Some((key, end)) = ranges.find(|(key, end)| !covers_range(permissions, KeyAccess::Write, key, end)) {
+            self.denied = Some(if end.is_empty() { KeySelection::Key(KeyBytes(key)).label() } else { keys.label() });
+        }
+    }
+}
+
+/// Returns a refusal for a missing permission, a value that is too large, and an exceeded quota.
+pub(crate) async fn predict_rejections(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &ChangePlan,
+) -> Result<Vec<StepRefusal>> {
+    let is_write = |action: &ChangeAction| action.traits().writes_keys || matches!(action, ChangeAction::GrantLease(_));
+    if !view.confirmed || !plan.actions().any(is_write) {
+        return Ok(Vec::new());
+    }
+    let cluster = ctx.require_cluster()?;
+    let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+    let permissions = node.read_own_permissions(cluster.call_deadline()).await;
+    let mut writes = PlannedWrites { permissions: permissions.as_ref().map(Vec::from_iter), ..Default::default() };
+    writes.add_plan(plan)?;
+    let mut refusals = Vec::new();
+    if let Some(keys) = writes.denied {
+        let message = format!("etcd would reject the request: the user may not write {keys}");
+        let remedy = "give one of the user's roles that permission with `role grant`";
+        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
+    }
+    if let Some((size, key)) = writes.largest
+        && size > SMALL_REQUEST
+        && node.is_too_large(size, cluster.call_deadline()).await
+    {
+        let message =
+            format!("etcd would reject the request: the value of {key} is too large for its --max-request-bytes");
+        let remedy = "store a smaller value, or split it over several keys";
+        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
+    }
+    if writes.needs_space && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
+        let message = "etcd would reject the request: the cluster has a NOSPACE alarm";
+        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, "run `space recover` first"));
+    }
+    Ok(refusals)
+}

@@ -1,0 +1,55 @@
+//! Starts the user's editor for a front end.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
+
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::error::{ErrorInfo, Result, SendState};
+use rustix::process::Pid;
+
+/// Opens a file in the editor, and waits until that exits.
+///
+/// # Errors
+/// There is no editor, or it has failed.
+pub fn run_editor(dirs: &CallerDirs, path: &Path, process_group: Option<Pid>) -> Result<()> {
+    let chosen = ["VISUAL", "EDITOR"].into_iter().find_map(|name| dirs.variables.read(name));
+    dirs.variables.check_reads()?;
+    // The standard streams may be pipes, or carry the plugin's protocol.
+    let terminal = File::options().read(true).write(true).open("/dev/tty").ok();
+    if chosen.is_none() && terminal.is_none() {
+        return Err(EditorFailed::NoTerminal.into());
+    }
+    let editor = chosen.unwrap_or_else(|| "vi".to_owned());
+    let run = || -> io::Result<ExitStatus> {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(path).current_dir(&dirs.cwd);
+        command.env("PATH", std::env::join_paths(&dirs.programs).map_err(io::Error::other)?);
+        if let Some(group) = process_group {
+            command.process_group(group.as_raw_nonzero().get());
+        }
+        match terminal {
+            Some(terminal) => command.stdin(terminal.try_clone()?).stdout(terminal).status(),
+            None => command.stdin(Stdio::null()).stdout(io::stderr()).status(),
+        }
+    };
+    let cause = match run() {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(EditorFailed::Ended { editor, cause }.into())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "editor_failed", sent = SendState::Never)]
+enum EditorFailed {
+    #[error("there is no terminal for an editor")]
+    #[help("pass `--merge`, or set EDITOR to a program that needs no terminal")]
+    NoTerminal,
+    #[error("the editor {editor:?} failed ({cause})")]
+    #[help("VISUAL or EDITOR chooses the editor")]
+    Ended { editor: String, cause: String },
+}

@@ -1,0 +1,59 @@
+//! Unified diffs of values.
+
+use etcdsh_base::units::{decode_value, escape_text};
+use etcdsh_observe::keys::{format_key_count, label_key};
+use similar::TextDiff;
+
+use crate::ops::prelude::*;
+
+/// After this time, a diff is still correct, but may be longer than necessary.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+/// The limits of a short diff: the number of keys, and the bytes for each.
+const MAX_KEYS: i64 = 50;
+const MAX_BYTES: usize = 8_000;
+
+/// Returns the diff of a key, which is safe to print. It has only the sizes if a value is binary, or if it would exceed the limit.
+pub(super) fn format_diff(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, limit: usize) -> String {
+    let [from, to] = [old, new].map(|value| if value.is_some() { label_key(key) } else { "(no key)".to_owned() });
+    let [old, new] = [old, new].map(Option::unwrap_or_default);
+    let lines = compare_lines(old, new).filter(|lines| lines.len() <= limit).unwrap_or_else(|| {
+        let [old, new] = [old, new].map(|value| ByteSize::new(value.len() as u64));
+        format!("(binary or too long to show: {old} before, {new} after)\n")
+    });
+    format!("--- {from}\n+++ {to}\n{lines}")
+}
+
+fn compare_lines(old: &[u8], new: &[u8]) -> Option<String> {
+    let old = decode_value(old)?;
+    let new = decode_value(new)?;
+    let has_other_end = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
+    Some(escape_text(&diff.unified_diff().missing_newline_hint(has_other_end).to_string()))
+}
+
+/// The diff of the first of many keys.
+#[derive(Default)]
+pub(crate) struct ShortDiff {
+    text: String,
+    keys: i64,
+}
+
+impl ShortDiff {
+    pub(crate) fn add_key(&mut self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+        // Only the lease changes.
+        if old == new {
+            return;
+        }
+        self.keys += 1;
+        if self.keys <= MAX_KEYS {
+            self.text += &format_diff(key, old, new, MAX_BYTES);
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> Option<String> {
+        if self.keys > MAX_KEYS {
+            self.text += &format!("(not shown: {})\n", format_key_count(self.keys - MAX_KEYS));
+        }
+        (self.keys > 0).then_some(self.text)
+    }
+}

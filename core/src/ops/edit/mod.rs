@@ -1,0 +1,183 @@
+//! The operation `edit`.
+
+pub(super) mod diff;
+mod merge_patch;
+
+use etcdsh_base::file::{FileWriteError, StagingDir, random_suffix};
+use etcdsh_base::units::{decode_value, quote_argument};
+use etcdsh_change::actions::write_keys::check_mod_revision;
+use etcdsh_change::guard::PlanRefused;
+use etcdsh_change::observe_keys::refuse_kubernetes_key;
+use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport};
+use etcdsh_client::profile::create_private_file;
+
+use super::keys::check_key;
+use super::prelude::*;
+use super::put::{self, PutOperation};
+use merge_patch::{MergePatch, is_json_object};
+
+args! {
+    pub struct Args(
+        /// Key to edit.
+        key: KeyBytes,
+    ) {
+        /// JSON merge patch to apply, without an editor. Its fields replace those of the value, and null removes one.
+        merge: Option<MergePatch>,
+        /// Write only if the key still has this mod_revision.
+        mod_revision: Option<i64>,
+    }
+}
+
+pub(crate) struct EditOperation;
+
+impl Operation for EditOperation {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "edit",
+        summary: "Change the value of a key in an editor, or with a JSON merge patch.",
+        details: "The value is written only if no other client has modified the key in between, and the key keeps its \
+                  lease. If the write fails, the error names a file with the edited text.\n\n\
+                  The editor is that of VISUAL or EDITOR, or vi. A script needs the capability exec to open it.\n\n\
+                  `--merge` leaves all other fields exactly as they are written.",
+        search: &["patch", "modify", "json"],
+        examples: &[
+            example!("Edit a value", key = "/config/app"),
+            example!("Set one field of a JSON value", key = "/config/app", merge = r#"{"retries": 5}"#),
+        ],
+        value_names: &[("merge", "JSON")],
+        ..changes(Capability::Write)
+    };
+    type Args = ChangeArgs<Args>;
+    type Report = ChangeReport;
+
+    async fn run(ctx: &CallContext<'_>, ChangeArgs { args, options, .. }: Self::Args) -> Result<ChangeReport> {
+        let keys = KeySelection::Key(KeyBytes(check_key(args.key.clone())?));
+        if ctx.resume_state().is_some() {
+            return Err(EditRefused::NotResumable { keys }.into());
+        }
+        let (observed, old) = ctx.run_cancellable(observe_keys(&ctx.for_keys(), &keys)).await?;
+        check_mod_revision(&args.key, args.mod_revision, observed.mod_revision)?;
+        let Some(old) = old else { return Err(EditRefused::NotFound { keys }.into()) };
+        // The plan has this refusal too, but only after the user's work.
+        if let Some(refusal) = refuse_kubernetes_key(&keys, &observed, None)?
+            && !options.dry_run
+            && !options.allow.contains(&refusal.code)
+        {
+            return Err(PlanRefused { operation: Self::SPEC.name, refusals: vec![refusal] }.into());
+        }
+        if let Some(patch) = args.merge {
+            let new = patch.apply(str::from_utf8(&old.value).unwrap_or_default())?;
+            return write_value(ctx, &old, new.ok_or(EditRefused::NotAnObject { keys })?.as_bytes(), options).await;
+        }
+        let text = decode_value(&old.value).ok_or(EditRefused::Binary { keys })?;
+        edit_text(ctx, &old, text, options).await
+    }
+}
+
+/// Lets the user edit a value in a private directory, which also gets the editor's own files, and writes the result.
+async fn edit_text(ctx: &CallContext<'_>, old: &KeyValue, text: &str, options: ChangeOptions) -> Result<ChangeReport> {
+    let editor = ctx.editor.ok_or(EditRefused::NoEditor)?;
+    let directory = StagingDir::create_beside(&ctx.caller_dirs().state.join("input"))?;
+    let is_json = is_json_object(text);
+    let path = directory.path().join(if is_json { "value.json" } else { "value.txt" });
+    create_private_file(&path, text)?.finish()?;
+    let ended = tokio::task::block_in_place(|| editor(&path));
+    let mut new = std::fs::read(&path).map_err(|source| FileWriteError::from_io("read", &path, source))?;
+    // Most editors end the last line by themselves.
+    if !text.ends_with('\n') && new.pop_if(|last| *last == b'\n').is_some() {
+        new.pop_if(|last| *last == b'\r');
+    }
+    let write = async {
+        ended?;
+        if new.is_empty() && !text.is_empty() {
+            return Err(EditRefused::Empty.into());
+        }
+        if is_json && !str::from_utf8(&new).is_ok_and(is_json_object) {
+            ctx.warn("the old value is a JSON object, but the edited one is not".to_owned());
+        }
+        write_value(ctx, old, &new, options).await
+    };
+    match write.await {
+        Err(error) if !new.is_empty() && new != old.value => Err(keep_text(ctx, &new, error)),
+        done => done,
+    }
+}
+
+/// Saves the text that could not be written, and names its file in the error.
+fn keep_text(ctx: &CallContext<'_>, text: &[u8], error: Error) -> Error {
+    let path = ctx.caller_dirs().state.join("edited").join(format!("{}.txt", random_suffix()));
+    let saved = create_private_file(&path, "").and_then(|mut file| file.write(text).and_then(|()| file.finish()));
+    error.with_help(&match saved {
+        Ok(()) => format!("the edited text is kept in {}", quote_argument(&path.to_string_lossy())),
+        Err(cause) => format!("the edited text is lost: {}", cause.to_single_line()),
+    })
+}
+
+async fn write_value(
+    ctx: &CallContext<'_>,
+    old: &KeyValue,
+    new: &[u8],
+    options: ChangeOptions,
+) -> Result<ChangeReport> {
+    let is_changed = new != old.value;
+    let args = put::Args {
+        key: KeyBytes(old.key.clone()),
+        value: is_changed.then(|| KeyBytes(new.to_vec())),
+        file: None,
+        stdin: false,
+        lease: old.lease,
+        ttl: None,
+        mod_revision: Some(old.mod_revision.0),
+        snapshot_first: false,
+    };
+    // The journal must not get the patch.
+    let given = Record::from_iter([("key", etcdsh_base::value::to_value(&args.key).map_err(Error::internal)?)]);
+    let report = Box::pin(ChangeOperation::<EditedWrite>::run(ctx, ChangeArgs { args, given, options })).await?;
+    let diff = is_changed.then(|| diff::format_diff(&old.key, Some(&old.value), Some(new), usize::MAX));
+    Ok(ChangeReport { diff, ..report })
+}
+
+/// A `put` under the name of `edit`. Without a value, it has nothing to do.
+struct EditedWrite;
+
+impl ClusterChange for EditedWrite {
+    const SPEC: OperationSpec = EditOperation::SPEC;
+    type Args = put::Args;
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: put::Args) -> Result<put::Args> {
+        if args.value.is_some() { PutOperation::prepare_args(ctx, view, args).await } else { Ok(args) }
+    }
+
+    fn plan(view: &ClusterView, args: put::Args) -> Result<ChangePlan> {
+        if args.value.is_none() {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
+        Ok(ChangePlan { operation: Self::SPEC.name, resume_args: Record::new(), ..PutOperation::plan(view, args)? })
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "not_editable", sent = SendState::Never)]
+enum EditRefused {
+    #[error("the key {} does not exist", keys.label())]
+    #[info(code = "key_not_found", argument = "key")]
+    #[help("create it with `put {} VALUE`", keys.to_arguments())]
+    NotFound { keys: KeySelection },
+    #[error("the value of {} is not a JSON object", keys.label())]
+    #[help("omit `--merge`, or replace the value with `put`")]
+    NotAnObject { keys: KeySelection },
+    #[error("the value of {} is not text", keys.label())]
+    #[help("replace it with `put {} --file FILE`", keys.to_arguments())]
+    Binary { keys: KeySelection },
+    #[error("no editor can be opened in a test")]
+    #[info(code = "editor_failed")]
+    #[help("pass `--merge`")]
+    NoEditor,
+    #[error("the edited text is empty")]
+    #[info(code = "editor_failed")]
+    #[help("to write an empty value, use `put`")]
+    Empty,
+    #[error("the edit of {} cannot be resumed: the value is not stored in the journal", keys.label())]
+    #[info(code = "not_resumable")]
+    #[help("run `edit {}` again", keys.to_arguments())]
+    NotResumable { keys: KeySelection },
+}
