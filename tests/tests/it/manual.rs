@@ -2,6 +2,7 @@
 
 mod etcdctl;
 mod picture;
+mod recipes;
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
