@@ -126,6 +126,8 @@ impl OperationList for FullCatalogue {
 /// reason. The parity test allows exactly these besides the catalogue.
 pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("nu: etcd", "shows the help of all subcommands, which is not an operation on a cluster"),
+    ("nu: etcd display", "formats a result for the hook, as the other front ends do by themselves"),
+    ("nu: etcd display-hook", "lets Nushell show results as the command line does"),
     ("rhai: ask", "prompts the user; Nushell has `input`"),
     ("rhai: assert", "is part of the script testing API"),
     ("rhai: assert_eq", "is part of the script testing API"),

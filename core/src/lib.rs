@@ -44,7 +44,7 @@ pub use etcdsh_base::*;
 pub use etcdsh_change as change;
 pub use etcdsh_client::{location, profile, rpc};
 pub use etcdsh_host::{self as host, process_tree, releases, sandbox};
-pub use etcdsh_observe::call::{context, data_source, operation, spec};
+pub use etcdsh_observe::call::{confirmation, context, data_source, operation, spec};
 pub use etcdsh_observe::replay::Replay;
 pub use etcdsh_observe::{self as observe, file_source};
 pub use etcdsh_storage::{format, kube, restore};

@@ -229,6 +229,7 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
             // A finding is useless without its message.
             ("name" | "member" | "target" | "key" | "message", _) => HIDDEN_SUBJECT,
             _ if position == 0 || column.role == ColumnRole::Verdict => HIDDEN_SUBJECT,
+            ("error", _) if is_problem => HIDDEN_SUBJECT,
             _ if is_problem => HIDDEN_PROBLEM,
             ("reachable", _) if cells().any(|cell| cell.is_false()) => HIDDEN_CAUSE,
             _ if column.role == ColumnRole::Detail => 1,

@@ -18,7 +18,7 @@ use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::spec::OperationEffect;
-use etcdsh_core::value::Value;
+use etcdsh_core::value::{Record, Value};
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::{ArgType, Closure};
 use nu_protocol::{
@@ -28,12 +28,14 @@ use nu_protocol::{
 use rustix::process::{Signal, getpgid, getppid, kill_process};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
+use crate::display::ResultDisplay;
 use crate::error::to_labeled_error;
 use crate::examples::list_pipelines;
 use crate::piped_input::{convert_input, mark_closure_input};
 use crate::progress_output::ProgressOutput;
 use crate::secret_input::read_secret;
 use crate::settings::{CallerShell, wrap_shell_error};
+use crate::terminal::run_on_terminal;
 use crate::value::{NuValueReader, to_nu};
 use crate::{EtcdPlugin, complete, pipeline, signature, syntax};
 use etcdsh_core::output::multi_cluster::choose_shape;
@@ -60,6 +62,14 @@ impl OperationCommand {
         }
     }
 
+    fn open_source(&self, plugin: &EtcdPlugin, shell: &CallerShell<'_>, settings: Record) -> Result<DataSource> {
+        let source = shell.resolve_source(settings)?;
+        if let (DataSource::Cluster(profile), true) = (&source, self.entry.spec.target.connects()) {
+            plugin.driver()?.get_or_connect(profile.clone())?;
+        }
+        Ok(source)
+    }
+
     fn run_operation(
         &self,
         plugin: &EtcdPlugin,
@@ -78,16 +88,9 @@ impl OperationCommand {
         if cancel.is_cancelled() {
             return Err(CallInterrupted.into());
         }
-        let source = self.entry.spec.needs_source(&piped.args, is_multi_cluster).then(|| {
-            let usable = shell.resolve_source(std::mem::take(&mut piped.settings)).and_then(|source| {
-                if let (DataSource::Cluster(profile), true) = (&source, self.entry.spec.target.connects()) {
-                    plugin.driver()?.get_or_connect(profile.clone())?;
-                }
-                Ok(source)
-            });
-            usable.inspect_err(|_| spans.remove_positional())
-        });
-        let source = source.transpose()?;
+        let needs_source = self.entry.spec.needs_source(&piped.args, is_multi_cluster);
+        let source = needs_source.then(|| self.open_source(plugin, &shell, std::mem::take(&mut piped.settings)));
+        let source = source.transpose().inspect_err(|_| spans.remove_positional())?;
         let assumed = matches!(&source, Some(DataSource::Cluster(profile)) if profile.assumed);
         piped.select_member(plugin.driver()?, source.as_ref(), &shell.dirs, &cancel)?;
         let notices = ProgressOutput::new();
@@ -103,34 +106,39 @@ impl OperationCommand {
             closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
         let read_input =
             |limit| piped.read_bytes(limit).unwrap_or_else(|| Err(std::io::Error::other("the pipeline has no text")));
+        let display = ResultDisplay::new(engine, self.entry, is_multi_cluster);
         let run = |args| {
-            plugin.driver()?.run_call(OperationCall {
-                source: source.clone(),
-                closures: &closures,
-                stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
-                events: &|event| notices.show_event(&event.map_messages(|text| piped.streams.hide_copy(text))),
-                input: Some(&read_input),
-                secrets: &|what| {
-                    notices.clear_line();
-                    read_secret(engine, &piped, what, call.head)
+            run_on_terminal(
+                plugin.driver()?,
+                engine,
+                call.head,
+                OperationCall {
+                    source: source.clone(),
+                    closures: &closures,
+                    stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
+                    events: &|event| {
+                        display.show_event(&notices, &event.map_messages(|text| piped.streams.hide_copy(text)))
+                    },
+                    input: Some(&read_input),
+                    secrets: &|what| {
+                        notices.clear_line();
+                        read_secret(engine, &piped, what, call.head)
+                    },
+                    editor: Some(&|path| open_editor(&shell, path)),
+                    cancel: cancel.clone(),
+                    ..OperationCall::new(self.entry, args, &shell.dirs)
                 },
-                editor: Some(&|path| open_editor(&shell, path)),
-                cancel: cancel.clone(),
-                ..OperationCall::new(self.entry, args, &shell.dirs)
-            })
+            )
         };
         let answer = piped.run_operation(run, warn);
         notices.clear_line();
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
-        pipeline::to_pipeline(
-            answer,
-            choose_shape(self.entry, is_multi_cluster),
-            engine,
-            spans,
-            (interrupts, piped.streams),
-        )
+        let text = display.format_output(&answer, &piped.streams);
+        let shape = choose_shape(self.entry, is_multi_cluster);
+        let result = pipeline::to_pipeline(answer, shape, engine, spans, (interrupts, piped.streams))?;
+        Ok(plugin.last_result.present(result, shape, text))
     }
 }
 

@@ -10,6 +10,7 @@ pub mod call;
 pub mod column_order;
 pub mod command;
 pub mod complete;
+pub mod display;
 pub mod error;
 pub mod examples;
 pub mod group_command;
@@ -21,6 +22,7 @@ pub mod secret_input;
 pub mod settings;
 pub mod signature;
 pub mod syntax;
+pub mod terminal;
 pub mod value;
 pub mod wire;
 
@@ -40,6 +42,7 @@ use nu_plugin::{Plugin, PluginCommand};
 
 use crate::command::OperationCommand;
 use crate::complete::MemberCache;
+use crate::display::{DisplayCommand, HookCommand, LastResult};
 use crate::group_command::GroupCommand;
 use crate::wire::NushellVersion;
 
@@ -86,12 +89,21 @@ pub struct EtcdPlugin {
     orphaned: CancelToken,
     nushell: NushellVersion,
     has_warned: AtomicBool,
+    last_result: LastResult,
 }
 
 impl EtcdPlugin {
     fn new(catalogue: &'static [CatalogueEntry], nushell: NushellVersion) -> Self {
         let (driver, members, orphaned) = (OnceLock::new(), MemberCache::default(), CancelToken::new());
-        EtcdPlugin { catalogue, driver, members, orphaned, nushell, has_warned: AtomicBool::new(false) }
+        EtcdPlugin {
+            catalogue,
+            driver,
+            members,
+            orphaned,
+            nushell,
+            has_warned: AtomicBool::new(false),
+            last_result: LastResult::default(),
+        }
     }
 
     /// Returns the warning about an untested Nushell, but only once.
@@ -128,6 +140,6 @@ impl Plugin for EtcdPlugin {
         let parent = |name| Box::new(GroupCommand::new(name, names.iter().map(String::as_str))) as Box<_>;
         let parents = parents.into_iter().map(parent);
         let operations = self.catalogue.iter().map(|entry| Box::new(OperationCommand::new(entry)) as Box<_>);
-        parents.chain(operations).collect()
+        parents.chain(operations).chain([Box::new(DisplayCommand) as Box<_>, Box::new(HookCommand) as Box<_>]).collect()
     }
 }

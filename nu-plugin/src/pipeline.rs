@@ -1,6 +1,5 @@
 //! Converts results of core into Nushell pipelines.
 
-use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::Kind;
@@ -8,12 +7,11 @@ use etcdsh_core::error::Result;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::report::{Column, OperationOutput, ReportShape};
 use etcdsh_core::stream::ValueStream;
-use etcdsh_core::units::escape_text;
 use nu_plugin::EngineInterface;
 use nu_protocol::{HandlerGuard, ListStream, PipelineData, PipelineMetadata, Span, Value as NuValue};
 
 use crate::call::ArgumentSpans;
-use crate::column_order::{ColumnOrder, TableStyle, arrange_result, is_findings_table};
+use crate::column_order::{ColumnOrder, TableStyle, arrange_result};
 use crate::error::to_labeled_error;
 use crate::progress_output::find_terminal_width;
 use crate::value::to_nu;
@@ -40,7 +38,6 @@ pub fn to_pipeline(
     let styles = TableStyle::list_for_terminal(find_terminal_width());
     let to_complete = |mut value| {
         arrange_result(&mut value, shape.columns(), &styles);
-        print_findings(&value, shape);
         Ok(PipelineData::value(value, metadata.clone()))
     };
     let mut stream = match result {
@@ -61,19 +58,6 @@ pub fn to_pipeline(
         row
     });
     Ok(PipelineData::list_stream(ListStream::new(rows, spans.head_span(), engine.signals().clone()), metadata))
-}
-
-/// Prints the messages of findings on a terminal. Nushell draws only one column of long text, which is the remedy.
-fn print_findings(result: &NuValue, shape: ReportShape) {
-    let rows = result.as_list().ok().filter(|_| is_findings_table(shape.columns()) && std::io::stderr().is_terminal());
-    for row in rows.into_iter().flatten() {
-        let text = |name| row.as_record().ok()?.get(name)?.as_str().ok();
-        if let (Some(severity), Some(message)) = (text("severity"), text("message")) {
-            let subject: String =
-                ["cluster", "member"].into_iter().filter_map(text).map(|name| [name, ": "].concat()).collect();
-            let _ = writeln!(std::io::stderr(), "{}", escape_text(&format!("{severity}: {subject}{message}")));
-        }
-    }
 }
 
 /// Returns the columns that a wide table keeps: `cluster`, `name`, and columns with a fixed set of words, such as

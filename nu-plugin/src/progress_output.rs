@@ -24,9 +24,6 @@ impl ProgressOutput {
     }
 
     pub fn show_event(&self, event: &OperationEvent) {
-        if matches!(event, OperationEvent::Step { of: 1, .. }) {
-            return;
-        }
         let event = event.map_messages(translate_text);
         match self.lock_progress() {
             Some(mut progress) => {
@@ -63,7 +60,7 @@ impl Drop for ProgressOutput {
     }
 }
 
-fn write_stderr(text: &str) {
+pub(crate) fn write_stderr(text: &str) {
     // Progress output is optional, so write errors are ignored.
     let _ = std::io::stderr().write_all(text.as_bytes());
 }

@@ -17,9 +17,9 @@ const NU_GREETING: &str = "You are in Nushell, with the etcd plugin. Try:
 
   etcd status | select name role db_size      show the members
   etcd sandbox kill infra1                    kill a member
-  etcd doctor | select code remedy            find out what is wrong
-  etcd cluster recover --dry-run | get plan   show the plan of the repair
-  etcd cluster recover | get summary          repair the cluster
+  etcd doctor                                 find out what is wrong
+  etcd cluster recover --dry-run              show the plan of the repair
+  etcd cluster recover                        repair the cluster
   etcd --help                                 list all commands";
 
 const ETCDSH_GREETING: &str = "You are in the shell of etcdsh. Try:
@@ -31,8 +31,9 @@ const ETCDSH_GREETING: &str = "You are in the shell of etcdsh. Try:
   cluster recover             repair the cluster
   help                        show how to use the shell";
 
-/// Hides the banner, and shows in the prompt that this nu uses the sandbox.
-const NU_CONFIG: &str = "$env.config.show_banner = false; $env.PROMPT_COMMAND = {|| $'(pwd) (ansi yellow)sandbox' }";
+/// Hides the banner, shows in the prompt that this nu uses the sandbox, and keeps results brief.
+const NU_CONFIG: &str = "$env.config.show_banner = false; $env.PROMPT_COMMAND = {|| $'(pwd) (ansi yellow)sandbox' }
+    $env.config.hooks.display_output = etcd display-hook $env.config.hooks.display_output";
 
 /// The shell in which the tour ends.
 #[derive(Debug, PartialEq, Eq)]

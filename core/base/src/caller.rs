@@ -65,6 +65,11 @@ impl<'a> CallerContext<'a> {
         self.send_event(&OperationEvent::Warning { message });
     }
 
+    /// Sends the result for people.
+    pub fn show(&self, screen: crate::screen::ResultScreen) {
+        self.send_event(&OperationEvent::Screen(screen));
+    }
+
     /// Sends a line that is neither a warning nor part of the result.
     pub fn inform(&self, message: String) {
         self.send_event(&OperationEvent::Summary { message });

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::reading::ClusterReading;
+use crate::screen::ResultScreen;
 use crate::units::{ByteSize, ElapsedTime, UtcTimestamp, escape_json, escape_text, format_rfc3339};
 
 crate::choice! {
@@ -37,6 +38,9 @@ pub enum OperationEvent {
         of: usize,
         /// Action of the step.
         step: String,
+        /// The same in words.
+        #[serde(skip)]
+        title: String,
     },
     /// The intent of a step is recorded in the journal on disk; nothing has been sent yet.
     Intent {
@@ -110,6 +114,9 @@ pub enum OperationEvent {
     },
     /// Findings and metrics for a monitoring system. This event is never displayed.
     Reading(ClusterReading),
+    /// The result for people, which a front end shows in place of the value. The last one counts. Summaries that follow it are for
+    /// those who get the value.
+    Screen(#[serde(skip)] ResultScreen),
 }
 
 impl OperationEvent {
@@ -131,6 +138,7 @@ impl OperationEvent {
             | OperationEvent::Warning { message } => *message = change(message),
             OperationEvent::Step { .. } | OperationEvent::Intent { .. } | OperationEvent::Acted { .. } => {}
             OperationEvent::Progress { .. } | OperationEvent::Keys { .. } | OperationEvent::Reading(_) => {}
+            OperationEvent::Screen(_) => {}
         }
         event
     }
@@ -138,11 +146,11 @@ impl OperationEvent {
     /// Returns true if its line stays on the screen when later events follow.
     pub fn is_permanent(&self) -> bool {
         match self {
-            OperationEvent::Step { .. } | OperationEvent::Summary { .. } | OperationEvent::Warning { .. } => true,
+            OperationEvent::Summary { .. } | OperationEvent::Warning { .. } => true,
             OperationEvent::ClusterCount { .. } | OperationEvent::Notice { .. } => true,
             OperationEvent::Intent { .. } | OperationEvent::Acted { .. } | OperationEvent::Outcome { .. } => false,
             OperationEvent::Waiting { .. } | OperationEvent::Progress { .. } | OperationEvent::Keys { .. } => false,
-            OperationEvent::Reading(_) => false,
+            OperationEvent::Step { .. } | OperationEvent::Reading(_) | OperationEvent::Screen(_) => false,
         }
     }
 
@@ -163,7 +171,7 @@ impl OperationEvent {
 impl fmt::Display for OperationEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OperationEvent::Step { number, of, step } => write!(f, "step {number} of {of}: {step}"),
+            OperationEvent::Step { number, of, title, .. } => write!(f, "step {number} of {of}: {title}"),
             OperationEvent::Intent { number, step } => write!(f, "step {number}: {step} is starting"),
             OperationEvent::Acted { number, step } => write!(f, "step {number}: {step} was sent"),
             OperationEvent::Outcome { number, step, outcome, detail } => {
@@ -183,6 +191,7 @@ impl fmt::Display for OperationEvent {
             OperationEvent::Notice { message } => f.write_str(message),
             OperationEvent::Warning { message } => write!(f, "warning: {message}"),
             OperationEvent::Reading(reading) => write!(f, "{} findings", reading.findings.len()),
+            OperationEvent::Screen(screen) => f.write_str(&screen.answer),
         }
     }
 }
@@ -222,7 +231,12 @@ mod tests {
         let elapsed = std::time::Duration::from_millis(12_400).into();
         let text = |text: &str| text.to_owned();
         vec![
-            OperationEvent::Step { number: 2, of: 6, step: text("promote_member infra2\n\u{1b}[2J\u{202e}") },
+            OperationEvent::Step {
+                number: 2,
+                of: 6,
+                step: text("promote_member infra2\n\u{1b}[2J\u{202e}"),
+                title: text("promote infra2\n\u{1b}[2J\u{202e}"),
+            },
             OperationEvent::Waiting {
                 what: text("infra2 served"),
                 status: text("1 of 3 members up;\tinfra2: \u{9b}2J"),
@@ -247,7 +261,7 @@ mod tests {
             .map(|event| format!("{}{}\n", if event.is_permanent() { "" } else { "… " }, event.to_line()))
             .collect();
         insta::assert_snapshot!(lines, @r#"
-        step 2 of 6: promote_member infra2 \u{1b}[2J\u{202e}
+        … step 2 of 6: promote infra2 \u{1b}[2J\u{202e}
         … waiting until infra2 served (12 s): 1 of 3 members up; infra2: \u{9b}2J
         … snapshot: 8 of 20 MB
         … snapshot: 8 MB

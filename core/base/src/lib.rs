@@ -24,6 +24,7 @@ pub mod progress;
 pub mod random;
 pub mod reading;
 pub mod report;
+pub mod screen;
 pub mod stream;
 #[doc(hidden)]
 pub mod test_errors;

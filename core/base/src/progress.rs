@@ -9,7 +9,7 @@ use crate::event::OperationEvent;
 use crate::units::{ByteSize, ElapsedTime};
 
 /// Escape sequence that erases the current line.
-const ERASE_LINE: &str = "\r\x1b[2K";
+pub const ERASE_LINE: &str = "\r\x1b[2K";
 /// Columns to keep free: a terminal shows `^C` at the cursor, and text in the last column may wrap.
 const FREE_COLUMNS: usize = 3;
 /// Columns of a progress bar, and the columns that must remain beside it.
@@ -29,6 +29,8 @@ pub struct ProgressDisplay {
     meter: Option<TransferMeter>,
     /// Durations of the steps of a change.
     steps: StepTimer,
+    /// The running step, unless it is the only one.
+    step_line: Option<String>,
 }
 
 /// Measures the steps of a change, to estimate the time for the remaining ones.
@@ -102,9 +104,15 @@ impl TransferMeter {
 }
 
 impl ProgressDisplay {
-    /// Creates an empty display. On a terminal that cannot erase a line, it shows permanent lines only.
+    /// Creates an empty display. On a terminal that cannot erase a line, it shows only steps and permanent lines.
     pub fn new(erasable: bool) -> Self {
-        ProgressDisplay { erasable, has_temporary_line: false, meter: None, steps: StepTimer::default() }
+        ProgressDisplay {
+            erasable,
+            has_temporary_line: false,
+            meter: None,
+            steps: StepTimer::default(),
+            step_line: None,
+        }
     }
 
     /// Returns the text to write for an event. The temporary line is cut to the terminal's width, because a wrapped line cannot be
@@ -114,13 +122,25 @@ impl ProgressDisplay {
     }
 
     fn render_event_at(&mut self, event: &OperationEvent, width: usize, now: Instant) -> String {
-        if let OperationEvent::Step { number, of, step } = event {
-            self.steps.begin_step(*number, *of, step, now);
+        match event {
+            OperationEvent::Step { of: 1, .. } | OperationEvent::Screen(_) | OperationEvent::Outcome { .. } => {
+                self.step_line = None;
+                return String::new();
+            }
+            OperationEvent::Step { number, of, step, .. } => {
+                self.steps.begin_step(*number, *of, step, now);
+                self.step_line = Some(event.to_line());
+            }
+            OperationEvent::Intent { .. } | OperationEvent::Acted { .. } | OperationEvent::Reading(_) => {
+                return String::new();
+            }
+            _ => {}
         }
-        if event.is_permanent() {
+        let is_step = matches!(event, OperationEvent::Step { .. });
+        if event.is_permanent() || is_step && !self.erasable {
             return format!("{}{}\n", self.erase_line(), event.to_line());
         }
-        if !self.erasable || matches!(event, OperationEvent::Reading(_)) {
+        if !self.erasable {
             return String::new();
         }
         self.has_temporary_line = true;
@@ -130,8 +150,9 @@ impl ProgressDisplay {
                 self.render_transfer(what, *done, *total, (width, room), now)
             }
             _ => {
-                let left = self.steps.estimate_remaining(now).map(|left| format!("about {} left; ", left.to_words()));
-                format!("{}{}", left.unwrap_or_default(), event.to_line())
+                let left = self.steps.estimate_remaining(now).map(|left| format!("about {} left", left.to_words()));
+                let detail = (!is_step).then(|| event.to_line());
+                [self.step_line.clone(), left, detail].into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         };
         format!("{ERASE_LINE}{}", cut_to_width(&line, room))
@@ -225,7 +246,7 @@ mod tests {
 
     #[test]
     fn temporary_line_is_rewritten_below_permanent_lines() {
-        let step = OperationEvent::Step { number: 1, of: 2, step: format!("add \x1b[2J\n{}", "x".repeat(50)) };
+        let step = OperationEvent::Step { number: 1, of: 2, step: "add".to_owned(), title: "add \x1b[2J\n".to_owned() };
         let sent = OperationEvent::Progress { what: "snapshot".to_owned(), done: ByteSize(8_000_000), total: None };
         let warning = OperationEvent::Warning { message: "y".repeat(50) };
         let mut progress = ProgressDisplay::new(true);
@@ -238,9 +259,9 @@ mod tests {
         let written: Vec<_> = written.iter().map(|text| format!("{text:?}")).collect();
         insta::assert_snapshot!(written.join("\n"), @r#"
         "\r\u{1b}[2Ksnapshot: 8 MB"
-        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx\n"
-        "\r\u{1b}[2Kwaiting until infra2 has caught up (3"
-        "\r\u{1b}[2Kwaiting until infra2 has caught up (3"
+        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J "
+        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J ; waiting "
+        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J ; waiting "
         "\r\u{1b}[2Kwarning: yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy\n"
         "\r\u{1b}[2Ksnapshot: 8 MB"
         "\r\u{1b}[2K"
@@ -308,23 +329,24 @@ mod tests {
                 .trim_start_matches(ERASE_LINE)
                 .to_owned()
         };
-        let step = |number, step: &str| OperationEvent::Step { number, of: 4, step: step.to_owned() };
+        let step =
+            |number, step: &str| OperationEvent::Step { number, of: 4, step: step.to_owned(), title: String::new() };
         render(&step(1, "restart_member infra2"), 0);
         assert!(!render(&waiting("x"), 5).contains("left"));
         render(&step(2, "restart_member infra3"), 10);
-        assert!(render(&waiting("x"), 14).starts_with("about 26 s left; waiting until "));
+        assert!(render(&waiting("x"), 14).contains("; about 26 s left; waiting until "));
         // Nothing is known of another kind of step.
         render(&step(3, "move_leader infra3"), 20);
         assert!(!render(&waiting("x"), 21).contains("left"));
         render(&step(4, "restart_member infra1"), 22);
-        assert!(render(&waiting("x"), 24).starts_with("about 8 s left; "));
+        assert!(render(&waiting("x"), 24).contains("; about 8 s left; "));
         assert!(!render(&waiting("x"), 40).contains("left"));
     }
 
     #[test]
     fn terminal_without_erase_shows_permanent_lines_only() {
         let mut progress = ProgressDisplay::new(false);
-        let step = OperationEvent::Step { number: 1, of: 2, step: "add infra4".to_owned() };
+        let step = OperationEvent::Step { number: 1, of: 2, step: String::new(), title: "add infra4".to_owned() };
         assert_eq!(
             [&waiting("x"), &step, &waiting("x")].map(|e| progress.render_event(e, 80)),
             ["", "step 1 of 2: add infra4\n", ""]

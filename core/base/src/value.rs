@@ -64,6 +64,19 @@ impl Value {
         }
     }
 
+    /// Returns the value with changed messages, at any depth.
+    #[must_use]
+    pub fn map_messages(self, change: &dyn Fn(&str) -> String) -> Value {
+        match self {
+            Value::Message(text) => Value::Message(change(&text)),
+            Value::List(items) => Value::List(items.into_iter().map(|item| item.map_messages(change)).collect()),
+            Value::Record(fields) => {
+                Value::Record(fields.into_iter().map(|(name, value)| (name, value.map_messages(change))).collect())
+            }
+            other => other,
+        }
+    }
+
     /// Returns the fields of a record value.
     pub fn as_record(&self) -> Option<&Record> {
         match self {

@@ -25,6 +25,8 @@ pub mod replay;
 pub mod replay_faults;
 pub mod report;
 pub mod resume;
+pub mod step_words;
+pub mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +39,7 @@ use etcdsh_base::codes;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
+use etcdsh_base::screen::ResultScreen;
 use etcdsh_base::units::ElapsedTime;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
@@ -69,6 +72,8 @@ etcdsh_base::args! {
         allow: Vec<RefusalCode>,
         /// Timeout for each step.
         wait: ElapsedTime = "1min",
+        /// Do not ask, although the profile has confirm = true.
+        yes: bool,
     }
 }
 
@@ -160,6 +165,12 @@ impl PlanStep {
     fn describe(&self, view: &ClusterView) -> String {
         let name_target = || format!("{} {}", self.action.word(), self.action.target_label(view)).trim_end().to_owned();
         self.action.announce().unwrap_or_else(name_target)
+    }
+
+    fn describe_in_words(&self, view: &ClusterView) -> String {
+        self.action
+            .announce()
+            .unwrap_or_else(|| step_words::describe_step(self.action.word(), &self.action.target_label(view)))
     }
 }
 
@@ -274,8 +285,12 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
                 ctx.warn(summary.clone());
                 Ok(ChangeReport { summary, ..report_dry_run(ChangePlan::new(name, &view), &view, &[]) })
             }
-            done => done.map(ChangeReport::with_summary),
+            done => done.map(|report| report.with_summary(&ctx.name_source())),
         }
+    }
+
+    fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
+        Some(report.build_screen())
     }
 }
 

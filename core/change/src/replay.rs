@@ -170,7 +170,10 @@ pub(crate) fn apply_plan(
             let start = build_start_config(&added.name, id, view);
             (report.member_id, report.start) = (Some(id), start.map(|start| Value::Record(start.to_record())));
         }
-        report.steps.push(StepReport { detail, ..StepReport::new(step, before, outcome, Duration::ZERO) });
+        report.add_step(
+            StepReport { detail, ..StepReport::new(step, before, outcome, Duration::ZERO) },
+            step.action.traits(),
+        );
     }
     let mut recording = replay.lock();
     if let Some(access) = recording.facts.view.inputs.access.take() {

@@ -15,6 +15,7 @@ use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::MemberState;
 use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, to_i64};
 
+use crate::actions::ActionTraits;
 use crate::{ChangePlan, PlanStep};
 
 etcdsh_base::choice! {
@@ -234,6 +235,15 @@ record! {
         lease_id: Option<etcdsh_base::id::LeaseId>,
         /// For `edit` and the dry run of `import`, the old and new values as a unified diff.
         diff: Option<String>,
+        /// True if a step has changed the cluster, or may have. False for a dry run, and if there was nothing to do.
+        #[role(Detail)]
+        changed: bool,
+        /// The ID of the run, for `change show` and `change undo`; null for a dry run.
+        #[role(Detail)]
+        change_id: Option<String>,
+        /// The revision of the last write to keys; null if there was none.
+        #[role(Detail)]
+        revision: Option<Revision>,
     }
 }
 
@@ -246,6 +256,9 @@ impl ChangeReport {
             cluster_id: plan.cluster_id,
             executed: journal.is_some(),
             ok: false,
+            changed: false,
+            change_id: journal.and_then(Path::file_stem).map(|id| id.to_string_lossy().into_owned()),
+            revision: None,
             plan: build_plan_table(plan, before),
             refusals: Vec::new(),
             steps: Vec::new(),
@@ -261,31 +274,14 @@ impl ChangeReport {
         }
     }
 
-    /// Adds the summary of a run that finished, with what its actions say about the result.
-    pub(crate) fn with_result(self, took: Duration, result: Option<String>) -> Self {
-        let (took, result) = (ElapsedTime::from(took).to_words(), result.unwrap_or_else(|| self.describe_voters()));
-        ChangeReport { summary: format!("{} finished in {took}: {result}", self.operation), ..self }
-    }
-
-    /// Adds the summary of any other run, which needs all other fields.
-    pub fn with_summary(self) -> Self {
-        let (operation, planned) = (&self.operation, self.plan.len());
-        let checks =
-            if self.refusals.len() == 1 { "1 check".to_owned() } else { format!("{} checks", self.refusals.len()) };
-        let summary = match (self.executed, self.ok) {
-            _ if planned == 0 => format!("{operation}: there is nothing to do"),
-            (false, true) => {
-                let quorum = self.describe_new_quorum();
-                format!("dry run of {operation}: nothing was changed; the change would be allowed{quorum}")
-            }
-            (false, false) => {
-                let first = self.refusals.first().map(|refusal| format!(": {}", refusal.message)).unwrap_or_default();
-                format!("dry run of {operation}: nothing was changed, and {checks} failed{first}")
-            }
-            (true, false) => format!("{operation} stopped after {} of {planned} steps", self.count_done()),
-            (true, true) => return self,
-        };
-        ChangeReport { summary, ..self }
+    /// Adds a step that has ended.
+    pub(crate) fn add_step(&mut self, step: StepReport, traits: ActionTraits) {
+        self.changed |= !traits.is_read_only && !matches!(step.outcome, StepOutcome::Already | StepOutcome::Skipped);
+        if traits.writes_keys {
+            let written = step.find_number("last_revision").or(step.find_number("revision"));
+            self.revision = written.filter(|revision| *revision > 0).map(Revision).or(self.revision);
+        }
+        self.steps.push(step);
     }
 
     pub(crate) fn count_done(&self) -> usize {
@@ -294,23 +290,6 @@ impl ChangeReport {
 
     pub(crate) fn find_step(&self, word: &str) -> Option<&StepReport> {
         self.steps.iter().find(|step| step.step == word)
-    }
-
-    pub fn describe_voters(&self) -> String {
-        format!("{} of {} voters are healthy", self.after.healthy_voters, self.after.voters)
-    }
-
-    /// Describes the predicted quorum, if the number of voters changes.
-    fn describe_new_quorum(&self) -> String {
-        let voters =
-            if self.after.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", self.after.voters) };
-        match self.after.tolerance {
-            _ if self.after.voters == self.before.voters => String::new(),
-            ..0 => format!("; the cluster would have {voters} and no quorum"),
-            0 => format!("; the cluster would have {voters} and tolerate no failures"),
-            1 => format!("; the cluster would have {voters} and tolerate 1 failure"),
-            tolerance => format!("; the cluster would have {voters} and tolerate {tolerance} failures"),
-        }
     }
 }
 

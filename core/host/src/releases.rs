@@ -129,12 +129,20 @@ pub struct ReleaseBug {
     pub description: &'static str,
     /// Remedy for a member that runs an affected release.
     pub remedy: &'static str,
-    /// Severity for a member that runs an affected release, and for an upgrade to one.
+    /// Severity for an upgrade from or to an affected release. A warning has a rare trigger.
     pub severity: ReleaseSeverity,
     /// True if it matters only with authentication enabled.
     pub needs_auth: bool,
+    /// The access control that clients can bypass with it.
+    pub bypasses: Option<AccessControl>,
     /// URL of the source.
     pub source: &'static str,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AccessControl {
+    Permissions,
+    RevocationList,
 }
 
 impl ReleaseBug {
@@ -159,6 +167,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "compare the data of all members with `hash` before you continue",
         severity: ReleaseSeverity::Error,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/13908",
     },
     ReleaseBug {
@@ -169,6 +178,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "do not defragment the member, and compare the data of all members with `hash`",
         severity: ReleaseSeverity::Error,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/14733",
     },
     ReleaseBug {
@@ -179,6 +189,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "do not defragment a member that is catching up",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/issues/20650",
     },
     ReleaseBug {
@@ -189,6 +200,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "do not update a learner; remove it and add it again",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/21736",
     },
     ReleaseBug {
@@ -199,6 +211,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "restrict access to the client port to trusted hosts",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
+        bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
     },
     ReleaseBug {
@@ -209,6 +222,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "upgrade the member to 3.5.4 or later",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/13946",
     },
     ReleaseBug {
@@ -219,6 +233,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "upgrade the member to 3.6.4 or later",
         severity: ReleaseSeverity::Error,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/20387",
     },
     ReleaseBug {
@@ -229,6 +244,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "upgrade the member to 3.6.3 or later",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/20370",
     },
     ReleaseBug {
@@ -239,6 +255,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "compare the data of all members with `hash` after a crash",
         severity: ReleaseSeverity::Error,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/17865",
     },
     ReleaseBug {
@@ -250,6 +267,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "restart a member after it has caught up from a snapshot",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
+        bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/pull/14648",
     },
     ReleaseBug {
@@ -260,6 +278,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "check that clients still hold their leases after a leader election",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/17425",
     },
     ReleaseBug {
@@ -270,6 +289,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "make clients re-read their keys after a compaction",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/19249",
     },
     ReleaseBug {
@@ -280,6 +300,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "make clients check that their leased keys still exist",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/20615",
     },
     ReleaseBug {
@@ -290,6 +311,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "give watch permissions only to trusted users",
         severity: ReleaseSeverity::Warning,
         needs_auth: true,
+        bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-xg4h-6gfc-h4m8",
     },
     ReleaseBug {
@@ -300,6 +322,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "restrict access to the client port to trusted hosts",
         severity: ReleaseSeverity::Info,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-6vch-q96h-7gc3",
     },
     ReleaseBug {
@@ -310,6 +333,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "replace a member whose log says \"failed to find database snapshot file\"",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/issues/22340",
     },
     ReleaseBug {
@@ -320,7 +344,52 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "upgrade the member to 3.7.3 or later",
         severity: ReleaseSeverity::Warning,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/compare/v3.7.2...v3.7.3",
+    },
+    ReleaseBug {
+        code: "partial_transaction",
+        since: release(3, 5, 0),
+        fixed: &[release(3, 5, 17)],
+        description: "a transaction that fails on a member can stay partially applied there",
+        remedy: "compare the data of all members with `hash` after a crash",
+        severity: ReleaseSeverity::Warning,
+        needs_auth: false,
+        bypasses: None,
+        source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.5.md",
+    },
+    ReleaseBug {
+        code: "stale_read",
+        since: release(3, 5, 0),
+        fixed: &[release(3, 5, 28), release(3, 6, 9)],
+        description: "a linearizable read can return outdated data",
+        remedy: "make writes that depend on a read conditional on its revision",
+        severity: ReleaseSeverity::Warning,
+        needs_auth: false,
+        bypasses: None,
+        source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
+    },
+    ReleaseBug {
+        code: "nested_put_unchecked",
+        since: release(3, 4, 0),
+        fixed: &[release(3, 4, 44), release(3, 5, 30), release(3, 6, 11)],
+        description: "with authentication enabled, a put in a transaction can read a value or attach a lease without permission (CVE-2026-44283)",
+        remedy: "give write permissions only to trusted users",
+        severity: ReleaseSeverity::Warning,
+        needs_auth: true,
+        bypasses: Some(AccessControl::Permissions),
+        source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-x35m-3gp4-4fh5",
+    },
+    ReleaseBug {
+        code: "revocation_list_ignored",
+        since: release(3, 5, 0),
+        fixed: &[release(3, 5, 32), release(3, 6, 13)],
+        description: "with --listen-client-http-urls, gRPC clients with a revoked certificate are accepted",
+        remedy: "restrict access to the client port to trusted hosts",
+        severity: ReleaseSeverity::Info,
+        needs_auth: false,
+        bypasses: Some(AccessControl::RevocationList),
+        source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-3wh4-j44w-pg92",
     },
     ReleaseBug {
         code: "future_read_inconsistency",
@@ -330,6 +399,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         remedy: "run `doctor` to detect members with different data",
         severity: ReleaseSeverity::Info,
         needs_auth: false,
+        bypasses: None,
         source: "https://github.com/etcd-io/etcd/issues/18667",
     },
 ];

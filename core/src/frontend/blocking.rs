@@ -3,6 +3,10 @@
 
 mod local_etcd;
 mod multi_cluster;
+mod watching;
+
+pub use multi_cluster::add_profile;
+pub use watching::WATCH;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
@@ -20,6 +24,7 @@ use etcdsh_base::value::{Record, Value, parse_elapsed};
 use etcdsh_change::report::interrupted_after_end;
 use etcdsh_client::profile::{Profile, discover_endpoints};
 use etcdsh_client::rpc::Cluster;
+use etcdsh_observe::call::confirmation::{AskFn, PendingConfirmation, YES};
 use etcdsh_observe::call::context::{CallContext, ClosureFn, EditorFn, InputFn, NotRecorded, SecretFn, refuse_secret};
 use etcdsh_observe::call::data_source::DataSource;
 use etcdsh_observe::call::operation::CatalogueEntry;
@@ -30,6 +35,7 @@ use futures_util::FutureExt;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
+use super::terminal::UserTerminal;
 use crate::catalogue::CATALOGUE;
 
 /// Help for a default endpoint that does not respond.
@@ -109,6 +115,22 @@ async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record
     done.map_err(|error| advise_start(ctx, error))
 }
 
+/// Returns the confirmation that the profile demands, unless the call has it already.
+fn require_confirmation<'a>(
+    entry: &CatalogueEntry,
+    args: &Record,
+    source: Option<&DataSource>,
+    ask: Option<AskFn<'a>>,
+) -> Option<PendingConfirmation<'a>> {
+    let Some(DataSource::Cluster(profile)) = source else { return None };
+    (profile.confirm && entry.has_param(YES) && !entry.is_switched_on(args, YES)).then(|| PendingConfirmation {
+        profile: etcdsh_base::units::escape_word(&profile.display_name()),
+        is_destructive: entry.spec.effect == OperationEffect::Destroys,
+        ask,
+        is_given: false.into(),
+    })
+}
+
 /// The lifetime of the connections of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConnectionUse {
@@ -150,6 +172,7 @@ pub struct OperationCall<'a> {
     pub output: Option<&'a std::fs::File>,
     /// Asks the user for a secret, such as a new password; `refuse_secret` if there is no user.
     pub secrets: SecretFn<'a>,
+    pub terminal: Option<UserTerminal<'a>>,
     /// Opens a file in the user's editor, if the caller can do that.
     pub editor: Option<EditorFn<'a>>,
     /// Cancelled by Ctrl-C.
@@ -177,6 +200,7 @@ impl<'a> OperationCall<'a> {
             input: None,
             output: None,
             secrets: &refuse_secret,
+            terminal: None,
             editor: None,
             cancel: CancellationToken::new(),
             predicts_result: false,
@@ -242,6 +266,9 @@ impl OperationRunner {
         if let Some(profile) = self.find_local_etcd(&call)? {
             call.source = Some(DataSource::Cluster(profile));
         }
+        if call.entry.is_switched_on(&call.args, WATCH) {
+            return watching::watch_call(self, call);
+        }
         match (&call.source, call.entry.spec.multi_cluster) {
             (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
                 Err(NotRecorded("a recording contains only one cluster".to_owned()).into())
@@ -263,6 +290,9 @@ impl OperationRunner {
         replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
         let source = source.filter(|_| replay.is_none() && entry.spec.target.needs_source(&args));
         source.iter().try_for_each(|source| source.check_supported(&entry.spec))?;
+        let ask = call.terminal.map(|terminal| move |plan: &_, question: &_| terminal.ask_about(plan, question));
+        let confirmation =
+            require_confirmation(entry, &args, source.as_ref(), ask.as_ref().map(|ask| ask as AskFn<'_>));
         let (cluster, settings, file) = match source {
             Some(DataSource::Cluster(profile)) if !entry.spec.target.connects() => {
                 (None, Some(Arc::new(profile)), None)
@@ -290,6 +320,7 @@ impl OperationRunner {
                 input: call.input,
                 output: call.output,
                 secrets: call.secrets,
+                confirmation: confirmation.as_ref(),
                 editor: call.editor,
                 predicts_result: call.predicts_result,
                 follows_dry_run: call.follows_dry_run,

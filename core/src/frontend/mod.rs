@@ -6,4 +6,5 @@ pub mod foreign_words;
 pub mod logging;
 pub mod piped_input;
 pub mod standard_streams;
+pub mod terminal;
 pub mod text_commands;

@@ -56,6 +56,12 @@ impl Operation for AlarmList {
         };
         Ok(alarms.iter().map(build_row).collect())
     }
+
+    fn build_screen(report: &Self::Report, cluster: &str) -> Option<ResultScreen> {
+        let alarms = format_count(report.len(), "alarm");
+        (!report.is_empty())
+            .then(|| ResultScreen::new(format!("{cluster} has {alarms}.")).with_part(ScreenPart::Columns(&[])))
+    }
 }
 
 choice! {

@@ -38,6 +38,12 @@ impl Operation for AuthStatus {
         let enabled = cluster.read_any(deadline, ask).await?;
         Ok(AuthReport { enabled, user: cluster.profile().user.as_ref().map(|user| escape_word(&user.name)) })
     }
+
+    fn build_screen(report: &AuthReport, cluster: &str) -> Option<ResultScreen> {
+        let state = if report.enabled { "enabled" } else { "disabled" };
+        let user = report.user.as_ref().map(|user| format!("; your user is {}", escape_word(user))).unwrap_or_default();
+        Some(ResultScreen::new(format!("Authentication is {state} on {cluster}{user}.")))
+    }
 }
 
 pub struct AuthEnable;

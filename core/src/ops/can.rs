@@ -115,6 +115,19 @@ impl Operation for CanOperation {
         }
         Ok(check_plan(&view, args.action, plan, &BrokenLinks::read(ctx, &view).await?))
     }
+
+    fn build_screen(report: &ChangeCheck, cluster: &str) -> Option<ResultScreen> {
+        let change = format!("{} {}", report.action, etcdsh_change::step_words::shorten_target(&report.member));
+        let answer = if report.allowed {
+            format!(
+                "Yes, {change} is safe on {cluster}, which then tolerates {}.",
+                format_count(report.tolerance_after, "failure")
+            )
+        } else {
+            format!("No, {change} would be refused on {cluster}.")
+        };
+        Some(ResultScreen::new(answer).with_problems(etcdsh_change::summary::list_refusals(&report.refusals)))
+    }
 }
 
 fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links: &BrokenLinks) -> ChangeCheck {

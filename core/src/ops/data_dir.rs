@@ -100,6 +100,9 @@ record! {
         /// What may be missing, and the next step.
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         advice: Vec<String>,
+        /// True if the result was installed in the data directory.
+        #[role(Detail)]
+        changed: bool,
     }
 }
 
@@ -158,6 +161,7 @@ impl Operation for DataDirRepair {
         plan.check(&args)?;
         file.finish()?;
         let mut report = RepairReport {
+            changed: args.in_place,
             path: Some(path.to_string_lossy().into_owned()),
             total_keys: Some(to_signed(saved.keys)),
             revision: Some(Revision(saved.revision)),
@@ -173,6 +177,27 @@ impl Operation for DataDirRepair {
         }
         report.advice.push(plan.suggest_next_step(&args, &path));
         Ok(report)
+    }
+
+    fn build_screen(report: &RepairReport, _cluster: &str) -> Option<ResultScreen> {
+        let result = if report.complete { "complete" } else { "incomplete" };
+        let answer = match &report.path {
+            None => format!("Dry run: the repaired data would be {result}."),
+            Some(_) if report.changed => format!("Repaired the data directory; its data is {result}."),
+            Some(_) => format!("Saved a repaired snapshot, whose data is {result}."),
+        };
+        let columns = &[
+            "damage",
+            "method",
+            "wal_writes",
+            "missing_revisions",
+            "path",
+            "total_keys",
+            "revision",
+            "cluster_id",
+            "data_dir_aside",
+        ];
+        Some(ResultScreen::new(answer).with_part(ScreenPart::Columns(columns)).with_lines(report.advice.clone()))
     }
 }
 
@@ -401,6 +426,7 @@ impl RepairPlan {
         }
         RepairReport {
             ok: true,
+            changed: false,
             complete: self.is_complete(),
             method: self.base.method,
             damage: self.survey.damage.clone(),

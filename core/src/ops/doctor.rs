@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use crate::ops::prelude::*;
 use crate::ops::space::analyze_space;
+use crate::ops::verdicts::explain_findings;
 
 args! {
     pub struct Args() {
@@ -78,6 +79,7 @@ impl Operation for DoctorOperation {
             |code| ignore.contains(&code) && (facts.is_some() || code != FindingCode::CLIENT_CERT_EXPIRING);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
         findings.sort_by_key(|found| (found.severity, found.code));
+        ctx.show(explain_findings(&escape_word(&reading.cluster), facts.as_ref(), &findings, all));
         if let Some(times) = facts.as_ref().and_then(|facts| facts.backups.find_recovery_window()) {
             ctx.send_event(&OperationEvent::Summary { message: times.to_string() });
         }

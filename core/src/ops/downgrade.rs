@@ -11,6 +11,7 @@ use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::refusal::StepRefusal;
 
 use super::prelude::*;
+use super::verdicts::{ShownFinding, list_problems};
 
 pub(crate) struct DowngradeStatus;
 
@@ -114,6 +115,13 @@ impl Operation for DowngradeValidate {
             remedy: None,
             findings,
         })
+    }
+
+    fn build_screen(report: &DowngradeValidation, cluster: &str) -> Option<ResultScreen> {
+        let verb = if report.accepted { "accepts" } else { "refuses" };
+        let screen = ResultScreen::new(format!("{cluster} {verb} a downgrade to {}.", report.to));
+        let screen = screen.with_lines(report.reason.clone()).with_next(report.remedy.clone());
+        Some(screen.with_problems(list_problems(report.findings.iter().map(ShownFinding::from))))
     }
 }
 

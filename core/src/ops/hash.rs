@@ -87,6 +87,15 @@ impl Operation for HashOperation {
         let report = compare_members(ctx, cluster, &view, revision, wait.to_duration(), &hasher).await?;
         if keys { compare_keys(ctx, cluster, &view, revision, report).await } else { Ok(report) }
     }
+
+    fn build_screen(report: &HashReport, cluster: &str) -> Option<ResultScreen> {
+        let revision = report.revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default();
+        let verdict = report.verdict.word().replace('_', " ");
+        let screen = ResultScreen::new(format!("The data of {cluster} is {verdict}{revision}: {}.", report.reason));
+        let is_plain = report.verdict == etcdsh_observe::hash::DataConsistency::Consistent
+            && report.members.iter().all(|it| it.comparable);
+        Some(if is_plain { screen } else { screen.with_part(ScreenPart::Columns(&["minority", "keys", "members"])) })
+    }
 }
 
 /// Hashes a database file.

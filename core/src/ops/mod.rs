@@ -41,5 +41,6 @@ pub(crate) mod undelete;
 pub(crate) mod upgrade_check;
 pub(crate) mod usage;
 pub mod user;
+mod verdicts;
 pub(crate) mod wal;
 pub(crate) mod watch;

@@ -13,6 +13,7 @@ pub(crate) use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 pub(crate) use etcdsh_base::event::OperationEvent;
 pub(crate) use etcdsh_base::id::{ClusterId, LeaseId, MemberId, Revision};
 pub(crate) use etcdsh_base::member::{Member, MemberRef};
+pub(crate) use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart, format_count};
 pub(crate) use etcdsh_base::stream::RowStream;
 pub(crate) use etcdsh_base::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, ValueBytes, escape_word};
 pub(crate) use etcdsh_base::value::{Record, Value};

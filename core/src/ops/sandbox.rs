@@ -69,6 +69,15 @@ impl Operation for SandboxStart {
         })
         .await
     }
+
+    fn build_screen(report: &Self::Report, _cluster: &str) -> Option<ResultScreen> {
+        let first = report.first()?;
+        let members = format_count(report.len(), "member");
+        let answer = format!("Started {}, a test cluster of {members} with etcd {}.", first.sandbox, first.version);
+        let next = format!("`health --profile {0}`, or set ETCDSH_PROFILE={0}", first.sandbox);
+        let columns = ScreenPart::Columns(&["name", "state", "client_url", "peer_url"]);
+        Some(ResultScreen::new(answer).with_part(columns).with_next(Some(next)))
+    }
 }
 
 args! {
@@ -177,6 +186,10 @@ impl Operation for SandboxKill {
     async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
         run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.kill().await).await
     }
+
+    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
+        Some(describe_member("Killed", report))
+    }
 }
 
 pub(crate) struct SandboxPause;
@@ -197,6 +210,10 @@ impl Operation for SandboxPause {
     async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
         run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.pause().await).await
     }
+
+    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
+        Some(describe_member("Paused", report))
+    }
 }
 
 pub(crate) struct SandboxResume;
@@ -214,6 +231,10 @@ impl Operation for SandboxResume {
 
     async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
         run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.resume().await).await
+    }
+
+    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
+        Some(describe_member("Resumed", report))
     }
 }
 
@@ -303,6 +324,11 @@ impl Operation for SandboxWipe {
             moved_to,
         })
     }
+
+    fn build_screen(report: &ArchivedDataDir, _cluster: &str) -> Option<ResultScreen> {
+        let archive = report.moved_to.iter().map(|path| format!("Old data: {}", path.display()));
+        Some(ResultScreen::new(format!("Wiped {} in {}.", report.name, report.sandbox)).with_lines(archive))
+    }
 }
 
 args! {
@@ -345,6 +371,10 @@ impl Operation for SandboxJoin {
             sandbox.join_member(&member, &initial_cluster, wait.to_duration()).await
         })
         .await
+    }
+
+    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
+        Some(describe_member("Started", report))
     }
 }
 
@@ -409,6 +439,10 @@ impl Operation for SandboxBreak {
         })
         .await
     }
+
+    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
+        Some(describe_member("Broke", report))
+    }
 }
 
 /// Returns the handle of a sandbox, which need not exist. Ctrl-C ends its waits.
@@ -431,4 +465,8 @@ pub(crate) async fn run_on_sandbox<T>(
             done = &mut work => return done,
         }
     }
+}
+
+fn describe_member(verb: &str, row: &MemberRow) -> ResultScreen {
+    ResultScreen::new(format!("{verb} {} in {}; its state is {}.", row.name, row.sandbox, row.state))
 }

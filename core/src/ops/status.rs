@@ -24,6 +24,7 @@ use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
 use futures_util::future::join_all;
 
 use super::prelude::*;
+use super::verdicts::{describe_cluster, explain_health};
 
 record! {
     /// The status that a member reports.
@@ -68,6 +69,13 @@ record! {
     }
 }
 
+args! {
+    pub struct StatusArgs() {
+        /// On a terminal, show the result again every second, until Ctrl-C.
+        watch: bool,
+    }
+}
+
 pub(crate) struct StatusOperation;
 
 impl Operation for StatusOperation {
@@ -82,10 +90,10 @@ impl Operation for StatusOperation {
         examples: &[example!("Show the status of every member")],
         ..READS
     };
-    type Args = NoArgs;
+    type Args = StatusArgs;
     type Report = Vec<StatusRow>;
 
-    async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<StatusRow>> {
+    async fn run(ctx: &CallContext<'_>, _args: StatusArgs) -> Result<Vec<StatusRow>> {
         let observed = observe_servers(ctx, ObserveDepth::Status).await;
         let view = observed.map_err(|error| add_known_rows(ctx, error, |view, m| build_status_row(view, m, None)))?;
         let mut facts = ClusterFacts::from_view(&view);
@@ -94,6 +102,14 @@ impl Operation for StatusOperation {
         let mut rows: Vec<_> = facts.each_member().map(build_row).collect();
         rows.sort_by_key(|row| row.error.is_none());
         Ok(rows)
+    }
+
+    fn build_screen(report: &Self::Report, cluster: &str) -> Option<ResultScreen> {
+        let responding = report.iter().filter(|row| row.version.is_some()).count();
+        let leader =
+            if report.iter().any(|row| row.role == MemberRole::Leader) { "" } else { ", and none is the leader" };
+        let answer = format!("{responding} of {} members of {cluster} respond{leader}.", report.len());
+        Some(ResultScreen::new(answer).with_part(ScreenPart::Columns(&[])))
     }
 }
 
@@ -167,6 +183,8 @@ args! {
     pub struct HealthArgs() {
         /// Wait up to this long until every member is healthy, and fail otherwise.
         wait: Option<ElapsedTime>,
+        /// On a terminal, show the result again every second, until Ctrl-C.
+        watch: bool,
     }
 }
 
@@ -210,6 +228,7 @@ impl HealthOperation {
     async fn check_members(ctx: &CallContext<'_>) -> Result<Vec<HealthRow>> {
         let observe = async { complete_view(ctx, observe_with_hosts(ctx, ObserveDepth::Reads).await?).await };
         let view = observe_and_diagnose(ctx, observe).await.map_err(|error| {
+            ctx.show(describe_silence(ctx));
             add_known_rows(ctx, error, |view, member| {
                 build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
             })
@@ -227,6 +246,7 @@ impl HealthOperation {
         let hosts = view.members.iter().zip(&mut facts.members);
         join_all(hosts.map(|(member, known)| add_process_facts(ctx, &view, member, known))).await;
         let findings = run_checks(&facts);
+        ctx.show(explain_health(&ctx.name_source(), &facts, &findings));
         let mut rows: Vec<_> = facts
             .each_member()
             .map(|(member, known)| build_health_row(&view, member, &findings, known.outage.clone()))
@@ -238,6 +258,12 @@ impl HealthOperation {
         }
         Ok(rows)
     }
+}
+
+/// Returns the screen for the members that an earlier call has seen. The error follows it.
+fn describe_silence(ctx: &CallContext<'_>) -> ResultScreen {
+    let answer = format!("No member of {} responds to this host: its reads and writes fail.", ctx.name_source());
+    ResultScreen::new(answer).with_part(ScreenPart::Columns(&["name", "verdict", "endpoint", "member_id"]))
 }
 
 /// Returns the rows once all are healthy. A script must not go on after a timeout, so that is an error, which has the rows too.
@@ -269,7 +295,12 @@ async fn wait_until_healthy(ctx: &CallContext<'_>, limit: ElapsedTime) -> Result
 
 /// Makes the full check only if all members seem healthy, because it examines the hosts of the others.
 async fn poll_health(ctx: &CallContext<'_>) -> Result<WaitStatus<Vec<HealthRow>>> {
-    let quiet = ctx.for_part().with_events(&|_| {});
+    let keep_screen = |event: &OperationEvent| {
+        if matches!(event, OperationEvent::Screen(_)) {
+            ctx.send_event(event);
+        }
+    };
+    let quiet = ctx.for_part().with_events(&keep_screen);
     let view = observe_members(&quiet, ObserveDepth::Reads).await?.require_access()?;
     let mut rows: Vec<_> = view.members.iter().map(|member| build_health_row(&view, member, &[], None)).collect();
     if list_unhealthy(&rows).is_empty() {
@@ -378,7 +409,11 @@ impl Operation for QuorumOperation {
         let view = observe_and_diagnose(ctx, observe).await?.require_access()?;
         let report = correct_verdict(QuorumReport::from_view(&view));
         let tolerance = BrokenLinks::read(ctx, &view).await?.limit_tolerance(&view, report.tolerance);
-        Ok(QuorumReport { tolerance, ..report })
+        let report = QuorumReport { tolerance, ..report };
+        let next = (!report.healthy).then(|| "`health` shows the causes".to_owned());
+        let screen = ResultScreen::new(describe_cluster(&ctx.name_source(), &view, &report));
+        ctx.show(screen.with_lines(report.reason.clone()).with_next(next));
+        Ok(report)
     }
 }
 

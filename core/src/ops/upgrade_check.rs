@@ -7,6 +7,7 @@ use etcdsh_observe::diagnosis::facts::inspection::{ClusterInspection, inspect_cl
 use etcdsh_observe::members::compare_statuses;
 
 use super::prelude::*;
+use super::verdicts::{ShownFinding, list_problems};
 
 args! {
     pub struct Args(
@@ -53,5 +54,12 @@ impl Operation for UpgradeCheck {
             ClusterInspection::default()
         };
         Ok(check_upgrade(&gather_ports_and_hosts(ctx, &view).await?, version, &inspection))
+    }
+
+    fn build_screen(report: &UpgradeReport, cluster: &str) -> Option<ResultScreen> {
+        let verb = if report.ok { "can" } else { "cannot" };
+        let from = report.from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
+        let screen = ResultScreen::new(format!("{cluster} {verb} be upgraded{from} to {}.", report.to));
+        Some(screen.with_problems(list_problems(report.findings.iter().map(ShownFinding::from))))
     }
 }

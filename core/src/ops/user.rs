@@ -295,7 +295,11 @@ impl ClusterChange for UserGrant {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
         access.check_role(&role)?;
-        let reason = if role == ROOT { "the user will have full access to the cluster" } else { "requested" };
+        let reason = format!(
+            "the role is {}{}",
+            escape_word(&role),
+            if role == ROOT { ", with full access to the cluster" } else { "" }
+        );
         let action = AccessChange::GrantUserRole { user: name, role };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
     }
@@ -344,8 +348,9 @@ impl ClusterChange for UserRevoke {
         }
         access.check_user(&name)?;
         access.check_role(&role)?;
+        let reason = format!("the role was {}", escape_word(&role));
         let action = AccessChange::RevokeUserRole { user: name, role };
-        let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested");
+        let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, reason);
         Ok(plan.with_access_refusals(access))
     }
 }

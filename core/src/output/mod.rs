@@ -1,5 +1,6 @@
 //! What all front ends share in presenting a result.
 
+pub mod display;
 pub mod monitoring;
 pub mod multi_cluster;
 pub mod result_level;

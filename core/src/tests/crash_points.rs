@@ -151,7 +151,7 @@ fn run_again(case: &CrashCase, point: &CrashPoint, journal: JournalState, dirs: 
     let crashed = find_run(&dirs.state, &point.journals.len().to_string()).unwrap();
     assert_eq!(crashed.state, RunState::Interrupted);
     let closure = (case.access == ModelHostAccess::Closure).then_some(ClosureId(0));
-    let options = ChangeOptions { dry_run: false, allow: Vec::new(), wait: ElapsedTime(0) };
+    let options = ChangeOptions { dry_run: false, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
     let args = restore_arguments(find_entry(case.operation).unwrap(), &crashed, closure, &options).unwrap();
     let state = ResumeState::load(&dirs.state, &crashed);
     ModelRun::execute(case, point.clone(), args, Some(&state), dirs)

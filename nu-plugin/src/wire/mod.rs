@@ -195,8 +195,10 @@ impl MessageWriter {
 
 impl PluginWrite<PluginOutput> for MessageWriter {
     fn write(&self, message: &PluginOutput) -> Result<(), ShellError> {
-        if let PluginOutput::EngineCall { call: EngineCall::CallDecl { .. } | EngineCall::EvalClosure { .. }, .. } =
-            message
+        if let PluginOutput::EngineCall {
+            call: EngineCall::CallDecl { .. } | EngineCall::EvalClosure { .. } | EngineCall::AddEnvVar(..),
+            ..
+        } = message
         {
             let bytes = unseal_closures(message).map_err(|msg| ShellError::PluginFailedToEncode { msg })?;
             return self.lock_output().write_all(&bytes).map_err(to_shell_error);

@@ -263,7 +263,7 @@ impl CommandRunner {
                 job.show = Some(output);
                 Ok(self.run_script(connection, job))
             }
-            Some(CliCommand::Run { allow, set, print_result, quiet, script, .. }) => {
+            Some(CliCommand::Run { allow, set, print_result, quiet, yes, script, .. }) => {
                 let mut words = script.into_iter();
                 let file = words.next().unwrap_or_default();
                 if file.starts_with("--") {
@@ -274,6 +274,7 @@ impl CommandRunner {
                 let (source, text) = read_script(&file)?;
                 let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_capabilities());
                 (job.args, job.opts, job.is_quiet) = (words.collect(), set, quiet);
+                job.has_confirmed = yes;
                 job.script_path = Some(file).filter(|file| file != "-");
                 job.show = print_result.then_some(OutputFormat::Table);
                 Ok(self.run_script(connection, job))

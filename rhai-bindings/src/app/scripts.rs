@@ -19,6 +19,7 @@ use crate::script::docs;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::options::find_script_help;
 use crate::script::report::FailureReport;
+use crate::script::screens::ScriptAudience;
 use crate::script::session::{GrantedCapabilities, ScriptSession};
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
@@ -37,6 +38,7 @@ pub(super) struct ScriptJob {
     pub(super) is_piped: bool,
     /// True if warnings are the only events that are shown.
     pub(super) is_quiet: bool,
+    pub(super) has_confirmed: bool,
 }
 
 impl ScriptJob {
@@ -52,6 +54,7 @@ impl ScriptJob {
             show: None,
             is_piped: false,
             is_quiet: false,
+            has_confirmed: false,
         }
     }
 }
@@ -69,6 +72,12 @@ impl CommandRunner {
             });
         }
         let interpreter = Interpreter::new(self.open_session(setup));
+        let is_for_people = !self.output.has_json_events();
+        interpreter.session.audience.get_or_init(|| ScriptAudience {
+            sees_results: is_for_people && job.show == Some(OutputFormat::Table),
+            reports_changes: is_for_people && job.show.is_none(),
+            has_confirmed: job.has_confirmed,
+        });
         let done = interpreter.compile(&job.source, &job.text).and_then(|script| {
             if let Some(help) = find_script_help(&interpreter.session.setup, &script, &job.text) {
                 return Ok((help.into(), Some(OutputFormat::Table)));
@@ -92,6 +101,11 @@ impl CommandRunner {
     }
 
     fn write_result(&self, interpreter: &Interpreter, source: &str, value: Dynamic, format: OutputFormat) -> i32 {
+        if format == OutputFormat::Table
+            && let Some(text) = interpreter.session.last_screen.format_once(&value, self.output.text_layout(usize::MAX))
+        {
+            return writeln!(io::stdout(), "{text}").map_or_else(|error| self.report_write_error(&error), |()| 0);
+        }
         // Rows may still arrive, so Ctrl-C must work here too.
         let running = interpreter.session.interrupt.resume_evaluation();
         let data = match value.clone().try_cast::<Rows>() {

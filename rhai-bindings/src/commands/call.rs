@@ -11,6 +11,7 @@ use etcdsh_core::file::NewFile;
 use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::display::ScreenEvents;
 use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::value::Record;
@@ -55,6 +56,7 @@ pub struct CliCall {
     pub output_file: Option<String>,
     /// Measurements that the call has reported for monitoring systems.
     pub readings: CallReadings,
+    pub screen: ScreenEvents,
     /// True if the user has named the format.
     pub has_output: bool,
     /// Columns to sort by, with `-` before a descending one.
@@ -177,6 +179,7 @@ impl CliCall {
             output,
             output_file: matches.try_get_one(OUTPUT_FILE).ok().flatten().filter(|path: &&String| *path != "-").cloned(),
             readings: CallReadings::default(),
+            screen: ScreenEvents::default(),
             has_output: matches.value_source(OUTPUT) == Some(clap::parser::ValueSource::CommandLine),
             sort_by: matches.try_get_many(SORT_BY).ok().flatten().into_iter().flatten().cloned().collect(),
             // Columns are static. A call leaks a few, once.

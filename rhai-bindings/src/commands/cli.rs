@@ -57,6 +57,9 @@ pub enum CliCommand {
         /// Print the value of the last expression.
         #[arg(long)]
         print_result: bool,
+        /// Do not ask before destructive changes, although the profile has confirm = true.
+        #[arg(long)]
+        yes: bool,
         /// Hide the progress and the summaries of operations. Warnings, errors and what the script prints are still shown.
         #[arg(short, long, help_heading = OUTPUT_HEADING)]
         quiet: bool,

@@ -12,21 +12,23 @@ use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::blocking::{OperationCall, WATCH, add_profile};
 use etcdsh_core::frontend::standard_streams::StandardStreams;
+use etcdsh_core::output::display::{ScreenStyle, TextLayout, reveal_details};
 use etcdsh_core::output::monitoring::has_news;
 use etcdsh_core::output::multi_cluster::has_failure;
 use etcdsh_core::output::multi_cluster::overview::build_overview;
 use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::report::{OperationOutput, ReportShape};
+use etcdsh_core::screen::ResultScreen;
 use etcdsh_core::value::Value;
 
 use super::call::{CliCall, FailLevel};
 use crate::commands::output::OutputStreams;
 use crate::render::cli_syntax::translate_text;
-use crate::render::display::TextLayout;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
+use crate::script::screens::lend_terminal;
 use crate::script::session::ScriptSession;
 use crate::terminal::secret_input::{InterruptibleInput, read_secret};
 use crate::terminal::typeahead::open_editor;
@@ -112,7 +114,9 @@ impl CliRunner<'_> {
         let output = call.streams.writes_output.then(|| io::stdout().as_fd().try_clone_to_owned().map(File::from));
         let output = output.transpose().map_err(Error::internal)?;
         let show_event = self.output.event_handler(CommandLanguage::Cli);
-        self.session.driver()?.run_call(OperationCall {
+        let input = |limit| read_input(self.session, limit);
+        let editor = |path: &std::path::Path| open_editor(&self.session.setup.dirs, path);
+        let operation = OperationCall {
             source: call
                 .entry
                 .spec
@@ -130,16 +134,25 @@ impl CliRunner<'_> {
                 let has_summary =
                     call.is_multi_cluster && (call.is_human_readable(call.output) || call.output.is_for_monitoring());
                 let is_repeated = has_summary && matches!(event, OperationEvent::ClusterCount { .. });
-                if (!call.quiet && !is_repeated) || matches!(event, OperationEvent::Warning { .. }) {
+                let is_on_screen = call.screen.keep(event) && call.is_human_readable(call.output) && !call.json_events;
+                if (!call.quiet && !is_repeated && !is_on_screen) || matches!(event, OperationEvent::Warning { .. }) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
                 }
             },
             output: output.as_ref(),
-            input: self.has_input.then_some(&|limit| read_input(self.session, limit)),
+            input: self.has_input.then_some(&input),
             secrets: &|what| read_secret(&self.session.interrupt, what),
-            editor: Some(&|path| open_editor(&self.session.setup.dirs, path)),
+            editor: Some(&editor),
             cancel: self.session.interrupt.stop_token(),
             ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.dirs)
+        };
+        let style = ScreenStyle { layout: self.output.text_layout(usize::MAX), translate: &translate_text };
+        let can_redraw = call.is_human_readable(call.output) && style.layout.width.is_some();
+        let may_use_terminal = can_redraw || !call.entry.is_switched_on(&call.args, WATCH);
+        lend_terminal(self.session, style, |terminal| {
+            self.session
+                .driver()?
+                .run_call(OperationCall { terminal: terminal.filter(|_| may_use_terminal), ..operation })
         })
     }
 
@@ -182,7 +195,9 @@ impl CliRunner<'_> {
     ) -> std::result::Result<i32, CliFailure> {
         let (chosen, is_table) = (call.columns, matches!(format, OutputFormat::Table | OutputFormat::Wide));
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
-        let mut columns = call.result_shape().columns();
+        let mut columns = call.list_columns(format);
+        layout.has_chosen_columns = chosen.is_some() || call.no_header;
+        layout.offers_wide = !layout.has_chosen_columns;
         let (data, code) = match data {
             ResultData::Value(value) => {
                 let code = call.choose_exit_code(&value);
@@ -192,13 +207,21 @@ impl CliRunner<'_> {
                 {
                     return Ok(code);
                 }
-                if is_table && is_nothing(&value) {
-                    self.report_nothing();
-                    return Ok(code);
-                }
                 // Keys and values are truncated only on a terminal.
                 if call.is_human_readable(format) && !has_keys(call.entry.shape.columns()) {
                     layout.width = layout.width.or(Some(PIPE_WIDTH));
+                }
+                if let Some(screen) = call.screen.take_screen().filter(|_| call.is_human_readable(format)) {
+                    self.output.erase_progress();
+                    let text = call.format_screen(screen, value, layout);
+                    return writeln!(out, "{text}")
+                        .and_then(|()| out.flush())
+                        .map(|()| code)
+                        .map_err(CliFailure::Output);
+                }
+                if is_table && is_nothing(&value) {
+                    self.report_nothing();
+                    return Ok(code);
                 }
                 let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
                     table if call.is_human_readable(format) && call.is_multi_cluster => {
@@ -222,9 +245,6 @@ impl CliRunner<'_> {
                 (ResultData::Rows(Box::new(rows)), 0)
             }
         };
-        self.output.erase_progress();
-        let has_header = matches!(format, OutputFormat::Csv | OutputFormat::Sheet)
-            || (is_table && !matches!(data, ResultData::LiveRows(_)));
         let writer = ResultWriter {
             format: if format == OutputFormat::Raw && chosen.is_some() { OutputFormat::Lines } else { format },
             layout,
@@ -232,13 +252,28 @@ impl CliRunner<'_> {
             language: CommandLanguage::Cli,
         };
         let writer = if call.has_effect() { self.output.fall_back_to_json(writer, &data) } else { writer };
+        self.write_with(call, writer, data, out).map(|()| code)
+    }
+
+    fn write_with(
+        &self,
+        call: &CliCall,
+        writer: ResultWriter,
+        data: ResultData<Error>,
+        out: &mut dyn Write,
+    ) -> std::result::Result<(), CliFailure> {
+        self.output.erase_progress();
+        let has_header = match writer.format {
+            OutputFormat::Table | OutputFormat::Wide => !matches!(data, ResultData::LiveRows(_)),
+            format => matches!(format, OutputFormat::Csv | OutputFormat::Sheet),
+        };
         let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
         let flushed = out.flush();
         drop(out.into_parts());
         match done {
-            Ok(()) => flushed.map(|()| code).map_err(CliFailure::Output),
+            Ok(()) => flushed.map_err(CliFailure::Output),
             Err(WriteResultError::Failed(error)) => Err(CliFailure::Operation(error)),
             Err(WriteResultError::Io(error)) => Err(CliFailure::Output(error)),
             Err(WriteResultError::Unsuitable(problem)) => Err(CliFailure::Unsuitable(problem)),
@@ -264,6 +299,27 @@ impl CliRunner<'_> {
 impl CliCall {
     pub(super) fn choose_exit_code(&self, value: &Value) -> i32 {
         choose_exit_code(self, value)
+    }
+
+    /// Returns the columns of the result. `-o wide` has the details of a record too.
+    fn list_columns(&self, format: OutputFormat) -> &'static [Column] {
+        match self.result_shape() {
+            ReportShape::Record(columns) if format == OutputFormat::Wide && !self.no_header => reveal_details(columns),
+            shape => shape.columns(),
+        }
+    }
+
+    fn format_screen(&self, mut screen: ResultScreen, value: Value, layout: TextLayout) -> String {
+        // Otherwise the next command would go to the default cluster.
+        if let Some(profile) = self.connection.get("profile").and_then(Value::as_text) {
+            screen.next = screen.next.map(|next| add_profile(&next, profile));
+        }
+        let style = ScreenStyle { layout, translate: &|text| translate_text(&self.streams.hide_copy(text)) };
+        self.streams.hide_copy(&style.format_screen(
+            &screen,
+            &self.streams.hide_copy_in(value),
+            self.result_shape().columns(),
+        ))
     }
 
     /// Returns true if a monitoring system or a file gets the result.

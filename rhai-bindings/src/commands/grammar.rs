@@ -8,6 +8,7 @@ use etcdsh_core::data_source::{SelectionArgs, list_source_params};
 use etcdsh_core::frontend::foreign_words::find_short_flag;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::display::wrap_text;
 use etcdsh_core::output::multi_cluster::ClusterColumns;
 use etcdsh_core::report::{ColumnRole, ReportShape, Row};
 
@@ -19,7 +20,6 @@ use super::help::{
 use super::params::{GrammarOptions, ParamGroup, build_host_option};
 use crate::commands::cli::CliArgs;
 use crate::render::cli_syntax::{format_command, translate_text};
-use crate::render::display::wrap_text;
 use crate::render::result_output::OutputFormat;
 use etcdsh_core::output::multi_cluster::choose_shape;
 

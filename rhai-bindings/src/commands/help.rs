@@ -3,8 +3,7 @@
 
 use clap::builder::{Resettable, Styles};
 use clap::{Arg, Command};
-
-use crate::render::display::wrap_text;
+use etcdsh_core::output::display::wrap_text;
 
 /// The command that describes the shared options.
 pub(crate) const OPTIONS_COMMAND: &str = "options";

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, Result};
 use etcdsh_core::file::NewFile;
+use etcdsh_core::output::display::TextLayout;
 use etcdsh_core::output::monitoring::{MonitorReport, NagiosState, UNNAMED_CLUSTER, has_news};
 use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::reading::ClusterReading;
@@ -15,7 +16,6 @@ use etcdsh_core::value::Value;
 
 use super::call::{CliCall, FailLevel};
 use super::execute::{CliFailure, CliRunner};
-use crate::render::display::TextLayout;
 use crate::render::result_output::{OutputFormat, ResultData};
 
 /// Measurements that a call reports about its clusters in addition to its result.

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::error::Error;
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::output::display::{ColourRole, TextLayout, cut_text, wrap_text};
 use etcdsh_core::progress::ProgressDisplay;
 use etcdsh_core::units::{UtcTimestamp, escape_json, format_rfc3339};
 use serde_json::{Map, Value as Json};
 
-use crate::render::display::{ColourRole, TextLayout, cut_text, wrap_text};
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter};
 use crate::script::report::{FailureReport, format_report};
@@ -67,6 +67,7 @@ impl OutputStreams {
             width: self.stdout_terminal.then(|| terminal_width().max(MIN_WIDTH)),
             rows,
             colour: self.stdout_terminal && !self.is_colourless.load(Ordering::Relaxed),
+            ..TextLayout::PLAIN
         }
     }
 
@@ -115,7 +116,7 @@ impl OutputStreams {
             }
             // Write errors are ignored, because they could not be reported.
             let _ = match event {
-                OperationEvent::Reading(_) => Ok(()),
+                OperationEvent::Reading(_) | OperationEvent::Screen(_) => Ok(()),
                 _ if out.json_events => out.write_line(&event.to_json(UtcTimestamp::now())),
                 _ if event.is_permanent() && out.is_capturing() => out.write_message(&event.to_line()),
                 _ if out.stderr_terminal => {
@@ -123,14 +124,21 @@ impl OutputStreams {
                     let text = out.lock_progress().render_event(&event, terminal_width().into());
                     write_stderr(&if event.is_permanent() { wrap_message(&text) + "\n" } else { text })
                 }
+                OperationEvent::Step { of: 1, .. } => Ok(()),
                 OperationEvent::Step { .. } if language == CommandLanguage::Cli => {
                     let now = UtcTimestamp::now().0;
                     out.write_line(&format!("{} ({})", event.to_line(), format_rfc3339(now - now % 1_000_000_000)))
                 }
-                event if event.is_permanent() => out.write_line(&event.to_line()),
+                event if event.is_permanent() || matches!(event, OperationEvent::Step { .. }) => {
+                    out.write_line(&event.to_line())
+                }
                 _ => Ok(()),
             };
         })
+    }
+
+    pub fn has_json_events(&self) -> bool {
+        self.json_events
     }
 
     /// Reports whether an operation has printed a summary since the last call.

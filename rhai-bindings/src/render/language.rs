@@ -1,7 +1,5 @@
 //! The syntax in which commands are shown in core's messages. It matches the syntax that the user typed.
 
-use std::borrow::Cow;
-
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::Column;
 use etcdsh_core::value::Value;
@@ -29,16 +27,7 @@ impl CommandLanguage {
 
     /// Returns a value with its messages in this language.
     pub fn translate_value(self, value: Value) -> Value {
-        match value {
-            Value::Message(text) => Value::Message(self.translate(&text)),
-            Value::List(items) => Value::List(items.into_iter().map(|item| self.translate_value(item)).collect()),
-            Value::Record(fields) => {
-                let fields =
-                    fields.into_iter().map(|(name, value): (Cow<'static, str>, _)| (name, self.translate_value(value)));
-                Value::Record(fields.collect())
-            }
-            other => other,
-        }
+        value.map_messages(&|text| self.translate(text))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Formats values and commands, for people and for programs. Nothing here knows scripts or the command line.
 
 pub mod cli_syntax;
-pub mod display;
 pub mod json_value;
 pub mod language;
 pub mod result_output;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::output::display::ColourRole;
 use etcdsh_core::units::escape_word;
 
 use super::cli_line::{CliWord, WordsEnd, quote_word, scan_words, split_name};
@@ -14,7 +15,6 @@ use crate::commands::PROGRAM;
 use crate::commands::complete::typed_settings;
 use crate::commands::grammar::build_grammar;
 use crate::commands::params::{GrammarOptions, ValueSource};
-use crate::render::display::ColourRole;
 use crate::render::result_output::OutputFormat;
 use crate::render::rhai_syntax::translate_text;
 
@@ -121,7 +121,7 @@ impl CompletionState {
                 self.list_local_values(Kind::Profile).into_iter().map(|(name, _)| escape_word(&name)).collect()
             }
             (".format", _) => list_choices::<OutputFormat>(),
-            (".colour", _) => list_choices::<ColourRole>(),
+            (".colour", _) => ColourRole::ALL.iter().map(ToString::to_string).collect(),
             (".keys", _) => vec!["emacs".to_owned(), "vi".to_owned()],
             _ => Vec::new(),
         };

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::ValueEnum;
 use etcdsh_core::error::find_similar_name;
+use etcdsh_core::output::display::{ColourRole, parse_style};
 use etcdsh_core::profile::profile_names;
 use etcdsh_core::text_file::read_text;
 use etcdsh_core::units::escape_text;
@@ -16,7 +17,6 @@ use super::editor::{apply_settings, parse_key};
 use super::help::help_text;
 use super::input::Destination;
 use super::{InputResult, InputStop, InteractiveShell};
-use crate::render::display::{ColourRole, parse_style};
 use crate::render::result_output::OutputFormat;
 use crate::script::cluster::Cluster;
 use crate::script::engine::strip_shebang;
@@ -250,12 +250,15 @@ impl InteractiveShell<'_> {
     }
 
     fn list_colours(&self) {
-        let parts = ColourRole::value_variants().iter().zip(list_choices::<ColourRole>());
-        self.print_text(&parts.map(|(role, word)| self.output.paint(*role, &word)).collect::<Vec<_>>().join(" "));
+        let parts = ColourRole::ALL.iter().map(|role| self.output.paint(*role, role.word()));
+        self.print_text(&parts.collect::<Vec<_>>().join(" "));
     }
 
     fn set_colour(&mut self, part: &str, style: &str) -> InputResult {
-        let role: ColourRole = self.parse_choice(part, "part")?;
+        let Some(role) = ColourRole::ALL.iter().find(|role| role.word() == part) else {
+            let parts: Vec<_> = ColourRole::ALL.iter().map(|role| role.word()).collect();
+            return self.fail(&format!("there is no part {part}; use one of {}", parts.join(", ")));
+        };
         let known = "use a name such as red, a number up to 255, or #005f87; put `on` before a background colour; \
             the attributes are bold, dim, italic, underline, reverse and plain";
         role.set_style(

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crossterm::event::{Event, KeyEvent};
+use etcdsh_core::output::display::ColourRole;
 use nu_ansi_term::{Color, Style};
 use reedline::{
     Completer, DefaultHinter, DescriptionMode, EditCommand, EditMode, Editor, Emacs, Highlighter, IdeMenu, KeyCode,
@@ -20,7 +21,6 @@ use super::complete::{CompletionState, ShellCompleter};
 use super::history::PrivateHistory;
 use super::input::InputParser;
 use crate::commands::output::OutputStreams;
-use crate::render::display::ColourRole;
 use crate::script::docs;
 use crate::script::predefined::PREDEFINED_VARIABLES;
 use crate::script::tokens::{TokenKind, tokenize};

@@ -4,18 +4,17 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use crossterm::event::{Event, KeyCode, KeyModifiers};
+use etcdsh_core::output::display::{ColourRole, RedrawnText, cut_text};
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_word, format_rfc3339};
 use etcdsh_core::value::{Value, parse_elapsed};
 
 use super::input::ShellInput;
 use super::{InputResult, InputStop, InteractiveShell};
-use crate::render::display::{ColourRole, cut_text};
+use crate::terminal::measure_terminal;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Reverse video, which needs no colours and works on any background.
 const MARK: (&str, &str) = ("\x1b[7m", "\x1b[27m");
-/// A line that wraps would make the line count wrong.
-const NO_WRAP: (&str, &str) = ("\x1b[?7l", "\x1b[?7h");
 const CELL_GAP: &str = "  ";
 
 impl InteractiveShell<'_> {
@@ -34,7 +33,7 @@ impl InteractiveShell<'_> {
                 ".every cannot repeat a line that makes changes\n  = help: to repeat a change, write a loop in Rhai",
             );
         }
-        let (signals, mut before, mut drawn) = (self.received.count(), None::<String>, (0, None));
+        let (signals, mut before, mut drawn) = (self.received.count(), None::<String>, RedrawnText::default());
         loop {
             let start = Instant::now();
             self.renew_connections();
@@ -51,7 +50,7 @@ impl InteractiveShell<'_> {
                 return done;
             }
             let marked = before.as_deref().map_or_else(|| text.clone(), |before| mark_changes(before, &text));
-            drawn = self.draw_frame(&describe_round(interval, line), &marked, drawn);
+            self.draw_frame(&describe_round(interval, line), &marked, &mut drawn);
             before = Some(text);
             if !self.wait_for_round(start, interval, signals).unwrap_or(false) {
                 return Err(InputStop::Failed);
@@ -59,27 +58,11 @@ impl InteractiveShell<'_> {
         }
     }
 
-    /// Draws a text over the last one. `drawn` is the number of its lines, and the size of the terminal at that time.
-    fn draw_frame(&self, title: &str, text: &str, drawn: (usize, Option<(u16, u16)>)) -> (usize, Option<(u16, u16)>) {
-        let size = crossterm::terminal::size().ok();
-        let width = self.output.text_layout(0).width.map_or(usize::MAX, usize::from);
-        let mut lines = vec![self.output.paint(ColourRole::Comment, &cut_text(title, width))];
-        lines.extend(text.lines().map(str::to_owned));
-        let room = self.output.terminal_height().saturating_sub(2).max(2);
-        if lines.len() > room {
-            let hidden = lines.drain(room - 1..).count();
-            lines.push(format!("\x1b[0m… and {hidden} more lines"));
-        }
-        let start = match drawn {
-            (0, _) => String::new(),
-            (count, known) if known == size => format!("\x1b[{count}A"),
-            // The terminal has wrapped the old lines in its own way.
-            _ => "\x1b[H".to_owned(),
-        };
-        let frame: String = lines.iter().map(|line| format!("\x1b[2K{line}\n")).collect();
-        let _ = write!(io::stdout(), "\r{start}{}{frame}{}\x1b[J", NO_WRAP.0, NO_WRAP.1)
+    fn draw_frame(&self, title: &str, text: &str, drawn: &mut RedrawnText) {
+        let size = measure_terminal();
+        let title = self.output.paint(ColourRole::Comment, &cut_text(title, size.0.into()));
+        let _ = write!(io::stdout(), "{}", drawn.replace(&format!("{title}\n{text}"), size))
             .and_then(|()| io::stdout().flush());
-        (lines.len(), size)
     }
 
     /// Waits until the next round is due. Returns false if the user ends the repetition.

@@ -1,6 +1,7 @@
 //! Runs Rhai code and CLI commands, and sends their results to their destination.
 
 use std::ffi::OsString;
+use std::io::Write;
 
 use clap::FromArgMatches;
 use clap::error::ErrorKind;
@@ -139,6 +140,12 @@ impl InteractiveShell<'_> {
         let report = |error| self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error));
         let rows = value.clone().try_cast::<Rows>();
         let format = self.choose_format(destination, rows.as_ref().is_some_and(Rows::is_live));
+        if format == OutputFormat::Table
+            && let Some(text) = self.interpreter.session.last_screen.format_once(&value, target.layout)
+        {
+            writeln!(target, "{text}").or_else(|error| self.check_write_error(&error))?;
+            return Ok(Some(value));
+        }
         let (data, kept) = match rows {
             Some(rows) if rows.is_live() && self.output.is_capturing() => return self.fail(ENDLESS_RESULT),
             Some(rows) if rows.is_live() => {

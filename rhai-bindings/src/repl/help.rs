@@ -2,12 +2,12 @@
 
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::display::{ColourRole, TextLayout, wrap_text};
 use etcdsh_core::spec::OperationSpec;
 use nu_ansi_term::Style;
 use rhai::Engine;
 
 use super::dot_commands::find_dot_command;
-use crate::render::display::{ColourRole, TextLayout, wrap_text};
 use crate::render::rhai_syntax::translate_text;
 use crate::script::docs;
 use crate::script::predefined::PREDEFINED_VARIABLES;

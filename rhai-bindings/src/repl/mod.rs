@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::error::Error;
+use etcdsh_core::output::display::ColourRole;
 use etcdsh_core::units::{ElapsedTime, escape_text, escape_word};
 use etcdsh_core::value::Record;
 use reedline::{Reedline, Signal};
@@ -29,7 +30,6 @@ use rhai::{AST, Scope};
 use crate::commands::cli::CliArgs;
 use crate::commands::output::OutputStreams;
 use crate::render::cli_syntax::translate_text;
-use crate::render::display::ColourRole;
 use crate::render::result_output::OutputFormat;
 use crate::script::cluster::Cluster;
 use crate::script::engine::Interpreter;

@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use clap::ValueEnum;
+use etcdsh_core::output::display::TextLayout;
 use etcdsh_core::text_file::read_text;
 use etcdsh_core::units::{escape_json, escape_text};
 
@@ -19,7 +20,6 @@ use super::cli_line::{expand_words, split_name, to_word};
 use super::input::Destination;
 use super::{InputResult, InputStop, InteractiveShell};
 use crate::commands::template::is_program;
-use crate::render::display::TextLayout;
 use crate::render::result_output::OutputFormat;
 use crate::terminal::typeahead::OriginalTerminal;
 
@@ -158,7 +158,7 @@ impl InteractiveShell<'_> {
     }
 
     pub(super) fn open_target(&self, destination: Destination<'_>) -> InputResult<ResultTarget> {
-        let mut layout = TextLayout { width: None, rows: usize::MAX, colour: false };
+        let mut layout = TextLayout::PLAIN;
         let writer = match destination {
             Destination::Screen | Destination::Variable { .. } => {
                 layout = self.output.text_layout(usize::MAX);

@@ -1,10 +1,10 @@
 //! Help for a missing map field. The engine reports only its name and position.
 
 use etcdsh_core::error::find_similar_name;
+use etcdsh_core::output::display::record_types;
 use etcdsh_core::report::{Column, ReportShape};
 use rhai::{Map, Scope};
 
-use crate::render::display::record_types;
 use crate::script::docs::find_operation;
 use crate::script::tokens::{CursorContext, TokenKind, cursor_context, tokenize};
 

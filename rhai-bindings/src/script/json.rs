@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use etcdsh_core::args::BadArgument;
+use etcdsh_core::output::display::TextLayout;
 use etcdsh_core::value::Value as CoreValue;
 use rhai::{Dynamic, Engine, FuncRegistration, Map, NativeCallContext};
 use serde_json::Value;
 
-use crate::render::display::TextLayout;
 use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter};
@@ -29,7 +29,7 @@ fn format_json(value: Dynamic) -> EngineResult<String> {
 }
 
 fn format_csv(value: Dynamic) -> EngineResult<String> {
-    let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
+    let layout = TextLayout::PLAIN;
     let writer = ResultWriter { format: OutputFormat::Csv, layout, columns: None, language: CommandLanguage::Rhai };
     let mut text = Vec::new();
     writer

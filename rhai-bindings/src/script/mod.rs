@@ -25,6 +25,7 @@ pub mod program;
 pub mod quantities;
 pub mod report;
 pub mod resolver;
+pub mod screens;
 pub mod script_io;
 pub mod session;
 pub mod simulation;

@@ -10,11 +10,14 @@ use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::catalogue::COMMAND_PARAM;
+use etcdsh_core::confirmation::YES;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::spec::Capability;
 use etcdsh_core::value::{Record, Value};
@@ -24,6 +27,7 @@ use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::screens::lend_terminal;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
@@ -116,19 +120,21 @@ fn run_operation(
         check_allowed(session, Capability::Exec, "an editor").and_then(|()| open_editor(&session.setup.dirs, path))
     };
     session.has_effect.fetch_or(capability != Capability::Read, Ordering::Relaxed);
-    let answer = session.driver()?.run_call(OperationCall {
-        source: source.clone(),
-        simulated_runs: simulation.is_some().then_some(&count_runs),
-        stop_closure,
-        closures: &closures,
-        events: &*session.setup.events,
-        secrets: &|what| read_secret(&session.interrupt, what),
-        editor: simulation.is_none().then_some(&editor),
-        cancel: session.interrupt.stop_token(),
-        predicts_result: is_dry_run,
-        follows_dry_run: is_held_back && session.has_held_back.swap(true, Ordering::Relaxed),
-        ..OperationCall::new(entry, args, &session.setup.dirs)
-    })?;
+    let answer = run_with_screen(
+        session,
+        OperationCall {
+            source: source.clone(),
+            simulated_runs: simulation.is_some().then_some(&count_runs),
+            stop_closure,
+            closures: &closures,
+            secrets: &|what| read_secret(&session.interrupt, what),
+            editor: simulation.is_none().then_some(&editor),
+            cancel: session.interrupt.stop_token(),
+            predicts_result: is_dry_run,
+            follows_dry_run: is_held_back && session.has_held_back.swap(true, Ordering::Relaxed),
+            ..OperationCall::new(entry, args, &session.setup.dirs)
+        },
+    )?;
     Ok(match answer {
         OperationOutput::Value(value) => {
             simulation.zip(source).into_iter().for_each(|(simulation, source)| simulation.note_result(source, &value));
@@ -137,6 +143,33 @@ fn run_operation(
         }
         OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.spec.name, stream)),
     })
+}
+
+/// Runs a call on the user's terminal, and keeps its screen.
+fn run_with_screen(session: &ScriptSession, mut call: OperationCall<'_>) -> Result<OperationOutput> {
+    let entry = call.entry;
+    if entry.has_param(YES) && session.audience().has_confirmed {
+        call.args.insert(YES, true);
+    }
+    let is_reported =
+        session.audience().reports_changes && entry.has_param(YES) && !entry.is_switched_on(&call.args, DRY_RUN);
+    let kept = ScreenEvents::default();
+    let events = |event: &OperationEvent| {
+        if !kept.keep(event) || !session.audience().sees_results {
+            (session.setup.events)(event);
+        }
+    };
+    let style = ScreenStyle { layout: TextLayout::PLAIN, translate: &translate_text };
+    let output = lend_terminal(session, style, |terminal| {
+        session.driver()?.run_call(OperationCall { terminal, events: &events, ..call })
+    })?;
+    if let (Some(screen), OperationOutput::Value(value)) = (kept.take_screen(), &output) {
+        if is_reported {
+            (session.setup.events)(&OperationEvent::Summary { message: screen.answer.clone() });
+        }
+        session.last_screen.keep(screen, value.clone(), entry.shape.columns());
+    }
+    Ok(output)
 }
 
 /// Says what a call would have done. The script has not asked for its dry run, so it may not look at the report.

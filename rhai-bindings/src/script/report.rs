@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 
 use etcdsh_core::catalogue::{find_entry, suggest_operation};
 use etcdsh_core::error::{Error, find_similar_name};
+use etcdsh_core::output::display::ColourRole;
 use etcdsh_core::units::escape_text;
 use nu_ansi_term::Style;
 use rhai::{Dynamic, Engine, EvalAltResult, ImmutableString, LexError, Map, ParseError, ParseErrorType, Position};
 use serde_json::Value as Json;
 
-use crate::render::display::ColourRole;
 use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
 use crate::script::check::ScriptFinding;

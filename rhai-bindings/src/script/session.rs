@@ -19,6 +19,7 @@ use etcdsh_core::units::{UtcTimestamp, escape_text};
 use etcdsh_core::value::Record;
 
 use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::screens::{LastScreen, ScriptAudience};
 use crate::script::script_io::ScriptIo;
 use crate::script::stop_reason::StopReason;
 use crate::script::webhook::WebhookUrl;
@@ -121,6 +122,8 @@ pub struct ScriptSession {
     pub setup: SessionSetup,
     /// Interrupt state.
     pub interrupt: Arc<InterruptState>,
+    pub last_screen: LastScreen,
+    pub audience: OnceLock<ScriptAudience>,
     driver: Mutex<Option<Arc<OperationRunner>>>,
     /// Reason why output can no longer be written.
     unwritable: OnceLock<StopReason>,
@@ -150,6 +153,8 @@ impl ScriptSession {
         Arc::new(ScriptSession {
             setup,
             interrupt,
+            last_screen: LastScreen::default(),
+            audience: OnceLock::new(),
             driver,
             unwritable,
             evaluation,
@@ -162,6 +167,15 @@ impl ScriptSession {
             script_io,
             simulation: OnceLock::new(),
             started: Instant::now(),
+        })
+    }
+
+    /// Returns who follows the script; unless that was set, the user of the interactive shell.
+    pub fn audience(&self) -> ScriptAudience {
+        self.audience.get().copied().unwrap_or(ScriptAudience {
+            sees_results: true,
+            reports_changes: false,
+            has_confirmed: false,
         })
     }
 

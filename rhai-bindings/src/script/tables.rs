@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::error::find_similar_name;
+use etcdsh_core::output::display::{TextLayout, format_result};
 use etcdsh_core::value::Value;
 use rhai::{Array, Dynamic, Engine, FuncRegistration, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
 
-use crate::render::display::{TextLayout, format_result};
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::quantities::read_time;
 use crate::script::session::ScriptSession;
@@ -136,7 +136,7 @@ pub(super) fn collect_rows(rows: Dynamic) -> EngineResult<Array> {
 
 fn format_table(rows: Array) -> String {
     let rows: Vec<_> = rows.iter().map(from_dynamic_with_units).collect();
-    let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
+    let layout = TextLayout::PLAIN;
     if rows.is_empty() { String::new() } else { format_result(&Value::List(rows), None, layout) }
 }
 

@@ -1,12 +1,12 @@
 //! Converts values between core and Rhai.
 
 use etcdsh_core::args::BadArgument;
+use etcdsh_core::output::display::find_columns;
 use etcdsh_core::units::format_rfc3339;
 use etcdsh_core::value::{Record, Value};
 use etcdsh_core::{Error, Result};
 use rhai::{Array, Blob, Dynamic, FLOAT, FnPtr, INT, ImmutableString, Map};
 
-use crate::render::display::find_columns;
 use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
 use crate::script::quantities::NumberUnit;

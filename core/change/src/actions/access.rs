@@ -28,6 +28,10 @@ impl Action for AccessChange {
         ActionTraits { leaves_no_trace: is_password, is_confirmed_by_response: is_password, ..ActionTraits::AGREED }
     }
 
+    fn is_destructive(&self) -> bool {
+        *self == AccessChange::DisableAuth
+    }
+
     fn target_label(&self, _view: &ClusterView) -> String {
         escape_word(self.target_name())
     }

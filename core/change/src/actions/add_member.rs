@@ -139,7 +139,7 @@ impl Action for AddMember {
         let format_line =
             |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
         let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
-        let mut text = format!("{}\nStart the new member with these settings:\n{lines}", report.describe_voters());
+        let mut text = format!("Start the new member with these settings:\n{lines}");
         // An earlier call may have added it as a voter.
         let listed = run.added.get().and_then(|id| Some(run.last_view.borrow().get(id)?.member.is_learner));
         if listed.unwrap_or(self.learner) {

@@ -166,9 +166,8 @@ impl Action for CheckObject {
     }
 
     /// Does not offer `change undo`, because that would bring back the corrupt object.
-    fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
-        let write = report.find_step(run.plan().actions().find(|action| action.traits().writes_keys)?.word())?;
-        Some(format!("{}. {}", write.detail, report.find_step(Self::WORD)?.detail))
+    fn describe_result(&self, _run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
+        Some(report.find_step(Self::WORD)?.detail.clone())
     }
 }
 

@@ -57,7 +57,7 @@ impl Action for GrantLease {
     }
 
     fn describe_result(&self, _run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
-        Some(format!("lease {id} is granted; `put KEY VALUE --lease {id}` attaches a key", id = self.id))
+        Some(format!("To attach a key: `put KEY VALUE --lease {}`", self.id))
     }
 }
 

@@ -158,6 +158,11 @@ pub trait Action {
         None
     }
 
+    /// Returns whether it needs a confirmation, also in an operation that does not destroy anything otherwise.
+    fn is_destructive(&self) -> bool {
+        false
+    }
+
     // Requirements.
 
     /// Returns the member on whose host it acts. That host is observed before the step.
@@ -279,8 +284,7 @@ pub trait Action {
     /// Runs when the journal is closed, also after a failure, and completes the report.
     fn finish(&self, _run: &Executor<'_>, _after: &ClusterView, _report: &mut ChangeReport) {}
 
-    /// Describes the result of a finished run, if the number of healthy voters does not say enough. The description of
-    /// the last step is used.
+    /// Says what the user can or must do after a finished run. The last step that has advice gives it.
     fn describe_result(&self, _run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
         None
     }

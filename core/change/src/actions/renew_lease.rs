@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::revoke_lease::{LeaseNotFound, observe_lease};
 use crate::actions::{Action, ActionTraits};
-use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::report::ChangeReport;
+use crate::engine::{RunningStep, StepEffect};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewLease {
@@ -33,10 +32,6 @@ impl Action for RenewLease {
             return Err(LeaseNotFound(self.id).into());
         }
         renewed.map(|()| StepEffect::default())
-    }
-
-    fn describe_result(&self, _run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
-        Some(format!("lease {} is renewed", self.id))
     }
 }
 

@@ -159,6 +159,10 @@ impl Action for RestoreStep {
         ActionTraits { needs_lock: false, ..ActionTraits::ON_HOSTS }
     }
 
+    fn is_destructive(&self) -> bool {
+        true
+    }
+
     fn target_label(&self, _view: &ClusterView) -> String {
         self.split().1.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ")
     }

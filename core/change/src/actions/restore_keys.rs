@@ -25,7 +25,6 @@ use crate::actions::write_keys::{explain_denial, find_no_keys, is_too_large, rea
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, NoHealthyVoter, OutcomeUnknown, RunningStep, StepEffect, WritePermit};
 use crate::observe_keys::{is_kubernetes_value, refuse_kubernetes_value};
-use crate::report::ChangeReport;
 
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.
 pub(super) const BATCH_KEYS: usize = 128;
@@ -79,10 +78,6 @@ impl Action for RestoreKeys {
     /// The restore has already determined the outcome of each of its requests.
     async fn resolve_lost_response(&self, _step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         Err(lost)
-    }
-
-    fn describe_result(&self, _run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
-        report.find_step(Self::WORD).filter(|step| step.result.is_some()).map(|step| step.detail.clone())
     }
 }
 

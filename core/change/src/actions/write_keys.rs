@@ -90,6 +90,10 @@ impl Action for DeleteKeys {
         ActionTraits::KEYS
     }
 
+    fn is_destructive(&self) -> bool {
+        true
+    }
+
     fn target_label(&self, _view: &ClusterView) -> String {
         self.keys.label()
     }
@@ -124,7 +128,7 @@ impl Action for DeleteKeys {
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
         // A purge of events cannot be undone.
         if run.allows(RefusalCode::KubernetesKey) && !matches!(self.keys, KeySelection::Key(_)) {
-            return Some(report.find_step(Self::WORD)?.detail.clone());
+            return None;
         }
         describe_undo(run, report, Self::WORD)
     }
@@ -244,17 +248,16 @@ fn report_write(count: i64, verb: &str, revision: Revision) -> StepEffect {
     StepEffect::with_fields(detail, [("revision", Value::Int(revision.0)), ("keys", Value::Int(count))])
 }
 
-/// Describes the keys that a step wrote or deleted, and how to revert it.
+/// Says how to revert the writes or deletions of a step.
 pub(super) fn describe_undo(run: &Executor<'_>, report: &ChangeReport, word: &str) -> Option<String> {
-    let write = report.find_step(word)?;
-    let Some(Value::Int(revision)) = write.result.as_ref()?.as_record()?.get("revision") else { return None };
-    let id = Path::new(report.journal.as_ref()?).file_stem()?.to_string_lossy();
-    let until = match report.find_step(SaveSnapshot::WORD) {
-        Some(_) => "as long as the snapshot exists".to_owned(),
-        None => format!("until etcd compacts its history up to revision {revision}"),
+    report.find_step(word)?.find_number("revision")?;
+    let until = if report.find_step(SaveSnapshot::WORD).is_some() {
+        "while the snapshot exists"
+    } else {
+        "before a compaction"
     };
     let allow = if run.allows(RefusalCode::KubernetesKey) { " --allow kubernetes_key" } else { "" };
-    Some(format!("{}. `change undo {id}{allow}` can revert this change {until}", write.detail))
+    Some(format!("Undo {until}: `change undo {}{allow}`", report.change_id.as_ref()?))
 }
 
 /// Returns whether a server refused a request for its size or its number of keys. Both limits are flags.

@@ -98,6 +98,7 @@ pub(crate) async fn execute_plan(
         return crate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
     }
     let plan = approved.plan();
+    confirm_plan(ctx, plan, before)?;
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
     let resumes = ctx.resume_state().map(|state| state.run.as_str());
     journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
@@ -142,11 +143,26 @@ pub(crate) async fn execute_plan(
         });
     }
     report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
-    let result = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
+    let advice = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
     let times = report.steps.iter().map(|step| step.took.to_duration());
     let took: Duration =
         if plan.has_step(|it| it.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
-    Ok(report.with_result(took, result))
+    Ok(report.with_result(&ctx.name_source(), took, advice))
+}
+
+/// Lets the user confirm a destructive plan, if the profile demands that.
+///
+/// # Errors
+/// It was not confirmed.
+pub fn confirm_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView) -> Result<()> {
+    let Some(confirmation) = ctx.confirmation else { return Ok(()) };
+    let deletes_keys = plan.difference.as_ref().is_some_and(|difference| difference.deleted.count > 0);
+    let mut pending = plan.actions().filter(|action| find_reason_to_skip(view, action).is_none());
+    if !pending.any(|action| confirmation.is_destructive || deletes_keys || action.is_destructive()) {
+        return Ok(());
+    }
+    let report = ChangeReport { refusals: Vec::new(), ..report_dry_run(plan.clone(), view, &[]) };
+    confirmation.obtain(&report.build_question(&ctx.name_source()))
 }
 
 /// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock. Where etcd
@@ -258,12 +274,19 @@ impl<'r> Executor<'r> {
                 continue;
             }
             for &(step, number) in group {
-                self.ctx.send_event(&OperationEvent::Step { number, of: numbered.len(), step: step.describe(before) });
+                self.ctx.send_event(&OperationEvent::Step {
+                    number,
+                    of: numbered.len(),
+                    step: step.describe(before),
+                    title: step.describe_in_words(before),
+                });
             }
             let runs = group.iter().map(|&(step, number)| self.run_planned_step(step, number, before, journal));
-            for (row, ended) in join_all(runs).await.into_iter().flatten() {
-                report.steps.push(row);
-                done = done.and(ended);
+            for (rows, (step, _)) in join_all(runs).await.into_iter().zip(group) {
+                for (row, ended) in rows {
+                    report.add_step(row, step.action.traits());
+                    done = done.and(ended);
+                }
             }
         }
         done?;
@@ -369,7 +392,7 @@ impl<'r> Executor<'r> {
             of: report.plan.len(),
             by_closure: self.closures.has_closure(),
             profile: self.cluster.profile().name.clone(),
-            report: to_value(&report.with_summary()).ok(),
+            report: to_value(&report.with_summary(&self.ctx.name_source())).ok(),
             source: error,
         })
         .with_native(native)

@@ -15,8 +15,8 @@ use crate::value::{Record, Value};
 
 /// Settings that describe one cluster.
 pub(super) const CLUSTER_SETTINGS: [&str; 3] = ["labels", "maintain", "backups_also"];
-/// Settings at the top of a file that apply to every profile, so that choosing one never switches encryption off.
-pub(super) const INHERITED_SETTINGS: [&str; 3] = ["encrypt_to", "identity", "store"];
+/// Settings at the top of a file that apply to every profile, so that choosing one never switches a protection off.
+pub(super) const INHERITED_SETTINGS: [&str; 4] = ["encrypt_to", "identity", "store", "confirm"];
 /// The table at the top of a file with object storage settings by URL.
 pub(super) const STORES: &str = "stores";
 
@@ -118,7 +118,8 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
         let checked = match (name, &value) {
             ("labels", Value::Record(labels)) if labels.iter().all(|(_, label)| label.as_text().is_some()) => value,
             ("labels", _) => return Err(invalid("is not a table of strings", "use the form { env = \"prod\" }")),
-            ("maintain", Value::Record(_)) => value,
+            ("confirm", Value::Bool(_)) | ("maintain", Value::Record(_)) => value,
+            ("confirm", _) => return Err(invalid("should be true or false", "write the value without quotes")),
             ("maintain", _) => return Err(invalid("is not a table", "use the form [profiles.NAME.maintain]")),
             ("store", _) => read_store(&value, dirs).map(|_| value).map_err(|error| error.in_part(name, which))?,
             ("encrypt_to", _) if texts()?.iter().any(|text| text.starts_with("AGE-")) => {
@@ -140,7 +141,8 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
 /// Moves the checked settings of this module from the merged layers into a new profile.
 pub(super) fn start_profile(merged: &mut Record) -> Profile {
     let [labels, maintain, also] = CLUSTER_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
-    let [encrypt_to, identity, store] = INHERITED_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
+    let [encrypt_to, identity, store, confirm] =
+        INHERITED_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
     let texts = |list: &Value| -> Vec<String> {
         list.as_list().unwrap_or_default().iter().filter_map(Value::as_text).map(str::to_owned).collect()
     };
@@ -149,6 +151,7 @@ pub(super) fn start_profile(merged: &mut Record) -> Profile {
         labels: BTreeMap::from_iter(
             labels.filter_map(|(name, text)| Some((name.to_owned(), text.as_text()?.to_owned()))),
         ),
+        confirm: confirm == Value::Bool(true),
         maintain: maintain.as_record().cloned().unwrap_or_default(),
         backups_also: texts(&also).into_iter().map(PathBuf::from).collect(),
         encrypt_to: texts(&encrypt_to),

@@ -171,6 +171,8 @@ pub struct Profile {
     pub assumed: bool,
     /// No setting describes a cluster, so the etcd of this host may take the place of the default endpoint.
     pub allows_discovery: bool,
+    /// Destructive changes ask for the name of the profile, or need `--yes`.
+    pub confirm: bool,
     /// Access to the members' hosts, if configured.
     pub hosts: Option<HostsConfig>,
     /// Backup location of the cluster.
@@ -217,6 +219,7 @@ impl Default for Profile {
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             assumed: false,
             allows_discovery: false,
+            confirm: false,
             hosts: None,
             backups: None,
             backups_also: Vec::new(),

@@ -24,6 +24,7 @@ use etcdsh_storage::format::encryption::Identities;
 use futures_util::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 
+use crate::call::confirmation::PendingConfirmation;
 use crate::call::data_source::DbFile;
 use crate::replay::Replay;
 
@@ -150,6 +151,8 @@ pub struct CallContext<'a> {
     /// Standard output, if it takes the place of the file that the call writes.
     pub output: Option<&'a std::fs::File>,
     pub secrets: SecretFn<'a>,
+    /// Present if the user has to confirm a destructive change.
+    pub confirmation: Option<&'a PendingConfirmation<'a>>,
     pub editor: Option<EditorFn<'a>>,
     pub has_larger_backup: LargerBackupFn,
     /// True if a dry run also fills in what a real run would have created.
@@ -187,6 +190,7 @@ impl<'a> CallContext<'a> {
             input: None,
             output: None,
             secrets: &refuse_secret,
+            confirmation: None,
             editor: None,
             has_larger_backup: |_, _| Box::pin(std::future::ready(false)),
             predicts_result: false,
@@ -248,6 +252,16 @@ impl CallContext<'_> {
             Some(settings) => Ok(settings),
             None => self.require_cluster().map(|cluster| cluster.profile()),
         }
+    }
+
+    /// Returns the name of the call's cluster or file, for messages.
+    pub fn name_source(&self) -> String {
+        etcdsh_base::units::escape_word(&match (&self.file, self.require_settings()) {
+            (Some(file), _) => file.path.to_string_lossy().into_owned(),
+            (None, Ok(profile)) => profile.display_name(),
+            (None, Err(_)) if self.replay.is_some() => "the recording".to_owned(),
+            (None, Err(_)) => "the cluster".to_owned(),
+        })
     }
 
     /// Returns the cluster or file that the call reads.
@@ -359,6 +373,7 @@ impl CallContext<'_> {
             input: self.input,
             output: self.output,
             secrets: self.secrets,
+            confirmation: self.confirmation,
             editor: self.editor,
             has_larger_backup: self.has_larger_backup,
             predicts_result: self.predicts_result,

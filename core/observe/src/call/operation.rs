@@ -7,6 +7,7 @@ use etcdsh_base::args::{Args, BadArgument, DRY_RUN, Kind, Param, ParamList, comp
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::report::{OperationOutput, OperationReport, ReportShape};
+use etcdsh_base::screen::ResultScreen;
 use etcdsh_base::value::{Record, Value};
 
 use crate::call::context::CallContext;
@@ -29,6 +30,12 @@ pub trait Operation: 'static {
     }
 
     fn run(ctx: &CallContext<'_>, args: Self::Args) -> impl Future<Output = Result<Self::Report>>;
+
+    /// Returns the result for people, who otherwise see its columns. An operation that needs more than its report for that calls
+    /// `ctx.show` instead.
+    fn build_screen(_report: &Self::Report, _cluster: &str) -> Option<ResultScreen> {
+        None
+    }
 }
 
 etcdsh_base::args! {
@@ -112,7 +119,11 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
         run: |ctx, record| {
             Box::pin(async move {
                 let args = O::Args::read(record)?;
-                O::run(ctx, args).await?.into_output()
+                let report = O::run(ctx, args).await?;
+                if let Some(screen) = O::build_screen(&report, &ctx.name_source()) {
+                    ctx.show(screen);
+                }
+                report.into_output()
             })
         },
     }
@@ -148,13 +159,22 @@ impl CatalogueEntry {
 
     /// Returns true if the operation has a dry run.
     pub fn has_dry_run(&self) -> bool {
-        self.all_params().any(|param| param.name == DRY_RUN)
+        self.has_param(DRY_RUN)
+    }
+
+    pub fn has_param(&self, name: &str) -> bool {
+        self.all_params().any(|param| param.name == name)
+    }
+
+    /// Returns true if the operation has a switch, and a call has turned it on.
+    pub fn is_switched_on(&self, args: &Record, name: &str) -> bool {
+        self.has_param(name) && args.get(name) == Some(&Value::Bool(true))
     }
 
     /// Returns the capability that a script needs for a call with these arguments. A dry run changes nothing and runs no closure, so
     /// it only needs `read`.
     pub fn required_capability(&self, dirs: &CallerDirs, args: &Record) -> Capability {
-        let is_dry = self.has_dry_run() && args.get(DRY_RUN) == Some(&Value::Bool(true));
+        let is_dry = self.is_switched_on(args, DRY_RUN);
         if is_dry { Capability::Read } else { (self.find_capability)(dirs, args).unwrap_or(self.spec.capability) }
     }
 

@@ -129,6 +129,8 @@ pub struct ClusterFinding {
     pub member_id: Option<MemberId>,
     /// The refusal code, and the plans that are refused because they would turn this problem into an outage.
     pub refusal: Option<(RefusalCode, RefusedPlans)>,
+    /// What could not be checked, in a word or two.
+    pub unchecked: Option<&'static str>,
 }
 
 /// The plans that a finding about a member refuses.
@@ -160,6 +162,7 @@ impl ClusterFinding {
             source: None,
             member_id: None,
             refusal: None,
+            unchecked: None,
         }
     }
 

@@ -62,6 +62,17 @@ pub fn describe_failure(view: &ClusterView, member: &MemberView) -> Option<Strin
 
 /// Describes why a member is not healthy: its failure, and the causes with their remedies.
 pub fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> Option<String> {
+    if assess_with_findings(view, member, findings) == MemberVerdict::Healthy {
+        return None;
+    }
+    let causes = list_causes(member, findings).into_iter().map(|found| format!("{}; {}", found.message, found.remedy));
+    let wrong = describe_wrong_cluster(view, member).map(|reason| format!("{reason}; {RECOVER_ADVICE}"));
+    let parts: Vec<_> = describe_failure(view, member).into_iter().chain(wrong).chain(causes).collect();
+    Some(if parts.is_empty() { "the member has no leader".to_owned() } else { parts.join("; ") })
+}
+
+/// Lists the findings that explain why a member is not healthy.
+pub fn list_causes<'f>(member: &MemberView, findings: &'f [ClusterFinding]) -> Vec<&'f ClusterFinding> {
     const CAUSES: [FindingCode; 5] = [
         FindingCode::ALARM_RAISED,
         FindingCode::DATA_DIFFERS,
@@ -69,16 +80,10 @@ pub fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[Clu
         FindingCode::MEMBER_UNSTARTED,
         FindingCode::MEMBER_WAITING,
     ];
-    if assess_with_findings(view, member, findings) == MemberVerdict::Healthy {
-        return None;
-    }
     let is_cause = |found: &&ClusterFinding| {
         let explains = found.refusal.is_some() || CAUSES.contains(&found.code);
         (found.code == FindingCode::ORPHAN_ALARM && member.is_serving())
             || (explains && found.member_id == Some(member.member.id))
     };
-    let causes = findings.iter().filter(is_cause).map(|found| format!("{}; {}", found.message, found.remedy));
-    let wrong = describe_wrong_cluster(view, member).map(|reason| format!("{reason}; {RECOVER_ADVICE}"));
-    let parts: Vec<_> = describe_failure(view, member).into_iter().chain(wrong).chain(causes).collect();
-    Some(if parts.is_empty() { "the member has no leader".to_owned() } else { parts.join("; ") })
+    findings.iter().filter(is_cause).collect()
 }

@@ -232,12 +232,12 @@ impl SharedCall<'_> {
             predicts_result: self.predicts_result,
             ..OperationCall::new(self.entry, args, self.dirs)
         };
-        let mut value = match self.runner.run_on_one(call, ConnectionUse::Once) {
+        let value = match self.runner.run_on_one(call, ConnectionUse::Once) {
             Ok(OperationOutput::Value(value)) => value,
             Ok(OperationOutput::Stream(rows)) => Value::List(rows.collect::<Result<_>>()?),
             Err(error) => error.refused_plan().cloned().ok_or(error)?,
         };
-        add_profile_to_messages(&mut value, name);
+        let value = value.map_messages(&|text| add_profile(text, name));
         Ok(ClusterResult::from_value(name, self.entry.shape.columns(), value, is_unreachable.get()))
     }
 
@@ -325,9 +325,14 @@ fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Opt
     let mut event = event.map_messages(|text| add_profile(text, name));
     match &mut event {
         OperationEvent::Summary { .. } if has_verdict(entry.shape.columns()) => return None,
+        OperationEvent::Screen(_) => return None,
+        OperationEvent::Step { step, title, .. } => {
+            for text in [step, title] {
+                *text = format!("{}: {text}", escape_word(name));
+            }
+        }
         OperationEvent::Summary { message: text }
         | OperationEvent::Warning { message: text }
-        | OperationEvent::Step { step: text, .. }
         | OperationEvent::Intent { step: text, .. }
         | OperationEvent::Acted { step: text, .. }
         | OperationEvent::Outcome { step: text, .. }
@@ -338,24 +343,8 @@ fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Opt
     Some(event)
 }
 
-fn add_profile_to_messages(value: &mut Value, name: &str) {
-    *value = match std::mem::take(value) {
-        Value::Message(text) => Value::Message(add_profile(&text, name)),
-        Value::List(mut items) => {
-            items.iter_mut().for_each(|item| add_profile_to_messages(item, name));
-            Value::List(items)
-        }
-        Value::Record(record) => {
-            let mut fields: Vec<_> = record.into_iter().collect();
-            fields.iter_mut().for_each(|(_, field)| add_profile_to_messages(field, name));
-            Value::Record(fields.into_iter().collect())
-        }
-        other => other,
-    };
-}
-
 /// Adds `--profile` to the commands in a text. Without it, a pasted remedy would change the default cluster.
-fn add_profile(text: &str, name: &str) -> String {
+pub fn add_profile(text: &str, name: &str) -> String {
     let needs_profile = |command: TextCommand<'_>| {
         command.entry.is_some_and(|entry| entry.spec.target.needs_source(&Record::new()))
             && command.arguments.iter().all(|argument| !argument.selects_source && argument.value != Value::Null)

@@ -246,6 +246,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         resumed.run_cancellable(Box::pin(open_points_in_time(entry, &resumed, &mut record))).await?;
         if is_restore(&run) {
             let report = Box::pin(resume_restore(&resumed, entry.spec.name, record)).await?;
+            ctx.show(report.build_screen());
             return Ok(Self::Report::new(to_value(&report).map_err(Error::internal)?));
         }
         match Box::pin(entry.run(&resumed, record)).await? {

@@ -18,6 +18,7 @@ use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::unreachable_cluster::find_other_members;
 
+use super::verdicts::{ShownFinding, list_problems};
 use crate::ops::defrag::rule::Rule;
 use crate::ops::doctor::{check_sample, describe_backup_result, describe_backup_time};
 use crate::ops::prelude::*;
@@ -210,6 +211,22 @@ impl Operation for MaintainOperation {
         done?;
         Ok(finish_run(ctx, &name, run, Some(&file).filter(|_| !args.dry_run)))
     }
+
+    fn build_screen(report: &MaintainReport, _cluster: &str) -> Option<ResultScreen> {
+        if let Some(manifest) = &report.manifest {
+            return Some(ResultScreen::default().with_part(ScreenPart::Verbatim(manifest.clone())));
+        }
+        let steps = report.steps.iter().map(|it| ScreenItem::new(&[&it.step, it.outcome.word()], &it.detail));
+        let news = report.news.iter().map(|it| ShownFinding {
+            severity: it.severity,
+            code: &it.code,
+            member: it.member.as_deref(),
+            message: &it.message,
+            remedy: &it.remedy,
+        });
+        let screen = ResultScreen::from_summary(&report.summary).with_problems(list_problems(news));
+        Some(screen.with_items(steps).with_lines(report.notes.clone()))
+    }
 }
 
 /// Reads and checks the rules of a profile.
@@ -340,14 +357,12 @@ impl MaintainStep {
     }
 }
 
-/// Omits what earlier runs have reported. A manifest is printed on its own, so that it can be piped.
+/// Omits what earlier runs have reported from the overview of multiple clusters.
 fn condense_report(mut report: Value) -> Value {
-    let Some(record) = report.as_record_mut() else { return report };
-    record.remove("open");
-    match record.get("manifest").and_then(Value::as_text) {
-        Some(manifest) => manifest.trim_end().into(),
-        None => report,
+    if let Some(record) = report.as_record_mut() {
+        record.remove("open");
     }
+    report
 }
 
 #[cfg(test)]

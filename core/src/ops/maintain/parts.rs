@@ -170,7 +170,7 @@ impl<'r> MaintenanceRun<'r> {
             OperationEvent::Warning { message } if !self.notes.borrow().contains(message) => {
                 self.notes.borrow_mut().push(message.clone());
             }
-            OperationEvent::Warning { .. } | OperationEvent::Summary { .. } => {}
+            OperationEvent::Warning { .. } | OperationEvent::Summary { .. } | OperationEvent::Screen(_) => {}
             _ => self.ctx.send_event(event),
         }
     }

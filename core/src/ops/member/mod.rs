@@ -92,6 +92,20 @@ impl Operation for MemberList {
         };
         Ok(view.members.iter().map(build_row).collect())
     }
+
+    fn build_screen(report: &Self::Report, cluster: &str) -> Option<ResultScreen> {
+        let silent = match report.iter().filter(|row| row.reachable == Some(false)).count() {
+            0 => String::new(),
+            count => format!(", of which {count} did not respond"),
+        };
+        // A file knows no roles.
+        let columns: &[&str] = match report.iter().any(|row| row.role.is_some()) {
+            true => &["name", "member_id", "role", "reachable", "peer_urls", "client_urls"],
+            false => &["name", "member_id", "is_learner", "peer_urls", "client_urls"],
+        };
+        let answer = format!("{cluster} has {}{silent}.", format_count(report.len(), "member"));
+        Some(ResultScreen::new(answer).with_part(ScreenPart::Columns(columns)))
+    }
 }
 
 /// Builds a row from the membership list. A member that was promoted has run, even if no name is stored.

@@ -152,6 +152,7 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
     };
     let lines =
         [written, connected.unwrap_or_else(|problem| problem)].into_iter().chain(list_advice(first, &survey, &members));
+    let lines = lines.chain(["to be asked before destructive changes, add confirm = true to the profile".to_owned()]);
     let summary =
         lines.chain(target.suggest_default(caller).filter(|_| !draft.hosts.is_empty())).collect::<Vec<_>>().join("\n");
     let value = args.dry_run.then(|| draft.to_text());

@@ -101,6 +101,10 @@ impl Operation for ClusterRecover {
             }
         }
     }
+
+    fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
+        Some(report.build_screen())
+    }
 }
 
 struct RecoveryRun {

@@ -16,7 +16,7 @@ use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, re
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::diagnosis::finding::is_nearly_full;
 use etcdsh_observe::hosts::find_driver;
-use etcdsh_observe::refusal::{RefusalCode, refusal};
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ClusterEvidence;
 use etcdsh_observe::state::gather::{EvidenceDepth, UNKNOWN_CLUSTER};
@@ -31,8 +31,6 @@ use super::{ClusterRecover, RecoveryRun};
 use crate::ops::prelude::*;
 use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
 
-const REFUSED: &str = "dry run of cluster recover: nothing was changed, and the recovery would be refused";
-
 impl RecoveryRun {
     pub(super) fn add_report(&mut self, report: ChangeReport) {
         let Some(done) = &mut self.done else {
@@ -42,6 +40,8 @@ impl RecoveryRun {
         done.steps.extend(report.steps);
         done.plan.extend(report.plan);
         done.plan.iter_mut().zip(1..).for_each(|(step, number)| step.number = number);
+        done.changed |= report.changed;
+        done.change_id = report.change_id.or(done.change_id.take());
         done.journal = report.journal.or(done.journal.take());
     }
 
@@ -61,19 +61,21 @@ impl RecoveryRun {
             )));
         }
         self.free_space(round, is_new, &mut last).await?;
-        let (took, healthy) = (ElapsedTime::from(self.start.elapsed()).to_words(), last.describe_voters());
+        let (cluster, healthy) = (ctx.name_source(), last.describe_voters());
         let has_changed = self.done.is_some();
         let (first, mut report) = match self.done.take() {
-            Some(done) => (
-                format!("cluster recover finished in {took}: {healthy}"),
-                ChangeReport { after: last.after, ok: true, ..done },
-            ),
-            None if last.plan.is_empty() && !problems.is_empty() => {
-                (format!("cluster recover changed nothing: {healthy}"), last)
+            Some(done) => {
+                let done = ChangeReport { after: last.after, ok: true, ..done };
+                (self.describe_work(&cluster, &done, problems.is_empty()), done)
             }
-            None if last.plan.is_empty() => (format!("cluster recover: there is nothing to do; {healthy}"), last),
-            None => (last.clone().with_summary().summary, last),
+            None if last.plan.is_empty() && !problems.is_empty() => {
+                (format!("The recovery of {cluster} has changed nothing: {healthy}."), last)
+            }
+            None if last.plan.is_empty() => (format!("There is nothing to do on {cluster}: {healthy}."), last),
+            None => (last.clone().with_summary(&cluster).summary, last),
         };
+        // A round that has failed has no report.
+        report.changed |= self.plans.iter().any(|(_, error)| error.is_some());
         (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
         let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
         if is_new && view.has_quorum() && !self.options.dry_run {
@@ -90,11 +92,31 @@ impl RecoveryRun {
                  `cluster recover`, which compares them"
             )
         });
-        let lines =
-            [vec![first], states, others, learners.collect(), problems, std::mem::take(&mut self.advice)].concat();
+        let lines = [
+            vec![first],
+            states,
+            others,
+            learners.collect(),
+            problems,
+            std::mem::take(&mut self.advice),
+            report.list_kept_files(),
+        ]
+        .concat();
         let lines = lines.into_iter().chain(warn_of_lost(&request.left_out));
         let lines = lines.chain(etcdsh_change::hosts::advise_on_kubernetes(ctx).filter(|_| has_changed));
         Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
+    }
+
+    /// Says in one sentence what the rounds have done.
+    fn describe_work(&self, cluster: &str, done: &ChangeReport, is_complete: bool) -> String {
+        let took = ElapsedTime::from(self.start.elapsed()).to_words();
+        let healthy = done.describe_voters();
+        if let Some(choice) = done.steps.iter().rfind(|step| step.step == "choose_source") {
+            return format!("Rebuilt {cluster} from the data of {} in {took}: {healthy}.", choice.target);
+        }
+        let verb = if is_complete { "Recovered" } else { "Partly recovered" };
+        let effects = done.describe_effects().map(|effects| effects + "; ").unwrap_or_default();
+        format!("{verb} {cluster} in {took}: {effects}{healthy}.")
     }
 
     async fn list_problems(&self, round: &PlannedRound<'_>) -> Vec<String> {
@@ -230,8 +252,8 @@ fn format_steps(steps: &[String]) -> String {
 }
 
 pub(super) fn report_refusal(round: &PlannedRound<'_>) -> ChangeReport {
-    let PlannedRound { input: RoundInput { diagnosis, .. }, request, recovery } = round;
-    let mut lines = [vec![REFUSED.to_owned()], describe_states(diagnosis, &[])].concat();
+    let PlannedRound { input: RoundInput { ctx, diagnosis, .. }, request, recovery } = round;
+    let mut lines = describe_states(diagnosis, &[]);
     let mut refusals = Vec::new();
     for refusal in &recovery.refusals {
         let mut rendered = refusal.render(diagnosis, request);
@@ -254,13 +276,17 @@ pub(super) fn report_refusal(round: &PlannedRound<'_>) -> ChangeReport {
     {
         lines.push(format_steps(&list_quorum_steps(diagnosis, &RecoveryRequest::default())));
     }
-    let summary = lines.join("\n");
-    ChangeReport {
-        ok: false,
-        summary,
-        refusals,
-        ..report_dry_run(round.to_change_plan(), &diagnosis.evidence.view, &[])
-    }
+    refuse_report(ctx, report_dry_run(round.to_change_plan(), &diagnosis.evidence.view, &[]), refusals, &lines)
+}
+
+fn refuse_report(
+    ctx: &CallContext<'_>,
+    report: ChangeReport,
+    refusals: Vec<StepRefusal>,
+    lines: &[String],
+) -> ChangeReport {
+    let report = ChangeReport { ok: false, refusals, ..report }.with_summary(&ctx.name_source());
+    ChangeReport { summary: [std::slice::from_ref(&report.summary), lines].concat().join("\n"), ..report }
 }
 
 /// Says what to do if no endpoint responds, and neither hosts nor an earlier call tell the members.
@@ -280,12 +306,9 @@ pub(super) fn report_silence(ctx: &CallContext<'_>, error: Error, run: &Recovery
     let message = format!("no member responds, and no disk can be read without `hosts`: {}", error.to_single_line());
     let remedy = format!("check the endpoints with `profile show`. Then {CONFIGURE_HOSTS}, or follow the steps above");
     let view = ClusterView::without_members(UNKNOWN_CLUSTER);
-    Ok(ChangeReport {
-        ok: false,
-        summary: format!("{REFUSED}\n{}", format_steps(&list_endpoint_steps(None, &urls, None))),
-        refusals: vec![refusal(RefusalCode::NoHost, message, remedy)],
-        ..report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, &view), &view, &[])
-    })
+    let report = report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, &view), &view, &[]);
+    let steps = format_steps(&list_endpoint_steps(None, &urls, None));
+    Ok(refuse_report(ctx, report, vec![refusal(RefusalCode::NoHost, message, remedy)], &[steps]))
 }
 
 /// Tells the operator what has changed with a rebuild or a restore.
@@ -303,9 +326,7 @@ pub(super) fn describe_new_cluster(
                 backup.revision
             )
         }
-        _ => format!(
-            "the cluster was rebuilt from a single copy, which may lack later writes; that copy is saved in {file}"
-        ),
+        _ => format!("a single copy may lack later writes; it is saved in {file}"),
     };
     let checks = new.progress.checks.borrow();
     let failures = checks.iter().filter_map(ClusterCheck::describe_failure);
@@ -315,7 +336,7 @@ pub(super) fn describe_new_cluster(
 fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
     let revision = revision.map_or("a raised revision".to_owned(), |revision| format!("revision {revision}"));
     let mut lines = vec![format!(
-        "it has the new ID {id}, new member IDs, and {revision}; restart clients that cache data or have logged in"
+        "the cluster has the new ID {id}, new member IDs, and {revision}; restart clients that cache data or have logged in"
     )];
     lines.extend(pinned.filter(|old| *old != id).map(|old| {
         format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")

@@ -3,7 +3,7 @@
 use etcdsh_base::codes;
 use etcdsh_change::actions::restore_cluster::ClusterRestore;
 use etcdsh_change::engine::lock::LocalLock;
-use etcdsh_change::engine::run_on_hosts;
+use etcdsh_change::engine::{confirm_plan, run_on_hosts};
 use etcdsh_change::guard::PlanRefused;
 use etcdsh_change::hosts::check_hosts_ready;
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, list_moved_voters, plan_recovery};
@@ -195,12 +195,12 @@ impl RecoveryRun {
         if let Some(line) = warnings::warn_of_new_addresses(diagnosis, recovery, request) {
             ctx.warn(line);
         }
-        if !self.options.dry_run {
-            round.record_choices()?;
-        }
         // Only the journal of the interrupted run knows which members still have to join.
         let stays_open = !request.joining.is_empty() && !recovery.left_alone.is_empty();
         if steps.is_empty() && (interrupted.is_none() || stays_open || self.options.dry_run) {
+            if !self.options.dry_run {
+                round.record_choices()?;
+            }
             return self.finish(round, report_dry_run(round.to_change_plan(), view, &[])).await.map(Some);
         }
         self.run_steps(round, steps).await
@@ -234,6 +234,8 @@ impl RecoveryRun {
             for line in lost.into_iter().chain(round.list_warnings()) {
                 ctx.warn(line);
             }
+            confirm_plan(ctx, &plan, view)?;
+            round.record_choices()?;
         }
         self.depth = EvidenceDepth::Full;
         match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {

@@ -118,6 +118,10 @@ impl Operation for ReportOperation {
         let summary = format!("wrote {path}: {}{missing}", page::describe_state(&content.findings).1);
         Ok(PageReport { summary, path, size: ByteSize::new(text.len() as u64), unread })
     }
+
+    fn build_screen(report: &PageReport, _cluster: &str) -> Option<ResultScreen> {
+        Some(ResultScreen::from_summary(&report.summary))
+    }
 }
 
 fn check_replaceable(path: &Path) -> Result<(), BadArgument> {

@@ -181,6 +181,19 @@ impl Operation for SnapshotDrill {
             took: start.elapsed().into(),
         })
     }
+
+    fn build_screen(report: &DrillReport, _cluster: &str) -> Option<ResultScreen> {
+        let DrillReport { path, etcd, revision, recovery, .. } = report;
+        let answer = if report.ok {
+            format!("{path} can be restored: etcd {etcd} served its revision {revision} after {}.", recovery.to_words())
+        } else {
+            format!("{path} has failed the drill with etcd {etcd}.")
+        };
+        let open = report.checks.iter().filter(|check| check.ok != Some(true));
+        let items =
+            open.map(|it| ScreenItem::new(&[&it.check], format!("expected {}, found {}", it.expected, it.found)));
+        Some(ResultScreen::new(answer).with_items(items))
+    }
 }
 
 async fn reserve_sandbox(ctx: &CallContext<'_>, dirs: &CallerDirs) -> Result<EphemeralSandbox> {

@@ -67,6 +67,12 @@ impl Operation for SnapshotSave {
         let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
         Ok(save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await?.0)
     }
+
+    fn build_screen(report: &Self::Report, cluster: &str) -> Option<ResultScreen> {
+        let figures = format!("{}, revision {}, from {}", report.size, report.revision, report.member);
+        let answer = format!("Saved a snapshot of {cluster} to {}: {figures}.", report.path);
+        Some(ResultScreen::new(answer).with_lines([format!("SHA-256: {}", report.file_sha256)]))
+    }
 }
 
 args! {

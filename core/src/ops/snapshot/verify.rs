@@ -203,6 +203,21 @@ impl Operation for SnapshotVerify {
         }
         Ok(build_report(&file, checked, findings))
     }
+
+    fn build_screen(report: &VerifyReport, _cluster: &str) -> Option<ResultScreen> {
+        let verdict = match report.verdict {
+            SnapshotVerdict::Other => "not the expected snapshot",
+            verdict => verdict.word(),
+        };
+        let content = report.total_keys.zip(report.revision);
+        let content = content.map(|(keys, revision)| format!(": {} at revision {revision}", format_count(keys, "key")));
+        let problems = report.findings.iter().map(|it| {
+            let item = ScreenItem::new(&[it.severity.word()], format!("{}: {} ({})", it.code, it.message, it.r#where));
+            (item, it.remedy.clone().unwrap_or_default())
+        });
+        let screen = ResultScreen::new(format!("{} is {verdict}{}.", report.path, content.unwrap_or_default()));
+        Some(screen.with_problems(problems.collect()))
+    }
 }
 
 /// Suggests the newest snapshot in a directory that has no etcd database.

@@ -3,10 +3,10 @@
 use std::io::Write;
 
 use etcdsh_core::args::Kind;
+use etcdsh_core::output::display::format_cell;
 use etcdsh_core::report::Column;
 
 use super::{RowResult, WriteResultError, column_names, list_cells};
-use crate::render::display::format_cell;
 
 /// Characters with a meaning in Markdown or HTML. Users' text with them stays text.
 const SPECIAL: &[char] = &['\\', '`', '*', '_', '[', ']', '<', '>', '|', '~', '&', '#', '$', '!'];

@@ -9,10 +9,10 @@ mod yaml;
 
 use std::io::{self, Write};
 
+use etcdsh_core::output::display::{self, LiveRows, TextLayout, TextTable, find_columns, list_columns};
 use etcdsh_core::report::Column;
 use etcdsh_core::value::Value;
 
-use crate::render::display::{self, LiveRows, TextLayout, TextTable, find_columns, list_columns};
 use crate::render::json_value::SerializedValue;
 use crate::render::language::{CommandLanguage, has_messages};
 
@@ -111,6 +111,13 @@ impl ResultWriter {
             }
             (OutputFormat::Yaml, ResultData::Value(value)) => {
                 writeln!(out, "{}", yaml::format_yaml(&self.language.translate_value(value)))?;
+            }
+            // Records with variable fields, such as Kubernetes objects, nest too deeply for tables.
+            (OutputFormat::Table, ResultData::Value(value @ Value::Record(_)))
+                if self.columns.is_some_and(<[Column]>::is_empty) =>
+            {
+                let json = serde_json::to_string_pretty(&SerializedValue(&value, self.language)).unwrap_or_default();
+                writeln!(out, "{}", etcdsh_core::units::escape_json(&json))?;
             }
             (OutputFormat::Table, ResultData::Value(value)) => {
                 let text = display::format_result(&self.language.translate_value(value), self.columns, self.layout);

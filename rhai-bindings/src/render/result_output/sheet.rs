@@ -1,11 +1,10 @@
 //! Flat rows for spreadsheets: no cell has a list or a record in JSON.
 
 use etcdsh_core::args::Kind;
+use etcdsh_core::output::display::{ShownColumn, find_columns, format_cell, list_columns};
 use etcdsh_core::report::Column;
 use etcdsh_core::units::ElapsedTime;
 use etcdsh_core::value::{Record, Value, parse_time};
-
-use crate::render::display::{ShownColumn, find_columns, format_cell, list_columns};
 
 const SECOND: i64 = 1_000_000_000;
 

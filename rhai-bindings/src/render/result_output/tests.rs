@@ -9,7 +9,7 @@ fn sample_rows() -> Vec<Value> {
 }
 
 fn write_as(format: OutputFormat, data: ResultData<()>) -> Result<String, WriteResultError<()>> {
-    let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
+    let layout = TextLayout::PLAIN;
     let writer = ResultWriter { format, layout, columns: None, language: CommandLanguage::Cli };
     let mut out = Vec::new();
     writer.write(&mut out, data)?;
@@ -47,7 +47,7 @@ fn a_record_with_variable_fields_is_shown_as_json() {
     let metadata: Record = [("name", Value::from("a\u{202e}"))].into_iter().collect();
     let object: Record = [("kind", Value::from("Pod")), ("metadata", Value::Record(metadata))].into_iter().collect();
     let write = |format| {
-        let layout = TextLayout { width: Some(80), rows: usize::MAX, colour: true };
+        let layout = TextLayout { width: Some(80), colour: true, ..TextLayout::PLAIN };
         let writer = ResultWriter { format, layout, columns: Some(&[]), language: CommandLanguage::Cli };
         let mut out = Vec::new();
         let written: Result<(), WriteResultError<()>> =
@@ -79,7 +79,7 @@ fn raw_writes_the_bytes_of_one_value() {
 #[test]
 fn rows_before_an_error_are_written() {
     let rows = sample_rows().into_iter().map(Ok).chain([Err(())]);
-    let layout = TextLayout { width: None, rows: usize::MAX, colour: false };
+    let layout = TextLayout::PLAIN;
     for format in [OutputFormat::Table, OutputFormat::Jsonl] {
         let writer = ResultWriter { format, layout, columns: None, language: CommandLanguage::Cli };
         let mut out = Vec::new();

@@ -113,7 +113,7 @@ fn terminals_without_colour_or_erasing_are_supported() {
 }
 
 #[test]
-fn shell_keeps_steps_and_erases_progress() {
+fn shell_shows_steps_as_progress_and_erases_it() {
     let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
     let leader = cluster.wait_for_leader();
     let mut command = cluster.command(find_program("etcdsh"));
@@ -122,10 +122,11 @@ fn shell_keeps_steps_and_erases_progress() {
     shell.wait_for_text("sandbox>");
     shell.type_in(&format!("etcd.member_remove(\"{leader}\").ok\r"));
     let screen = shell.wait_for_text("\ntrue");
-    let at = |text: &str| screen.find(text).unwrap_or_else(|| panic!("{text:?} is not shown:\n{screen}"));
-    let step = |number, step: &str| OperationEvent::Step { number, of: 2, step: step.to_owned() }.to_line();
-    assert!(at(&step(1, "move_leader")) < at(&step(2, &format!("remove_member {leader}"))), "{screen}");
-    // The progress line stands below the steps while the operation waits, and the prompt replaces it.
+    let written = shell.read_output();
+    let at = |text: &str| written.find(text).unwrap_or_else(|| panic!("{text:?} is not shown: {written:?}"));
+    assert!(at("step 1 of 2: make infra") < at(&format!("step 2 of 2: remove {leader}")), "{written:?}");
+    assert!(!screen.contains("step "), "{screen}");
+    // The progress line stands while the operation waits, and the prompt replaces it.
     let rest: Vec<_> = ["infra1", "infra2", "infra3"].into_iter().filter(|name| *name != leader).collect();
     cluster.kill(&rest);
     let before = list_progress_lines(&shell.read_output()).len();

@@ -56,13 +56,15 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
 }
 
 fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    let mut add = |message: String, remedy: &str| {
-        found.push(ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy));
+    let mut add = |subject, message: String, remedy: &str| {
+        let finding = ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy);
+        found.push(ClusterFinding { unchecked: Some(subject), ..finding });
     };
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     let has_responded = facts.view.members.iter().any(|member| member.known_status().is_some());
     if has_responded && facts.later.is_none() || facts.members.iter().any(is_incomplete) {
         add(
+            "trends",
             "transient problems could not be ruled out: the second sample timed out".to_owned(),
             "run the command again",
         );
@@ -73,35 +75,40 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         describe_problems(&responding, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
     {
         let remedy = "set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
-        add(format!("disk, peer connections and load were not checked for {missing}"), remedy);
+        add("metrics", format!("disk, peer connections and load were not checked for {missing}"), remedy);
     }
     let lacks_settings = |known: &'_ MemberFacts| known.settings.is_err();
     if !facts.has_hosts {
         let and_settings = if responding.iter().any(|(_, known)| lacks_settings(known)) { ", settings" } else { "" };
         let message =
             format!("free disk space{and_settings} and memory were not checked: the profile configures no hosts");
-        add(message, "write `hosts` with `profile init`");
+        add("hosts", message, "write `hosts` with `profile init`");
     }
     let remedy = "run the command on a host that can reach these ports, such as the host of a member";
     if let Some(missing) = describe_problems(&responding, |known| known.client_port.as_ref()?.as_ref().err()) {
-        add(format!("server certificates were not checked for {missing}"), remedy);
+        add("certificates", format!("server certificates were not checked for {missing}"), remedy);
     }
     let closed = describe_problems(&responding, |known| match &known.peer_port {
         Some(PeerPort::Failed(failure)) => Some(&failure.message),
         _ => None,
     });
     if let Some(missing) = closed {
-        add(format!("peer ports were not checked for {missing}"), remedy);
+        add("peer ports", format!("peer ports were not checked for {missing}"), remedy);
     }
     let quiet: Vec<_> = responding.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
     if !quiet.is_empty() {
         let names = quiet.iter().map(|(member, _)| member.member.display_name()).collect::<Vec<_>>().join(", ");
         let message =
             format!("disk latency was not checked for {names}: there were too few writes between the two samples");
-        add(message, "run the command while clients are writing, or with a longer `--sample`, such as 1min");
+        add(
+            "disk latency",
+            message,
+            "run the command while clients are writing, or with a longer `--sample`, such as 1min",
+        );
     }
     if matches!(facts.backups, BackupFacts::NoLocation) && facts.view.cluster_id != UNKNOWN_CLUSTER {
         add(
+            "backups",
             "the age of the backups was not checked: no backup location is known".to_owned(),
             "set `backups` in the profile, or pass `--backups`",
         );

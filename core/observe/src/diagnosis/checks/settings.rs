@@ -7,7 +7,7 @@ use etcdsh_base::units::{ByteSize, escape_word};
 use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
 use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
-use etcdsh_host::releases::{FIRST_WITH_STORAGE_VERSION, RELEASE_BUGS, ReleaseBug, find_end_of_support};
+use etcdsh_host::releases::{AccessControl, FIRST_WITH_STORAGE_VERSION, RELEASE_BUGS, ReleaseBug, find_end_of_support};
 
 use super::network::slowest_peer;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
@@ -199,12 +199,10 @@ fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
 }
 
 fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    for member in &facts.view.members {
+    for (member, known) in facts.each_member() {
         let Some(version) = member.etcd_version() else { continue };
-        let is_affected = |bug: &&ReleaseBug| {
-            bug.affects_release(version) && (!bug.needs_auth || facts.is_auth_enabled != Some(false))
-        };
-        let bugs: Vec<_> = RELEASE_BUGS.iter().filter(is_affected).collect();
+        let bugs = RELEASE_BUGS.iter().filter(|bug| bug.affects_release(version));
+        let bugs: Vec<_> = bugs.filter_map(|bug| Some((rate_bug(facts, known, bug)?, bug))).collect();
         found.extend(describe_bugs(version, &bugs).map(|finding| finding.for_member(member)));
         found.extend(check_support(version).map(|finding| finding.for_member(member)));
         found.extend(check_storage(member, version).map(|finding| finding.for_member(member)));
@@ -214,17 +212,32 @@ fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_next_upgrade(facts));
 }
 
+/// Returns the severity of a bug in a running member; none if it is not worth naming. Nearly every release has a bug with a rare trigger,
+/// so a warning about those would hide the others.
+fn rate_bug(facts: &ClusterFacts, known: &MemberFacts, bug: &ReleaseBug) -> Option<ReleaseSeverity> {
+    let has_setting = |name| known.setting(&[name]).is_some_and(|value| !value.is_empty());
+    match (bug.bypasses, bug.severity) {
+        _ if bug.needs_auth && facts.is_auth_enabled == Some(false) => None,
+        (_, Error) => Some(Error),
+        (Some(AccessControl::Permissions), _) => Some(Warning),
+        (Some(AccessControl::RevocationList), _) => {
+            (has_setting("client-crl-file") && has_setting("listen-client-http-urls")).then_some(Warning)
+        }
+        (None, Warning) => Some(Info),
+        (None, Info) => None,
+    }
+}
+
 /// Describes the known bugs of a release in one finding, because one upgrade fixes them all.
-fn describe_bugs(version: Version, bugs: &[&'static ReleaseBug]) -> Option<ClusterFinding> {
-    let relevant: Vec<_> = bugs.iter().filter(|bug| bug.severity != Info).collect();
-    let most_severe = relevant.iter().min_by_key(|bug| bug.severity)?;
+fn describe_bugs(version: Version, relevant: &[(ReleaseSeverity, &'static ReleaseBug)]) -> Option<ClusterFinding> {
+    let (severity, most_severe) = *relevant.iter().min_by_key(|(severity, _)| *severity)?;
     let more = match relevant.len() - 1 {
         0 => String::new(),
         1 => "; this release has one more known bug".to_owned(),
         more => format!("; this release has {more} more known bugs"),
     };
     let message = format!("the member runs etcd {version}, in which {}{more}", most_severe.description);
-    let target = relevant.iter().filter_map(|bug| bug.first_fix_for(version)).max();
+    let target = relevant.iter().filter_map(|(_, bug)| bug.first_fix_for(version)).max();
     let remedy = match target {
         Some(target) => format!("upgrade the member to {target} or a later release of the same minor version"),
         None => {
@@ -232,8 +245,8 @@ fn describe_bugs(version: Version, bugs: &[&'static ReleaseBug]) -> Option<Clust
                 .to_owned()
         }
     };
-    let codes: Vec<Value> = relevant.iter().map(|bug| bug.code.into()).collect();
-    let finding = ClusterFinding::new(most_severe.severity, FindingCode::VERSION_FAULTY, message, remedy);
+    let codes: Vec<Value> = relevant.iter().map(|(_, bug)| bug.code.into()).collect();
+    let finding = ClusterFinding::new(severity, FindingCode::VERSION_FAULTY, message, remedy);
     let finding = finding.with_evidence("faults", Value::List(codes));
     Some(ClusterFinding { source: Some(most_severe.source), ..finding })
 }

@@ -55,7 +55,7 @@ impl PlannedRestore {
         let plan = ChangePlan { resume_args: self.list_resume_args(ctx), ..ChangePlan::new(operation, &view) };
         let is_allowed = |code: &RefusalCode| self.args.allow.iter().any(|check| check.word() == code.word());
         let allow = RefusalCode::ALL.iter().copied().filter(is_allowed).collect();
-        let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait };
+        let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait, yes: self.args.yes };
         let resumed = self.find_interrupted_run(ctx).map(|state| ctx.with_resume_state(state));
         run_on_hosts(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, &options, Some(&self.new)).await
     }

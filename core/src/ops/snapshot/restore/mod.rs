@@ -6,6 +6,7 @@ pub mod plan;
 pub(crate) mod recovered;
 mod report;
 pub(crate) mod revision;
+mod screen;
 #[cfg(test)]
 mod tests;
 
@@ -181,6 +182,15 @@ impl Operation for SnapshotRestore {
         }
         let moment = point.map(|point| format_with_local_time(point.time.0));
         Ok(RestoredDataDir { moment, ..build_report(&spec, restored, start.elapsed()) })
+    }
+
+    fn build_screen(report: &RestoredDataDir, _cluster: &str) -> Option<ResultScreen> {
+        let RestoredDataDir { data_dir, name, cluster_id, snapshot_revision, revision, .. } = report;
+        let moment = report.moment.as_ref().map(|moment| format!(" of {moment}")).unwrap_or_default();
+        let answer = format!("Restored revision {snapshot_revision}{moment} into {data_dir}.");
+        let members = format_count(report.members.len(), "member");
+        let identity = format!("It starts as {name} in cluster {cluster_id} of {members}, at revision {revision}.");
+        Some(ResultScreen::new(answer).with_lines([identity]).with_lines(report.advice.clone()))
     }
 }
 

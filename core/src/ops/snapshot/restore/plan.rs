@@ -20,6 +20,7 @@ use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
+use super::screen::{RestoreMode, show_restore};
 use super::{generate_token, parse_bump, parse_initial_cluster};
 use crate::ops::prelude::*;
 
@@ -73,6 +74,8 @@ args! {
         allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
+        /// Do not ask, although the profile has confirm = true.
+        yes: bool,
         // These two stay last: `restore cluster` has all others.
         /// Create the data directories in this directory, each as NAME.etcd. It must be empty or not exist.
         data_dirs: Option<PathBuf>,
@@ -148,6 +151,10 @@ record! {
         advice: Vec<String>,
         /// The duration.
         took: ElapsedTime,
+        /// Summary of the result.
+        #[role(Detail)]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        summary: String,
     }
 }
 
@@ -191,7 +198,6 @@ impl Operation for SnapshotRestorePlan {
         value_names: &[("data_dirs", "DIR")],
         ..changes(Capability::Restore)
     };
-    const CONDENSE: fn(Value) -> Value = condense_plan;
     type Args = Args;
     type Report = RestorePlan;
 
@@ -240,26 +246,12 @@ impl Operation for RestoreCluster {
         value_names: &[],
         ..SnapshotRestorePlan::SPEC
     };
-    const CONDENSE: fn(Value) -> Value = condense_plan;
     type Args = ClusterArgs;
     type Report = RestorePlan;
 
     async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
         run_restore(ctx, Self::SPEC.name, args).await
     }
-}
-
-/// Omits the restore commands once the restore has been carried out.
-fn condense_plan(mut plan: Value) -> Value {
-    if let Some(record) = plan.as_record_mut()
-        && record.get("executed") == Some(&Value::Bool(true))
-        && let Some(members) = record.get_mut("members").and_then(Value::as_list_mut)
-    {
-        for member in members.iter_mut().filter_map(Value::as_record_mut) {
-            member.remove("command");
-        }
-    }
-    plan
 }
 
 /// A restore of a whole cluster, after all checks that need no host.
@@ -291,7 +283,8 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         } else if planned.args.hosts {
             planned.restore_on_hosts(ctx, operation).await?;
         }
-        planned.into_report(ctx, start)
+        let mode = RestoreMode::of(&planned.args);
+        planned.into_report(ctx, start).map(|report| show_restore(ctx, report, mode))
     };
     let refusal = match Box::pin(run(args.clone())).await {
         Err(error) if args.dry_run && is_refusal(&error) => error,
@@ -301,7 +294,10 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
     let allow = [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing]].concat();
     let plan = Box::pin(run(Args { hosts: false, data_dirs: None, allow, ..args })).await;
     // The advice is for a manual restore.
-    let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
+    let plan = plan.ok().and_then(|plan| {
+        to_value(&show_restore(ctx, RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }, RestoreMode::Refused))
+            .ok()
+    });
     Err(refusal.with_refused_plan(plan))
 }
 
@@ -323,7 +319,7 @@ pub(crate) async fn resume_restore(
     given.insert("hosts", true);
     let args = Args::read(args::complete_args(&[Args::PARAMS], given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
     let mut planned = PlannedRestore::new(ctx, args).await?;
-    let report = planned.restore_on_hosts(ctx, operation).await?.with_summary();
+    let report = planned.restore_on_hosts(ctx, operation).await?.with_summary(&ctx.name_source());
     let result = planned.into_report(ctx, Instant::now())?;
     let failed = result.checks.iter().filter_map(ClusterCheck::describe_failure);
     let lines: Vec<String> = [report.summary.clone()].into_iter().chain(failed).chain(result.advice).collect();

@@ -51,6 +51,7 @@ impl PlannedRestore {
             reason: self.recommended.reason,
             checks,
             took: start.elapsed().into(),
+            summary: String::new(),
         })
     }
 

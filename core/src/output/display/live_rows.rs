@@ -1,9 +1,9 @@
 //! Formats rows that arrive one by one. The widths of later rows are unknown, so columns grow as needed and each row is
 //! written immediately.
 
-use etcdsh_core::args::Kind;
-use etcdsh_core::report::ColumnRole;
-use etcdsh_core::value::{Record, Value};
+use etcdsh_base::args::Kind;
+use etcdsh_base::report::ColumnRole;
+use etcdsh_base::value::{Record, Value};
 
 use super::columns::{ShownColumn, find_columns, list_columns};
 use super::table::pad_text;
@@ -16,20 +16,20 @@ const GUTTER: &str = "  ";
 const MAX_KEY_WIDTH: usize = 40;
 
 /// Formats rows as lines without a header.
-pub(crate) struct LiveRows {
-    declared: Option<&'static [etcdsh_core::report::Column]>,
+pub struct LiveRows {
+    declared: Option<&'static [etcdsh_base::report::Column]>,
     columns: Vec<(ShownColumn, usize)>,
     layout: TextLayout,
 }
 
 impl LiveRows {
     /// Creates the formatter. Without declared columns, the first row sets them.
-    pub(crate) fn new(declared: Option<&'static [etcdsh_core::report::Column]>, layout: TextLayout) -> Self {
+    pub fn new(declared: Option<&'static [etcdsh_base::report::Column]>, layout: TextLayout) -> Self {
         LiveRows { declared, columns: Vec::new(), layout }
     }
 
     /// Returns the line of a row.
-    pub(crate) fn format_row(&mut self, row: &Record) -> String {
+    pub fn format_row(&mut self, row: &Record) -> String {
         if self.columns.is_empty() {
             let columns = self.declared.map_or_else(|| find_columns(row), list_columns);
             let shown = columns.into_iter().filter(|column| column.role() != ColumnRole::Detail);
@@ -53,7 +53,7 @@ impl LiveRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etcdsh_core::catalogue::find_entry;
+    use crate::catalogue::find_entry;
 
     #[test]
     fn columns_grow_and_lines_fit_the_terminal() {
@@ -69,7 +69,7 @@ mod tests {
             row(11, "put", "/a", "x".repeat(1000).into()),
         ];
         let write = |width: Option<u16>| {
-            let mut live = LiveRows::new(Some(columns), TextLayout { width, rows: usize::MAX, colour: false });
+            let mut live = LiveRows::new(Some(columns), TextLayout { width, ..TextLayout::PLAIN });
             rows.iter().map(|row| live.format_row(row)).collect::<Vec<_>>()
         };
         let lines = write(Some(40));

@@ -1,11 +1,11 @@
 use super::*;
-use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::report::Column;
+use crate::catalogue::find_entry;
+use etcdsh_base::report::Column;
 
 const MEMBER: &str = "8e9e05c52164694d";
 
 fn layout(width: u16) -> TextLayout {
-    TextLayout { width: Some(width), rows: 100, colour: false }
+    TextLayout { width: Some(width), rows: 100, ..TextLayout::PLAIN }
 }
 
 fn record<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
@@ -155,7 +155,7 @@ fn get_shows_the_whole_value() {
 
 #[test]
 fn quantities_are_human_readable() {
-    use etcdsh_core::args::Kind;
+    use etcdsh_base::args::Kind;
     let shown = [
         format_cell(&Value::Size(1_500_000), Kind::Size, 99),
         format_cell(&Value::Int(1_500_000), Kind::Size, 99),

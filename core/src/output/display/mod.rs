@@ -3,26 +3,27 @@
 
 mod cell;
 mod columns;
+mod frames;
 mod live_rows;
 mod palette;
 mod record;
+mod screen;
 mod table;
 mod text;
 
-pub(crate) use cell::format_cell;
-pub(crate) use columns::{ShownColumn, find_columns, list_columns, record_types};
-pub(crate) use live_rows::LiveRows;
-pub(crate) use palette::{ColourRole, parse_style};
-pub(crate) use table::TextTable;
-pub(crate) use text::{cut_text, wrap_text};
+pub use cell::format_cell;
+pub use columns::{ShownColumn, find_columns, list_columns, record_types, reveal_details};
+pub use frames::RedrawnText;
+pub use live_rows::LiveRows;
+pub use palette::{ColourRole, parse_style};
+pub use screen::{ScreenEvents, ScreenStyle};
+pub use table::TextTable;
+pub use text::{cut_text, wrap_text};
 
-use etcdsh_core::args::Kind;
-use etcdsh_core::report::Column;
-use etcdsh_core::units::{escape_json, escape_text};
-use etcdsh_core::value::{Record, Value};
-
-use crate::render::json_value::SerializedValue;
-use crate::render::language::CommandLanguage;
+use etcdsh_base::args::Kind;
+use etcdsh_base::report::Column;
+use etcdsh_base::units::escape_text;
+use etcdsh_base::value::{Record, Value};
 
 /// Layout of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,17 +34,28 @@ pub struct TextLayout {
     pub rows: usize,
     /// True for colours.
     pub colour: bool,
+    /// True if the user has chosen the columns, which then give way only in their order.
+    pub has_chosen_columns: bool,
+    /// True if `-o wide` would show what is omitted.
+    pub offers_wide: bool,
+}
+
+impl TextLayout {
+    /// The layout for files and pipes.
+    pub const PLAIN: Self =
+        TextLayout { width: None, rows: usize::MAX, colour: false, has_chosen_columns: false, offers_wide: false };
+
+    /// Returns the end of a line that names omitted details.
+    fn suggest_wide(self) -> &'static str {
+        if self.offers_wide { " (see `-o wide`)" } else { "" }
+    }
 }
 
 /// Formats a result. `columns` are those of the operation; without them, the catalogue's record types are searched for
-/// the fields. If the operation declares none, its records have variable fields, such as a Kubernetes object. They nest
-/// too deeply for tables, and are shown as JSON.
+/// the fields.
 pub fn format_result(value: &Value, columns: Option<&'static [Column]>, layout: TextLayout) -> String {
     match value {
         Value::Null => String::new(),
-        Value::Record(_) if columns.is_some_and(<[Column]>::is_empty) => escape_json(
-            &serde_json::to_string_pretty(&SerializedValue(value, CommandLanguage::Cli)).unwrap_or_default(),
-        ),
         Value::Record(record) if !record.is_empty() => {
             record::format_record(record, &columns.map_or_else(|| find_columns(record), list_columns), layout)
         }

@@ -1,11 +1,11 @@
 //! Formats single values in one line.
 
-use etcdsh_core::args::Kind;
-use etcdsh_core::units::{ByteSize, ElapsedTime, escape_text, format_minutes};
-use etcdsh_core::value::{Record, Value, parse_time};
+use etcdsh_base::args::Kind;
+use etcdsh_base::units::{ByteSize, ElapsedTime, escape_text, format_minutes};
+use etcdsh_base::value::{Record, Value, parse_time};
 
 /// Formats a value in one line. Only the first `limit` characters are read, so that very large values are cheap.
-pub(crate) fn format_cell(value: &Value, kind: Kind, limit: usize) -> String {
+pub fn format_cell(value: &Value, kind: Kind, limit: usize) -> String {
     match (value, kind) {
         (Value::Null | Value::Closure(_), _) => String::new(),
         // Rhai has no types for sizes, durations and times.

@@ -1,10 +1,10 @@
-//! Tables with one line per row. Columns that do not fit are omitted, starting with the last. Keys and values are
-//! truncated. Messages that do not fit are printed below their row, where they can be read and copied.
+//! Tables with one line per row. Columns that do not fit are omitted, starting with the last. Values are truncated,
+//! and a key only if nothing else is left to omit. Messages that do not fit are printed below their row, where they can be read and copied.
 
-use etcdsh_core::args::Kind;
-use etcdsh_core::output::result_level::ResultLevel;
-use etcdsh_core::report::ColumnRole;
-use etcdsh_core::value::{Record, Value};
+use crate::output::result_level::ResultLevel;
+use etcdsh_base::args::Kind;
+use etcdsh_base::report::ColumnRole;
+use etcdsh_base::value::{Record, Value};
 use nu_ansi_term::Style;
 
 use super::columns::ShownColumn;
@@ -15,6 +15,8 @@ use super::{ColourRole, TextLayout, format_cell};
 const GUTTER: usize = 2;
 /// Minimum width of a truncated value.
 const MIN_VALUE_WIDTH: usize = 24;
+/// The same beside a key that leaves less room.
+const LEAST_VALUE_WIDTH: usize = 10;
 /// Indentation of messages below their row.
 pub(super) const INDENT: usize = 4;
 /// Maximum width to which values are padded without a terminal. Otherwise one large value would widen every row.
@@ -23,7 +25,7 @@ const MAX_PADDED_WIDTH: usize = 80;
 const MIN_PROSE_WIDTH: usize = 40;
 
 /// A table whose columns and widths are fixed, so that rows can be written while they arrive.
-pub(crate) struct TextTable {
+pub struct TextTable {
     columns: Vec<TableColumn>,
     hidden: Vec<String>,
     layout: TextLayout,
@@ -35,6 +37,8 @@ struct TableColumn {
     width: Option<usize>,
     /// Width of the longest value, or of the name.
     natural: usize,
+    /// Width to which keys and values may be truncated.
+    shortest: usize,
 }
 
 impl TableColumn {
@@ -48,7 +52,7 @@ impl TableColumn {
         let cells = rows.iter().filter_map(|row| row.get(&column.name));
         let widths = cells.map(|value| count_columns(&column.format_value(value, limit)));
         let natural = widths.chain([count_columns(&column.name)]).max().unwrap_or_default().min(limit);
-        TableColumn { column, width: Some(natural), natural }
+        TableColumn { column, width: Some(natural), natural, shortest: MIN_VALUE_WIDTH }
     }
 
     /// Reports whether the column has messages, commands or long lists.
@@ -69,7 +73,7 @@ impl TableColumn {
     /// Returns the minimum width of the column. IDs, names and URLs are never truncated.
     fn min_width(&self) -> usize {
         match self.column.kind() {
-            Kind::KeyBytes => self.natural.min(MIN_VALUE_WIDTH),
+            Kind::KeyBytes => self.natural.min(self.shortest),
             _ => self.natural,
         }
     }
@@ -81,7 +85,7 @@ impl TableColumn {
 
 impl TextTable {
     /// Chooses the columns and their widths for these rows. Later rows may be wider.
-    pub(crate) fn new(columns: Vec<ShownColumn>, rows: &[&Record], layout: TextLayout) -> Self {
+    pub fn new(columns: Vec<ShownColumn>, rows: &[&Record], layout: TextLayout) -> Self {
         let has_value = |column: &ShownColumn| {
             let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
             // A script has chosen its own columns.
@@ -111,6 +115,9 @@ impl TextTable {
         for (column, _) in self.columns.iter_mut().zip(prose).filter(|(_, is_prose)| *is_prose) {
             column.width = None;
         }
+        if !self.layout.has_chosen_columns {
+            self.make_room_for_key(width);
+        }
         while self.sum_widths(TableColumn::min_width) > width {
             let is_removable = |at: &usize| {
                 self.columns.get(*at).is_some_and(|column| column.width.is_some() && !column.has_priority())
@@ -127,8 +134,35 @@ impl TextTable {
         }
     }
 
+    /// Omits columns until the key or prefix that identifies the rows fits: first the counters, and the value last.
+    fn make_room_for_key(&mut self, width: usize) {
+        let is_key =
+            |it: &TableColumn| matches!(&*it.column.name, "key" | "prefix") && it.column.kind() == Kind::KeyBytes;
+        let Some(key) = self.columns.iter().take(2).position(is_key) else { return };
+        let set_shortest = |table: &mut Self, at: usize, shortest: usize| {
+            if let Some(column) = table.columns.get_mut(at) {
+                column.shortest = shortest;
+            }
+        };
+        set_shortest(self, key, width);
+        while let Some(excess @ 1..) = self.sum_widths(TableColumn::min_width).checked_sub(width) {
+            let later = self.columns.iter().enumerate().skip(key + 1);
+            let removable = later.filter(|(_, it)| it.width.is_some() && !matches!(it.column.kind(), Kind::Choice(_)));
+            match removable.max_by_key(|(at, it)| (it.column.name != "value", *at)) {
+                Some((at, it)) if it.column.name == "value" && it.min_width() > LEAST_VALUE_WIDTH => {
+                    set_shortest(self, at, LEAST_VALUE_WIDTH);
+                }
+                Some((at, _)) => self.hidden.insert(0, self.columns.remove(at).column.name),
+                None => {
+                    let whole = self.columns.get(key).map_or(0, TableColumn::min_width);
+                    return set_shortest(self, key, whole.saturating_sub(excess).max(MIN_VALUE_WIDTH));
+                }
+            }
+        }
+    }
+
     /// Returns the line with the names of the columns.
-    pub(crate) fn header(&self) -> String {
+    pub fn header(&self) -> String {
         let inline = self.columns.iter().filter_map(|column| Some((column.width?, column)));
         let cells = inline.map(|(width, column)| {
             let name = pad_text(&column.column.name, width, is_right_aligned(column.column.kind()));
@@ -138,7 +172,7 @@ impl TextTable {
     }
 
     /// Returns the line of a row, and its messages that do not fit into the line.
-    pub(crate) fn format_row(&self, row: &Record) -> String {
+    pub fn format_row(&self, row: &Record) -> String {
         let null = Value::Null;
         let (mut cells, mut below) = (Vec::new(), Vec::new());
         for TableColumn { column, width, .. } in &self.columns {
@@ -170,9 +204,10 @@ impl TextTable {
     }
 
     /// Returns the names of the columns that are omitted.
-    pub(crate) fn footer(&self) -> Option<String> {
+    pub fn footer(&self) -> Option<String> {
         let names = self.hidden.join(", ");
-        (!names.is_empty()).then(|| wrap_text(&format!("not shown: {names}"), self.layout.width, INDENT))
+        let wide = self.layout.suggest_wide();
+        (!names.is_empty()).then(|| wrap_text(&format!("not shown: {names}{wide}"), self.layout.width, INDENT))
     }
 
     fn choose_style(&self, column: &ShownColumn, value: &Value) -> Option<Style> {

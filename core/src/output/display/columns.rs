@@ -3,22 +3,22 @@
 
 use std::sync::LazyLock;
 
-use etcdsh_core::args::Kind;
-use etcdsh_core::catalogue::CATALOGUE;
-use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::report::{Column, ColumnRole};
-use etcdsh_core::units::format_seconds;
-use etcdsh_core::value::{Record, Value, parse_time};
+use crate::catalogue::CATALOGUE;
+use etcdsh_base::args::Kind;
+use etcdsh_base::report::{Column, ColumnRole};
+use etcdsh_base::units::format_seconds;
+use etcdsh_base::value::{Record, Value, parse_time};
+use etcdsh_observe::call::operation::CatalogueEntry;
 
 use super::cell::format_cell;
-use etcdsh_core::output::multi_cluster::choose_shape;
+use crate::output::multi_cluster::choose_shape;
 
 /// Columns of all record types in the catalogue, including nested ones.
 static RECORD_TYPES: LazyLock<Vec<&'static [Column]>> =
     LazyLock::new(|| CATALOGUE.iter().flat_map(record_types).collect());
 
 /// Returns the columns of all record types in an operation's result.
-pub(crate) fn record_types(entry: &CatalogueEntry) -> Vec<&'static [Column]> {
+pub fn record_types(entry: &CatalogueEntry) -> Vec<&'static [Column]> {
     let mut forms = Vec::new();
     collect_record_types(entry.shape.columns(), &mut forms);
     forms.extend(entry.spec.multi_cluster.map(|_| choose_shape(entry, true).columns()));
@@ -40,11 +40,11 @@ fn collect_record_types(columns: &'static [Column], forms: &mut Vec<&'static [Co
 
 /// A column of human-readable output.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ShownColumn {
+pub struct ShownColumn {
     /// Name.
-    pub(crate) name: String,
+    pub name: String,
     /// Declaration in the catalogue; fields of a script's own maps have none.
-    pub(crate) declared: Option<&'static Column>,
+    pub declared: Option<&'static Column>,
 }
 
 impl ShownColumn {
@@ -53,29 +53,29 @@ impl ShownColumn {
     }
 
     /// Returns the kind of the values.
-    pub(crate) fn kind(&self) -> Kind {
+    pub fn kind(&self) -> Kind {
         self.declared.map_or(Kind::Map, |column| column.kind)
     }
 
     /// Formats one of its values in one line.
-    pub(crate) fn format_value(&self, value: &Value, limit: usize) -> String {
+    pub fn format_value(&self, value: &Value, limit: usize) -> String {
         let exact = if self.role() == ColumnRole::Exact { parse_time(value) } else { None };
         exact.map_or_else(|| format_cell(value, self.kind(), limit), format_seconds)
     }
 
     /// Returns the role of the column.
-    pub(crate) fn role(&self) -> ColumnRole {
+    pub fn role(&self) -> ColumnRole {
         self.declared.map_or(ColumnRole::Plain, |column| column.role)
     }
 }
 
 /// Returns the columns of a declared record type.
-pub(crate) fn list_columns(columns: &'static [Column]) -> Vec<ShownColumn> {
+pub fn list_columns(columns: &'static [Column]) -> Vec<ShownColumn> {
     columns.iter().map(ShownColumn::new).collect()
 }
 
 /// Returns the columns of a record in order: those of the record type with exactly these fields, or else its fields.
-pub(crate) fn find_columns(record: &Record) -> Vec<ShownColumn> {
+pub fn find_columns(record: &Record) -> Vec<ShownColumn> {
     let fits = |form: &&&'static [Column]| {
         form.len() == record.len() && form.iter().all(|column| record.get(column.name).is_some())
     };
@@ -96,4 +96,17 @@ pub(super) fn merge_columns(rows: &[&Record]) -> Vec<ShownColumn> {
         }
     }
     columns
+}
+
+/// Returns columns in which the details are shown too, unless they are nested values. Columns are static, so this leaks a few.
+pub fn reveal_details(columns: &'static [Column]) -> &'static [Column] {
+    let reveal = |column: &Column| match column.kind {
+        Kind::List(Kind::Record(inner)) => {
+            Column { kind: Kind::List(Box::leak(Box::new(Kind::Record(reveal_details(inner))))), ..*column }
+        }
+        Kind::Record(_) | Kind::Map => *column,
+        _ if column.role == ColumnRole::Detail => Column { role: ColumnRole::Plain, ..*column },
+        _ => *column,
+    };
+    columns.iter().map(reveal).collect::<Vec<_>>().leak()
 }

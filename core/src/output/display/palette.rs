@@ -5,19 +5,20 @@ use std::sync::{PoisonError, RwLock};
 
 use nu_ansi_term::{Color, Style};
 
-/// A part of the output that has a colour.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum ColourRole {
-    Prompt,
-    Suggestion,
-    Command,
-    Keyword,
-    Text,
-    Number,
-    Comment,
-    Good,
-    Warning,
-    Error,
+etcdsh_base::choice! {
+    /// A part of the output that has a colour.
+    pub enum ColourRole {
+        Prompt = "prompt",
+        Suggestion = "suggestion",
+        Command = "command",
+        Keyword = "keyword",
+        Text = "text",
+        Number = "number",
+        Comment = "comment",
+        Good = "good",
+        Warning = "warning",
+        Error = "error",
+    }
 }
 
 /// Styles that the user has set, oldest first.
@@ -27,13 +28,13 @@ const COLOUR_NAMES: [&str; 8] = ["black", "red", "green", "yellow", "blue", "mag
 
 impl ColourRole {
     /// Returns the user's style, or the default.
-    pub(crate) fn style(self) -> Style {
+    pub fn style(self) -> Style {
         let chosen = CHOSEN_STYLES.read().unwrap_or_else(PoisonError::into_inner);
         chosen.iter().rfind(|(role, _)| *role == self).map_or_else(|| self.default_style(), |(_, style)| *style)
     }
 
     /// Sets the style for the rest of the process.
-    pub(crate) fn set_style(self, style: Style) {
+    pub fn set_style(self, style: Style) {
         CHOSEN_STYLES.write().unwrap_or_else(PoisonError::into_inner).push((self, style));
     }
 
@@ -54,7 +55,7 @@ impl ColourRole {
 ///
 /// # Errors
 /// Returns the word that is neither a colour nor an attribute.
-pub(crate) fn parse_style(text: &str) -> Result<Style, &str> {
+pub fn parse_style(text: &str) -> Result<Style, &str> {
     let (mut style, mut words) = (Style::new(), text.split_whitespace());
     while let Some(word) = words.next() {
         style = match word {
@@ -86,7 +87,6 @@ fn parse_colour(word: &str) -> Option<Color> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::ValueEnum;
 
     /// Returns the relative luminance of a colour of xterm's cube or grey ramp, as WCAG defines it.
     fn luminance(colour: Color) -> f64 {
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn defaults_are_readable_on_white_and_on_black() {
-        for role in ColourRole::value_variants() {
+        for role in ColourRole::ALL {
             let style = role.default_style();
             let text = luminance(style.foreground.unwrap());
             for terminal in [0.0, 1.0] {

@@ -1,10 +1,10 @@
 //! Formats records: a summary, a line for each field, and then the nested tables.
 
-use etcdsh_core::args::Kind;
-use etcdsh_core::output::result_level::ResultLevel;
-use etcdsh_core::report::{Column, ColumnRole};
-use etcdsh_core::units::escape_text;
-use etcdsh_core::value::{Record, Value};
+use crate::output::result_level::ResultLevel;
+use etcdsh_base::args::Kind;
+use etcdsh_base::report::{Column, ColumnRole};
+use etcdsh_base::units::escape_text;
+use etcdsh_base::value::{Record, Value};
 use nu_ansi_term::Style;
 
 use super::columns::ShownColumn;

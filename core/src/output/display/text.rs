@@ -12,7 +12,7 @@ pub(super) fn count_columns(text: &str) -> usize {
 
 /// Wraps a text between words, and indents all lines after the first. Commands in backticks, IDs and URLs stay in one
 /// piece, so that they can be copied; a longer one exceeds the width.
-pub(crate) fn wrap_text(text: &str, width: Option<u16>, indent: usize) -> String {
+pub fn wrap_text(text: &str, width: Option<u16>, indent: usize) -> String {
     let indent = " ".repeat(indent);
     let Some(width) = width else { return text.replace('\n', &format!("\n{indent}")) };
     let options = Options::new(usize::from(width))
@@ -38,7 +38,7 @@ fn join_commands(line: &str) -> String {
 }
 
 /// Cuts a text to a number of columns, and marks the cut with `…`.
-pub(crate) fn cut_text(text: &str, width: usize) -> String {
+pub fn cut_text(text: &str, width: usize) -> String {
     if count_columns(text) <= width {
         return text.to_owned();
     }

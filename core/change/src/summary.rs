@@ -1,0 +1,234 @@
+//! What a change tells people: its summary and its screen. Both come from the report alone.
+
+use std::time::Duration;
+
+use etcdsh_base::event::StepOutcome;
+use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart, format_count, join_with_and};
+use etcdsh_base::units::{ByteSize, ElapsedTime};
+use etcdsh_base::value::Value;
+use etcdsh_observe::refusal::StepRefusal;
+
+use crate::actions::{
+    AddMember, ArchiveData, CompactHistory, DeleteKeys, EditKeys, GrantLease, MoveLeader, PutKey, RemoveMember,
+    RestoreKeys, SaveSnapshot, StartMember,
+};
+use crate::report::{ChangeReport, StepReport};
+use crate::step_words::{describe_step, find_words, shorten_target};
+
+/// The width within which the sentence about a single key names it.
+const LINE_WIDTH: usize = 80;
+
+impl StepReport {
+    fn find_result(&self, name: &str) -> Option<&Value> {
+        self.result.as_ref()?.as_record()?.get(name)
+    }
+
+    pub(crate) fn find_number(&self, name: &str) -> Option<i64> {
+        if let Value::Int(number) | Value::Size(number) = self.find_result(name)? { Some(*number) } else { None }
+    }
+}
+
+/// Runs that have finished.
+impl ChangeReport {
+    /// Adds the summary of a run that finished, with what its actions advise.
+    pub(crate) fn with_result(self, cluster: &str, took: Duration, advice: Option<String>) -> Self {
+        let answer = match self.describe_effects() {
+            Some(_) if let Some(sentence) = self.describe_write(cluster) => sentence,
+            Some(mut effects) => {
+                effects.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
+                let is_long = self.plan.len() > 1 || took.as_secs() > 0;
+                let time = if is_long { format!(" in {}", ElapsedTime::from(took).to_words()) } else { String::new() };
+                end_sentence(format!("{effects} on {cluster}{time}"), &self.list_figures())
+            }
+            None if self.list_done().next().is_some() => {
+                format!("Finished {} on {cluster}: {}.", self.operation, self.describe_voters())
+            }
+            None => {
+                let reason = self.steps.last().map(|step| step.detail.clone());
+                end_sentence(format!("There is nothing to do on {cluster}"), reason.as_slice())
+            }
+        };
+        let lines: Vec<_> = [answer].into_iter().chain(self.list_kept_files()).chain(advice).collect();
+        ChangeReport { summary: lines.join("\n"), ..self }
+    }
+
+    fn list_done(&self) -> impl Iterator<Item = &StepReport> {
+        self.steps.iter().filter(|step| step.outcome == StepOutcome::Done)
+    }
+
+    /// Says what the steps have done, as in "removed infra1 and replaced infra2".
+    pub fn describe_effects(&self) -> Option<String> {
+        let has_step = |word: &str, target: &str| {
+            self.steps.iter().any(|it| it.step == word && shorten_target(&it.target) == target)
+        };
+        let mut effects: Vec<(&str, Vec<String>)> = Vec::new();
+        for step in self.list_done() {
+            let target = shorten_target(&step.target);
+            let has_joined = has_step(AddMember::WORD, target) && has_step(StartMember::WORD, target);
+            let words = match find_words(&step.step) {
+                _ if step.step == MoveLeader::WORD && self.steps.len() > 1 => continue,
+                None | Some((_, "")) => continue,
+                _ if has_joined && has_step(RemoveMember::WORD, target) => "replaced {}",
+                _ if has_joined => "added and started {}",
+                Some((_, done)) => done,
+            };
+            match effects.iter_mut().find(|(known, _)| *known == words) {
+                Some((_, targets)) if targets.iter().any(|known| known == target) => {}
+                Some((_, targets)) => targets.push(target.to_owned()),
+                None => effects.push((words, vec![target.to_owned()])),
+            }
+        }
+        let effects: Vec<_> = effects.iter().map(|(words, targets)| words.replace("{}", &targets.join(", "))).collect();
+        (!effects.is_empty()).then(|| join_with_and(&effects))
+    }
+
+    /// Describes the one write or deletion of a change.
+    fn describe_write(&self, cluster: &str) -> Option<String> {
+        let step = self.list_done().find(|step| [PutKey::WORD, DeleteKeys::WORD].contains(&&*step.step))?;
+        let verb = if step.step == PutKey::WORD { "Wrote" } else { "Deleted" };
+        let count = step.find_number("keys")?;
+        let revision = step.find_number("revision")?;
+        let lease = self.lease_id.map(|id| format!(", lease {id}")).unwrap_or_default();
+        let describe = |keys: &str| format!("{verb} {keys} on {cluster} at revision {revision}{lease}.");
+        let named = describe(&step.target);
+        let is_named = count == 1 && !step.target.ends_with(['*', '…']) && named.chars().count() <= LINE_WIDTH;
+        Some(if is_named { named } else { describe(&format_count(count, "key")) })
+    }
+
+    fn list_figures(&self) -> Vec<String> {
+        let mut figures = Vec::new();
+        for step in self.list_done() {
+            if [EditKeys::WORD, RestoreKeys::WORD].contains(&&*step.step)
+                || step.step == CompactHistory::WORD && self.plan.len() == 1
+            {
+                figures.push(step.detail.clone());
+            }
+        }
+        // Only the plan says which role, which keys or how long.
+        let is_grant =
+            |word: &str| word == GrantLease::WORD || word.ends_with("_permission") || word.ends_with("_user_role");
+        figures.extend(self.plan.iter().filter(|step| is_grant(&step.step)).map(|step| step.reason.clone()));
+        let sum = |name| self.steps.iter().filter_map(|step| step.find_number(name)).reduce(i64::saturating_add);
+        if let Some((before, after)) = sum("db_size_before").zip(sum("db_size_after")) {
+            figures.push(format!(
+                "{} → {}, {} freed",
+                ByteSize(before),
+                ByteSize(after),
+                ByteSize((before - after).max(0))
+            ));
+        }
+        if self.after.voters != self.before.voters
+            || self.steps.iter().any(|step| step.step.ends_with(StartMember::WORD))
+        {
+            figures.push(self.describe_voters());
+        }
+        figures
+    }
+
+    /// Names the snapshots and the archives that the steps have left.
+    pub fn list_kept_files(&self) -> Vec<String> {
+        let describe = |step: &StepReport| match &*step.step {
+            SaveSnapshot::WORD => Some(format!("Snapshot from before: {}", step.find_result("path")?.as_text()?)),
+            ArchiveData::WORD => {
+                Some(format!("Old data of {}: {}", step.target, step.find_result("data_dir_aside")?.as_text()?))
+            }
+            _ => None,
+        };
+        self.steps.iter().filter_map(describe).collect()
+    }
+
+    pub fn describe_voters(&self) -> String {
+        let caution = if self.after.tolerance == 0 && self.after.voters > 1 {
+            ", and one failure would stop all writes"
+        } else {
+            ""
+        };
+        format!("{} of {} voters are healthy{caution}", self.after.healthy_voters, self.after.voters)
+    }
+}
+
+/// Dry runs, and runs that have stopped.
+impl ChangeReport {
+    /// Adds the summary of any run that has not finished, which needs all other fields.
+    #[must_use]
+    pub fn with_summary(self, cluster: &str) -> Self {
+        let change = format!("{} on {cluster}", self.operation);
+        let steps = format_count(self.plan.len(), "step");
+        let answer = match (self.executed, self.ok) {
+            (true, true) => return self,
+            (true, false) => format!("{change} stopped after {} of {steps}.", self.count_done()),
+            (false, true) if self.plan.is_empty() => format!("Dry run: there is nothing to do on {cluster}."),
+            (false, true) => format!("Dry run: {change} would take {steps}{}.", self.describe_new_quorum()),
+            (false, false) => format!("Dry run: {change} would be refused."),
+        };
+        ChangeReport { summary: [vec![answer], self.abridge_tables()].concat().join("\n"), ..self }
+    }
+
+    /// Returns the first refusal and the plan of a dry run as lines of the summary, for those who see no nested tables.
+    fn abridge_tables(&self) -> Vec<String> {
+        let steps: Vec<_> =
+            self.plan.iter().map(|it| format!("{}. {}", it.number, describe_step(&it.step, &it.target))).collect();
+        let plan = (!self.executed && !steps.is_empty()).then(|| format!("Plan: {}", steps.join("; ")));
+        let refusal = self.refusals.first().map(|refusal| format!("Cause: {}", refusal.message.replace('\n', " ")));
+        refusal.into_iter().chain(plan).collect()
+    }
+
+    /// Describes the predicted quorum, if the number of voters changes.
+    fn describe_new_quorum(&self) -> String {
+        let voters = format_count(self.after.voters, "voter");
+        match self.after.tolerance {
+            _ if self.after.voters == self.before.voters => String::new(),
+            ..0 => format!("; the cluster would have {voters} and no quorum"),
+            0 => format!("; the cluster would have {voters} and tolerate no failures"),
+            tolerance => {
+                format!("; the cluster would have {voters} and tolerate {}", format_count(tolerance, "failure"))
+            }
+        }
+    }
+}
+
+/// Screens.
+impl ChangeReport {
+    pub fn build_screen(&self) -> ResultScreen {
+        let mut screen = ResultScreen::from_summary(&self.summary);
+        let abridged = self.abridge_tables();
+        screen.parts.retain(|part| !matches!(part, ScreenPart::Line(line) if abridged.contains(line)));
+        screen = screen.with_problems(list_refusals(&self.refusals));
+        if !self.executed {
+            screen = screen.with_items(self.list_planned());
+        }
+        screen.with_part(ScreenPart::Verbatim(self.diff.clone().unwrap_or_default()))
+    }
+
+    /// Returns the screen above the question whether to go on. The report is that of a dry run.
+    pub(crate) fn build_question(&self, cluster: &str) -> ResultScreen {
+        let answer = format!("This is the plan of {} on {cluster}{}:", self.operation, self.describe_new_quorum());
+        ResultScreen::new(answer).with_items(self.list_planned())
+    }
+
+    /// Lists the planned steps. A reason is given once, and not at all beside a refusal.
+    fn list_planned(&self) -> Vec<ScreenItem> {
+        let mut given = vec!["requested"];
+        let mut items = Vec::new();
+        for step in &self.plan {
+            let mut text = describe_step(&step.step, &step.target);
+            let reasons: Vec<_> = step.reason.split("; ").filter(|reason| !given.contains(reason)).collect();
+            if self.refusals.is_empty() && !reasons.is_empty() {
+                text += &format!(": {}", reasons.join("; "));
+            }
+            given.extend(reasons);
+            items.push(ScreenItem::new(&[&format!("{}.", step.number)], text));
+        }
+        items
+    }
+}
+
+/// Lists refusals as the problems of a screen.
+pub fn list_refusals(refusals: &[StepRefusal]) -> Vec<(ScreenItem, String)> {
+    refusals.iter().map(|it| (ScreenItem::new(&[it.code.word()], &it.message), it.remedy.clone())).collect()
+}
+
+fn end_sentence(start: String, details: &[String]) -> String {
+    let details: Vec<_> = details.iter().map(String::as_str).filter(|detail| !detail.is_empty()).collect();
+    if details.is_empty() { start + "." } else { format!("{start}: {}.", details.join("; ")) }
+}

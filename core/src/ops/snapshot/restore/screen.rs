@@ -1,0 +1,83 @@
+//! What the restore of a cluster tells people.
+
+use etcdsh_change::actions::restore_cluster::ClusterCheck;
+
+use super::plan::{Args, RestorePlan};
+use crate::ops::prelude::*;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestoreMode {
+    OnHosts,
+    IntoDirectories,
+    ByHand,
+    Refused,
+}
+
+impl RestoreMode {
+    pub(super) fn of(args: &Args) -> Self {
+        match args.data_dirs {
+            Some(_) => RestoreMode::IntoDirectories,
+            None if args.hosts => RestoreMode::OnHosts,
+            None => RestoreMode::ByHand,
+        }
+    }
+}
+
+/// Sends the screen of a restore, and adds the summary to its report.
+pub(super) fn show_restore(ctx: &CallContext<'_>, mut report: RestorePlan, mode: RestoreMode) -> RestorePlan {
+    report.summary = summarize(&report, &ctx.name_source(), mode);
+    let mut screen = ResultScreen::from_summary(&report.summary);
+    for (number, member) in (1..).zip(&report.members) {
+        let name = escape_word(&member.name);
+        let (title, command) = match (mode, &member.start_command) {
+            (RestoreMode::ByHand, _) => (format!("{number}. For {name}, with all members stopped:"), &member.command),
+            (_, Some(start)) => (format!("{number}. Start {name}:"), start),
+            _ => continue,
+        };
+        screen = screen.with_lines([title]).with_part(ScreenPart::Verbatim(format!("   {command}")));
+    }
+    let mut archives = report.members.iter().filter_map(|it| Some((&it.name, it.data_dir_aside.as_ref()?)));
+    let is_named = archives.clone().any(|(_, path)| report.advice.iter().any(|line| line.contains(path)));
+    if let Some((name, path)) = archives.next().filter(|_| !is_named) {
+        screen = screen.with_lines([format!("The old data is archived, that of {} in {path}", escape_word(name))]);
+    }
+    ctx.show(screen.with_lines(report.advice.clone()));
+    report
+}
+
+fn summarize(report: &RestorePlan, cluster: &str, mode: RestoreMode) -> String {
+    let state = match &report.moment {
+        Some(moment) => format!("{moment}, revision {}", report.snapshot_revision),
+        None => format!("revision {}", report.snapshot_revision),
+    };
+    let names = report.members.iter().map(|member| escape_word(&member.name)).collect::<Vec<_>>().join(", ");
+    let new = format!("the new ID {} and revision {}", report.cluster_id, report.revision);
+    match (mode, report.executed) {
+        (RestoreMode::Refused, _) => format!("Dry run: the restore of {cluster} to {state} would be refused."),
+        (RestoreMode::ByHand, _) => {
+            format!("Nothing was changed. These commands restore {state}, as a cluster with {new}.")
+        }
+        (RestoreMode::IntoDirectories, false) => {
+            format!("Dry run: the data directories of {names} would be created from {state}.")
+        }
+        (RestoreMode::IntoDirectories, true) => {
+            format!("Created the data directories of {names} from {state}, with {new}.")
+        }
+        (RestoreMode::OnHosts, false) => format!(
+            "Dry run: {cluster} would be restored to {state}.\n1. copy the data to the hosts of {names}\n\
+             2. stop all members, and archive their data\n3. start them as a new cluster at revision {}, and compare them",
+            report.revision
+        ),
+        (RestoreMode::OnHosts, true) => {
+            let failures: Vec<_> = report.checks.iter().filter_map(ClusterCheck::describe_failure).collect();
+            let checked = match report.members.len() {
+                _ if !failures.is_empty() => format!(", but {}", failures.join(", and ")),
+                count @ 2.. if report.checks.iter().all(|check| check.ok.is_some()) => {
+                    format!("; all {count} members agree")
+                }
+                _ => String::new(),
+            };
+            format!("Restored {cluster} to {state} in {}{checked}.\nIt has {new}.", report.took.to_words())
+        }
+    }
+}

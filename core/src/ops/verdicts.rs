@@ -1,0 +1,274 @@
+//! The screens of checks: the verdict on a cluster, the members and findings that explain it, and the next step.
+
+use etcdsh_base::screen::join_with_and;
+use etcdsh_change::report::QuorumReport;
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::diagnosis::checks::upgrade::VersionFinding;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, MemberFacts};
+use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
+use etcdsh_observe::diagnosis::{
+    DoctorRow, FindingCode, assess_with_findings, describe_failure, describe_wrong_cluster, list_causes,
+};
+use etcdsh_observe::state::MemberState;
+use etcdsh_observe::view::{MemberVerdict, shorten_failure};
+
+use super::prelude::*;
+
+/// The findings that the verdict and the rows of the members stand for.
+const OUTAGE: [FindingCode; 3] = [FindingCode::NO_QUORUM, FindingCode::MEMBER_UNHEALTHY, FindingCode::MEMBER_WAITING];
+/// The findings that can wait until the end of an outage, whatever their severity.
+const ABOUT_VERSIONS: [FindingCode; 3] =
+    [FindingCode::VERSION_FAULTY, FindingCode::VERSION_UNSUPPORTED, FindingCode::UPGRADE_BLOCKED];
+
+/// Says in one sentence whether a cluster works.
+pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumReport) -> String {
+    let QuorumReport { voters, healthy_voters, tolerance, .. } = *quorum;
+    if view.find_rejection().is_some() {
+        return format!("{name} cannot be checked: it rejects the user.");
+    }
+    if view.members.iter().any(|member| describe_wrong_cluster(view, member).is_some()) {
+        return format!("{name} responds, but not as the cluster that the profile describes.");
+    }
+    if let Some(alarm) = view.alarms.first().filter(|_| view.find_leader().is_some()) {
+        return format!("{name} has a {} alarm: writes fail.", alarm.kind.word().to_uppercase());
+    }
+    if healthy_voters == 0 {
+        return describe_lost_quorum(name, view);
+    }
+    let margin = match tolerance {
+        _ if voters == 1 => "it has a single voter".to_owned(),
+        ..=0 if healthy_voters < voters => {
+            format!("{healthy_voters} of {voters} voters serve, and one more failure stops writes")
+        }
+        ..=0 => format!("{voters} voters serve, but one failure would stop all writes"),
+        _ => format!(
+            "{healthy_voters} of {voters} voters serve, and it tolerates {}",
+            format_count(tolerance, "failure")
+        ),
+    };
+    match quorum.not_reached.len() {
+        _ if !quorum.healthy => format!("{name} is degraded: {margin}."),
+        0 => format!("{name} is healthy: {margin}."),
+        count => format!("{name} has a quorum, but this host does not reach {count} of its members."),
+    }
+}
+
+fn describe_lost_quorum(name: &str, view: &ClusterView) -> String {
+    let runs =
+        |member: &&MemberView| member.known_status().is_some() || view.member_state(member) == MemberState::Waiting;
+    let running = view.voters().filter(runs).count();
+    let (voters, needed) = (view.voters().count(), view.quorum_size());
+    let is_down = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
+    let responds = view.statuses().next().is_some();
+    if view.voters().all(|member| member.known_status().is_some()) || is_down && running >= needed {
+        format!("{name} has no quorum, although {running} of {voters} voters run: writes fail.")
+    } else if is_down && voters == 1 {
+        format!("{name} is down: reads and writes fail.")
+    } else if is_down || responds && view.has_too_few_running() {
+        format!("{name} has no quorum: writes fail. {running} of {voters} voters run; {needed} are needed.")
+    } else {
+        format!("{name} has no quorum that this host can reach: its writes fail.")
+    }
+}
+
+/// Returns the screen of `health`.
+pub(super) fn explain_health(name: &str, facts: &ClusterFacts, findings: &[ClusterFinding]) -> ResultScreen {
+    let view = &facts.view;
+    let has_fault = |member: &MemberView| {
+        !matches!(assess_with_findings(view, member, findings), MemberVerdict::Healthy | MemberVerdict::NotReached)
+    };
+    let mut quorum = QuorumReport::from_view(view);
+    quorum.healthy = !view.members.iter().any(has_fault);
+    let screen = ResultScreen::new(describe_cluster(name, view, &quorum));
+    if quorum.healthy && quorum.not_reached.is_empty() {
+        return screen.with_part(ScreenPart::Columns(&[]));
+    }
+    let mut members: Vec<_> = facts.each_member().collect();
+    members.sort_by_key(|(member, _)| !has_fault(member));
+    let items = members.into_iter().map(|(member, known)| describe_member(view, member, known, findings));
+    let faulty: Vec<_> = view.members.iter().filter(|member| has_fault(member)).collect();
+    screen.with_items(shorten_repeated(items.collect())).with_next(choose_next_step(view, &faulty, findings))
+}
+
+/// Lists the causes of a member's state. That it waits for a quorum is only a consequence.
+fn list_own_causes<'f>(member: &MemberView, findings: &'f [ClusterFinding]) -> Vec<&'f ClusterFinding> {
+    list_causes(member, findings).into_iter().filter(|cause| cause.code != FindingCode::MEMBER_WAITING).collect()
+}
+
+fn describe_member(
+    view: &ClusterView,
+    member: &MemberView,
+    known: &MemberFacts,
+    findings: &[ClusterFinding],
+) -> ScreenItem {
+    let name = member.member.display_name();
+    let verdict = assess_with_findings(view, member, findings);
+    if verdict == MemberVerdict::Healthy {
+        return ScreenItem::new(&[&name, verdict.word()], view.member_role(member).word());
+    }
+    let is_waiting = view.is_waiting_for_quorum(member) && !view.member_state(member).needs_new_data();
+    let diagnosed = view.find_diagnosis(member).filter(|it| it.state != MemberState::Unknown && !it.reason.is_empty());
+    let mut parts: Vec<_> = list_own_causes(member, findings).iter().map(|cause| cause.message.clone()).collect();
+    match diagnosed {
+        _ if is_waiting => parts.push("it runs with its data, and waits for the others".to_owned()),
+        Some(found) if matches!(found.state, MemberState::Unstarted | MemberState::Diverged) && !parts.is_empty() => {}
+        Some(found) if !view.is_not_reached(member) => parts.push(found.reason.clone()),
+        _ => parts.extend(describe_failure(view, member).map(|failure| shorten_failure(member, &failure))),
+    }
+    parts.extend(known.outage.clone().filter(|outage| !diagnosed.is_some_and(|found| found.covers_log(outage))));
+    let text = if parts.is_empty() { "it has no leader".to_owned() } else { parts.join("; ") };
+    ScreenItem::new(&[&name, if is_waiting { "waiting" } else { verdict.word() }], text)
+}
+
+/// Replaces a long text by the name of an earlier member that has the same.
+fn shorten_repeated(items: Vec<ScreenItem>) -> Vec<ScreenItem> {
+    const SHORT: usize = 40;
+    let mut shown: Vec<ScreenItem> = Vec::new();
+    for mut item in items {
+        let same = shown.iter().find(|earlier| earlier.text == item.text && item.text.len() > SHORT);
+        if let Some(name) = same.and_then(|earlier| earlier.labels.first()) {
+            item.text = format!("the same as {name}");
+        }
+        shown.push(item);
+    }
+    shown
+}
+
+/// Chooses the remedy that has to come first.
+fn choose_next_step(view: &ClusterView, faulty: &[&MemberView], findings: &[ClusterFinding]) -> Option<String> {
+    let find_remedy =
+        |code, id| findings.iter().find(|it| it.code == code && it.member_id == id).map(|it| it.remedy.clone());
+    if let Some(blocked) = faulty.iter().find(|member| view.member_state(member).is_blocked()) {
+        return Some(format!(
+            "for {}, {}",
+            blocked.member.display_name(),
+            view.suggest_recovery(Some(blocked.member.id))
+        ));
+    }
+    let causes: Vec<_> = faulty.iter().flat_map(|member| list_own_causes(member, findings)).collect();
+    // No restart helps before such a cause is removed, whereas an alarm waits for the members that are down.
+    let do_all_serve = faulty.iter().all(|member| member.is_serving() || !member.member.has_started());
+    if let Some(cause) =
+        causes.iter().find(|it| it.refusal.is_some() || it.code == FindingCode::MANIFEST_PARKED || do_all_serve)
+    {
+        return Some(cause.remedy.clone());
+    }
+    let own = match faulty {
+        [] => return None,
+        [only] => find_remedy(FindingCode::MEMBER_UNHEALTHY, Some(only.member.id)),
+        _ => None,
+    };
+    Some(find_remedy(FindingCode::NO_QUORUM, None).or(own).unwrap_or_else(|| view.suggest_recovery(None)))
+}
+
+/// Returns the screen of `doctor`. The findings are sorted; `shows_all` gives those for information in full.
+pub(super) fn explain_findings(
+    name: &str,
+    facts: Option<&ClusterFacts>,
+    findings: &[ClusterFinding],
+    shows_all: bool,
+) -> ResultScreen {
+    let outage = facts.filter(|_| findings.iter().any(|found| OUTAGE.contains(&found.code)));
+    let mut explained: Vec<&ClusterFinding> = Vec::new();
+    let mut screen = ResultScreen::default();
+    if let Some(facts) = outage {
+        screen = explain_health(name, facts, findings);
+        for member in facts
+            .view
+            .members
+            .iter()
+            .filter(|it| assess_with_findings(&facts.view, it, findings) != MemberVerdict::Healthy)
+        {
+            // A cause with another remedy keeps its own lines.
+            explained.extend(
+                list_causes(member, findings).into_iter().filter(|it| Some(&it.remedy) == screen.next.as_ref()),
+            );
+        }
+        explained
+            .extend(findings.iter().filter(|it| OUTAGE.contains(&it.code) || it.code == FindingCode::NO_TOLERANCE));
+    }
+    let lacks_quorum = findings.iter().any(|found| found.code == FindingCode::NO_QUORUM);
+    let (mut shown, mut minor, mut unchecked) = (Vec::new(), Vec::new(), Vec::new());
+    for found in findings.iter().filter(|found| !explained.contains(found)) {
+        let is_minor = match found.severity {
+            _ if outage.is_some() && ABOUT_VERSIONS.contains(&found.code) => true,
+            ReleaseSeverity::Error => false,
+            ReleaseSeverity::Warning => lacks_quorum && found.code != FindingCode::REVISION_LOST,
+            ReleaseSeverity::Info => true,
+        };
+        match found.unchecked {
+            Some(subject) => unchecked.push(subject),
+            None if is_minor && !shows_all => minor.push(found.code.word()),
+            None => shown.push(found.clone()),
+        }
+    }
+    let members = facts.map_or(0, |facts| facts.members.len());
+    let rows = build_rows(shown, members);
+    if outage.is_none() {
+        screen.answer = match count_problems(&rows) {
+            _ if lacks_quorum => format!("No member of {name} responds to this host."),
+            Some(problems) => format!("{name} has {problems}."),
+            None => format!("{name} is healthy: no problems found in {}.", format_count(members, "member")),
+        };
+    }
+    screen = screen.with_problems(list_problems(rows.iter().map(|row| ShownFinding {
+        severity: row.severity,
+        code: row.code.word(),
+        member: row.member.as_deref(),
+        message: &row.message,
+        remedy: &row.remedy,
+    })));
+    minor.dedup();
+    if !minor.is_empty() {
+        let title = if outage.is_some() { "Less urgent" } else { "For information" };
+        screen = screen.with_part(ScreenPart::Abridged(format!("{title}: {}", minor.join(", "))));
+    }
+    if !unchecked.is_empty() && !lacks_quorum {
+        screen = screen.with_part(ScreenPart::Abridged(format!("Not checked: {}", unchecked.join(", "))));
+    }
+    screen
+}
+
+fn count_problems(rows: &[DoctorRow]) -> Option<String> {
+    let mut counts = Vec::new();
+    for severity in [ReleaseSeverity::Error, ReleaseSeverity::Warning] {
+        let count = rows.iter().filter(|row| row.severity == severity).count();
+        counts.extend((count > 0).then(|| format_count(count, severity.word())));
+    }
+    (!counts.is_empty()).then(|| join_with_and(&counts))
+}
+
+/// A finding of any check.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct ShownFinding<'f> {
+    pub(super) severity: ReleaseSeverity,
+    pub(super) code: &'f str,
+    pub(super) member: Option<&'f str>,
+    pub(super) message: &'f str,
+    pub(super) remedy: &'f str,
+}
+
+impl<'f> From<&'f VersionFinding> for ShownFinding<'f> {
+    fn from(found: &'f VersionFinding) -> Self {
+        let VersionFinding { severity, code, member, message, remedy, .. } = found;
+        ShownFinding { severity: *severity, code, member: member.as_deref(), message, remedy }
+    }
+}
+
+/// Lists findings as the problems of a screen. Those that differ only in their member become one.
+pub(super) fn list_problems<'f>(findings: impl Iterator<Item = ShownFinding<'f>>) -> Vec<(ScreenItem, String)> {
+    let mut groups: Vec<(ShownFinding<'_>, Vec<&str>)> = Vec::new();
+    for mut found in findings {
+        let member = found.member.take();
+        match groups.iter_mut().find(|(known, _)| *known == found) {
+            Some((_, members)) => members.extend(member),
+            None => groups.push((found, Vec::from_iter(member))),
+        }
+    }
+    let describe = |(found, members): (ShownFinding<'_>, Vec<&str>)| {
+        let place = if members.is_empty() { String::new() } else { format!(" on {}", members.join(", ")) };
+        let text = format!("{}{place}: {}", found.code, found.message);
+        (ScreenItem::new(&[found.severity.word()], text), found.remedy.to_owned())
+    };
+    groups.into_iter().map(describe).collect()
+}

@@ -1,0 +1,142 @@
+//! The form of every screen. The command line, Rhai and Nushell differ only in the syntax of commands.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use etcdsh_base::args::{Column, ColumnRole};
+use etcdsh_base::event::OperationEvent;
+use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart};
+use etcdsh_base::units::{escape_text, escape_word};
+use etcdsh_base::value::Value;
+
+use super::table::{INDENT, level_style, pad_text};
+use super::text::{count_columns, wrap_text};
+use super::{TextLayout, format_result};
+use crate::output::result_level::ResultLevel;
+
+/// Indentation of the further lines of a message.
+const HANGING: usize = 2;
+/// Width of labels beyond which a message continues below them, and not beside them.
+const MAX_LABELS: usize = 20;
+
+/// Keeps the screen of a call until its result is shown.
+#[derive(Debug, Default)]
+pub struct ScreenEvents(Mutex<KeptEvents>);
+
+#[derive(Debug, Default)]
+struct KeptEvents {
+    screen: Option<ResultScreen>,
+    warnings: Vec<String>,
+}
+
+impl ScreenEvents {
+    /// Takes note of an event. Returns true if the screen says the same.
+    pub fn keep(&self, event: &OperationEvent) -> bool {
+        /// A call that runs for months must not keep all its warnings.
+        const MAX_WARNINGS: usize = 100;
+        let mut kept = self.lock();
+        match event {
+            OperationEvent::Warning { message } if kept.warnings.len() < MAX_WARNINGS => {
+                kept.warnings.push(message.clone())
+            }
+            OperationEvent::Screen(screen) => kept.screen = Some(screen.clone()),
+            _ => {}
+        }
+        kept.screen.is_some() && matches!(event, OperationEvent::Summary { .. })
+    }
+
+    /// Returns the screen, without the lines that were shown as warnings.
+    pub fn take_screen(&self) -> Option<ResultScreen> {
+        let KeptEvents { screen, warnings } = std::mem::take(&mut *self.lock());
+        let mut screen = screen?;
+        screen.parts.retain(|part| !matches!(part, ScreenPart::Line(line) if warnings.contains(line)));
+        Some(screen)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, KeptEvents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How a front end shows screens.
+#[derive(Clone, Copy)]
+pub struct ScreenStyle<'s> {
+    pub layout: TextLayout,
+    /// Writes the commands of a message in the front end's syntax.
+    pub translate: &'s dyn Fn(&str) -> String,
+}
+
+impl ScreenStyle<'_> {
+    /// Formats the screen of a result.
+    pub fn format_screen(self, screen: &ResultScreen, value: &Value, columns: &'static [Column]) -> String {
+        let answer = self.format_message(&screen.answer, HANGING);
+        let level = ResultLevel::of_result(columns, value);
+        let mut blocks: Vec<_> = answer.lines().map(|line| self.paint(line, level)).collect();
+        for part in &screen.parts {
+            blocks.push(match part {
+                ScreenPart::Line(line) => {
+                    let number = line.split_once(". ").filter(|(number, _)| number.parse::<u8>().is_ok());
+                    self.format_message(line, HANGING + number.map_or(0, |(number, _)| number.len()))
+                }
+                ScreenPart::Abridged(line) => {
+                    self.format_message(&format!("{line}{}", self.layout.suggest_wide()), HANGING)
+                }
+                ScreenPart::Items(items) => self.format_items(items),
+                ScreenPart::Verbatim(text) => escape_text(text.trim_end_matches('\n')),
+                ScreenPart::Columns(names) => self.format_value(value, choose_columns(columns, names)),
+            });
+        }
+        blocks.extend(screen.next.iter().map(|next| self.format_message(&format!("Next: {next}"), HANGING)));
+        blocks.retain(|block| !block.is_empty());
+        blocks.join("\n")
+    }
+
+    /// Formats a result that has no screen of its own.
+    pub fn format_value(self, value: &Value, columns: &'static [Column]) -> String {
+        if value.as_list().is_some_and(<[Value]>::is_empty) {
+            return String::new();
+        }
+        format_result(&value.clone().map_messages(self.translate), Some(columns), self.layout)
+    }
+
+    fn format_message(self, text: &str, indent: usize) -> String {
+        wrap_text(&escape_text(&(self.translate)(text)), self.layout.width, indent)
+    }
+
+    fn format_items(self, items: &[ScreenItem]) -> String {
+        let measure =
+            |at: usize| items.iter().filter_map(|it| it.labels.get(at)).map(|it| count_columns(&escape_word(it))).max();
+        let widths: Vec<usize> = (0..).map_while(measure).collect();
+        let mut lines = Vec::new();
+        for item in items {
+            let mut labels = String::new();
+            for (label, width) in item.labels.iter().zip(&widths) {
+                let gap = if label.ends_with('.') { 1 } else { 2 };
+                labels += &pad_text(&self.paint(&escape_word(label), ResultLevel::of_word(label)), width + gap, false);
+            }
+            let start = count_columns(&labels);
+            let indent = if start > MAX_LABELS { INDENT } else { start };
+            // Blanks keep the place of the labels, which are no part of the message.
+            let text = self.format_message(&format!("{}{}", " ".repeat(start), item.text), indent);
+            lines.push(format!("{labels}{}", text.trim_start_matches(' ')).trim_end().to_owned());
+        }
+        lines.join("\n")
+    }
+
+    fn paint(self, text: &str, level: Option<ResultLevel>) -> String {
+        match level.filter(|_| self.layout.colour) {
+            Some(level) => level_style(level).paint(text).to_string(),
+            None => text.to_owned(),
+        }
+    }
+}
+
+/// Columns are static, so this leaks a few.
+fn choose_columns(columns: &'static [Column], names: &[&str]) -> &'static [Column] {
+    if names.is_empty() {
+        return columns;
+    }
+    let chosen = names.iter().filter_map(|name| columns.iter().find(|column| column.name == *name));
+    let show =
+        |it: &Column| if it.role == ColumnRole::Detail { Column { role: ColumnRole::Plain, ..*it } } else { *it };
+    chosen.map(show).collect::<Vec<_>>().leak()
+}
