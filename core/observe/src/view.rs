@@ -266,7 +266,7 @@ impl ClusterView {
     }
 
     /// Returns the failure for which [`Self::require_access`] fails.
-    pub(crate) fn find_rejection(&self) -> Option<&MemberFailure> {
+    pub fn find_rejection(&self) -> Option<&MemberFailure> {
         let mut failures = self.members.iter().filter_map(MemberView::first_failure);
         failures.find(|failure| failure.rejects_user()).filter(|_| self.healthy_voters() == 0)
     }

@@ -1,7 +1,6 @@
 //! Writes a key or deletes keys, if no other client has written them since they were read. After a lost response, the
 //! key history shows whether the request was applied.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 

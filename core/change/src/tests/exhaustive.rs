@@ -156,6 +156,13 @@ fn every_action_survives_the_journal() {
     }
 }
 
+#[test]
+fn every_action_has_its_words() {
+    for action in ChangeAction::list_samples(&build_view(build_voters(1))) {
+        assert!(crate::step_words::find_words(action.word()).is_some(), "{}", action.word());
+    }
+}
+
 /// Released versions wrote these. A resumed run compares them with its own steps.
 #[test]
 fn released_actions_keep_their_json() {

@@ -352,3 +352,21 @@ fn samples_of_10ea7a7_are_read() {
     let member = &earlier_runs[0].members["299c956c570afa7"];
     assert_eq!((earlier_runs[0].members.len(), member.db_in_use, member.fsync[0]), (3, 16384, (0.001, 6.0)));
 }
+
+/// The first three are the releases of kubeadm 1.34, Debian 13 and RKE2.
+#[rstest]
+#[case("3.6.5", false, Info)]
+#[case("3.5.16", false, Info)]
+#[case("3.6.14", true, Info)]
+#[case("3.6.5", true, Warning)]
+#[case("3.5.13", false, Error)]
+fn rare_bugs_warn_only_if_they_bypass_permissions(
+    #[case] version: &str,
+    #[case] has_auth: bool,
+    #[case] severity: ReleaseSeverity,
+) {
+    let mut facts = ClusterFacts::from_view(&build_view(build_voters(3)));
+    facts.is_auth_enabled = Some(has_auth);
+    facts.view.statuses_mut().for_each(|status| version.clone_into(&mut status.version));
+    assert!(codes(&facts).contains(&(severity, FindingCode::VERSION_FAULTY)), "{:?}", codes(&facts));
+}

@@ -237,3 +237,41 @@ fn one_long_value_does_not_widen_the_rows_of_a_pipe() {
     let text = format_result(&rows, columns_of("keys"), TextLayout { width: None, ..layout(0) });
     assert!(text.contains(&"x".repeat(1_000_000)) && text.len() < 1_000_400, "{}", text.len());
 }
+
+#[test]
+fn counters_give_way_before_the_key_at_any_length() {
+    for length in 1..100 {
+        let key = "k".repeat(length);
+        let row = record([
+            ("key", key.as_str().into()),
+            ("value", "v".repeat(50).into()),
+            ("size", Value::Size(9)),
+            ("version", Value::Int(1)),
+        ]);
+        let text = format_result(&Value::List(vec![row]), columns_of("keys"), layout(80));
+        assert!(text.lines().all(|line| text::count_columns(line) <= 80), "{text}");
+        assert_eq!((text.contains(&key), text.contains("vvv")), (length <= 80, length <= 68), "{text}");
+    }
+}
+
+#[test]
+fn screen_says_each_thing_once_and_keeps_text_as_text() {
+    use etcdsh_base::event::OperationEvent;
+    use etcdsh_base::screen::{ResultScreen, ScreenItem};
+
+    let problem = |text: &str, remedy: &str| (ScreenItem::new(&["error"], text), remedy.to_owned());
+    let show = |problems| {
+        let screen = ResultScreen::from_summary("p\x1b[2J fails.\nwarned\nnew").with_problems(problems);
+        let events = ScreenEvents::default();
+        events.keep(&OperationEvent::Warning { message: "warned".to_owned() });
+        events.keep(&OperationEvent::Screen(screen));
+        let style = ScreenStyle { layout: layout(80), translate: &str::to_owned };
+        style.format_screen(&events.take_screen().unwrap(), &Value::Null, &[])
+    };
+    assert_eq!(
+        show(vec![problem("a", "x"), problem("b", "x")]),
+        "p\\u{1b}[2J fails.\nnew\nerror  a\nerror  b\nNext: x"
+    );
+    let grouped = show(vec![problem("a", "x"), problem("b", "y"), problem("c", "x")]);
+    assert!(grouped.ends_with("error  a\nerror  c\n       Remedy: x\nerror  b\n       Remedy: y"), "{grouped}");
+}

@@ -1,6 +1,7 @@
 //! The command line and the interactive shell.
 
 mod commands;
+mod confirm;
 mod everyday;
 mod log;
 mod progress;
@@ -8,4 +9,5 @@ pub(crate) mod repl;
 mod repl_session;
 mod repl_words;
 mod sandbox;
+mod screens;
 pub(crate) mod words;

@@ -3,7 +3,6 @@
 use std::process::Command;
 use std::time::Duration;
 
-use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program};
 use rstest::rstest;

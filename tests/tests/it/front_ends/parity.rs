@@ -103,6 +103,22 @@ fn nushell_page_is_current() {
 }
 
 #[test]
+fn command_line_page_is_current() {
+    let own = ["options", "run", "eval", "check", "test", "docs", "completion"];
+    let mut names: Vec<_> = CATALOGUE.iter().map(|entry| entry.spec.name).chain(own).collect();
+    names.sort_unstable();
+    let mut page = "# Command-line reference\n\nWritten by a test from the commands' own help.\n".to_owned();
+    for name in [""].into_iter().chain(names) {
+        let words: Vec<_> = name.split_whitespace().chain(["--help"]).collect();
+        page += &format!("\n## etcdsh {name}\n\n```text\n{}\n```\n", run_etcdsh(&words).trim_end());
+    }
+    compare_page(
+        "docs/reference/cli.md",
+        &page.lines().map(|line| format!("{}\n", line.trim_end())).collect::<String>(),
+    );
+}
+
+#[test]
 fn rhai_page_is_current() {
     compare_page(
         "docs/reference/rhai.md",

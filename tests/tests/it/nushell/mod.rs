@@ -2,6 +2,7 @@
 
 mod answers;
 pub(crate) mod complete;
+mod display;
 mod errors;
 mod install;
 mod interrupt;
