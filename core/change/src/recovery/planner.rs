@@ -356,7 +356,13 @@ impl<'d> Planner<'d> {
         member.is_serving
             && member.has_host
             && member.state == MemberState::CorruptDatabase
-            && self.diagnosis.evidence.view.alarms.is_empty()
+            && self
+                .diagnosis
+                .evidence
+                .view
+                .alarms
+                .iter()
+                .all(|alarm| alarm.kind == etcdsh_client::rpc::AlarmKind::NoSpace)
             && self.count_voters(|it| it.state.is_serving()) > 0
     }
 
