@@ -111,7 +111,7 @@ impl ChangeReport {
         let sum = |name| self.steps.iter().filter_map(|step| step.find_number(name)).reduce(i64::saturating_add);
         if let Some((before, after)) = sum("db_size_before").zip(sum("db_size_after")) {
             figures.push(format!(
-                "{} → {}, {} freed",
+                "{} → {} ({} freed)",
                 ByteSize(before),
                 ByteSize(after),
                 ByteSize((before - after).max(0))

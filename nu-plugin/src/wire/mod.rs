@@ -184,8 +184,12 @@ impl MessageWriter {
                     .filter(|(_, output)| matches!(output, Type::OneOf(_)))
                     .for_each(|(_, output)| *output = Type::Any);
             }
-            // The form of metadata has changed often, and ours only suggests the widths of columns.
-            PluginCallResponse::PipelineData(PipelineDataHeader::Value(_, metadata)) => *metadata = None,
+            // The form of metadata has changed often, so it is sent only with the content type that the user's hook needs.
+            PluginCallResponse::PipelineData(PipelineDataHeader::Value(_, metadata)) => {
+                let content_type = metadata.take().and_then(|metadata| metadata.content_type);
+                *metadata =
+                    content_type.map(|name| nu_protocol::PipelineMetadata::default().with_content_type(Some(name)));
+            }
             PluginCallResponse::PipelineData(PipelineDataHeader::ListStream(stream)) => stream.metadata = None,
             _ => {}
         }

@@ -71,6 +71,10 @@ impl Operation for EditOperation {
         let text = decode_value(&old.value).ok_or(EditRefused::Binary { keys })?;
         edit_text(ctx, &old, text, options).await
     }
+
+    fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
+        Some(report.build_screen())
+    }
 }
 
 /// Lets the user edit a value in a private directory, which also gets the editor's own files, and writes the result.
