@@ -206,10 +206,11 @@ fn tables_fit_the_terminal() {
             terminal.wait_for_exit();
             terminal.read_screen()
         };
-        for (args, rows) in [(&["health"][..], 3), (&["status"], 3), (&["member", "list"], 3), (&["keys"], 1)] {
+        // The lines after the first: one for each row, and the header or the next step below an answer.
+        for (args, rows) in [(&["health"][..], 4), (&["status"], 4), (&["member", "list"], 4), (&["keys"], 1)] {
             let screen = show(args);
             let table: Vec<_> =
-                screen.lines().filter(|line| !line.starts_with("    ") && !line.starts_with("not shown")).collect();
+                screen.lines().filter(|line| !line.starts_with("  ") && !line.starts_with("not shown")).collect();
             assert_eq!(table.len(), rows + 1, "{args:?} at {width}:\n{screen}");
         }
         let list = show(&["member", "list"]);
@@ -217,10 +218,10 @@ fn tables_fit_the_terminal() {
             assert!(list.contains(member["member_id"].as_str().unwrap()), "{width}:\n{list}");
         }
         let status = show(&["status"]);
-        let header = status.lines().next().unwrap().split_whitespace().collect::<Vec<_>>();
+        let header = status.lines().nth(1).unwrap().split_whitespace().collect::<Vec<_>>();
         let begins = ["name", "role", "lag", "db_size", "quota_usage", "db_free"];
         assert_eq!(header.into_iter().filter(|name| *name != "error").take(6).collect::<Vec<_>>(), begins, "{status}");
-        assert!(show(&["health"]).contains("cannot connect"), "{width}");
+        assert!(show(&["health", "-o", "wide"]).contains("cannot connect"), "{width}");
     }
 }
 

@@ -77,7 +77,7 @@ impl ClusterShell {
 fn results_are_tables_with_columns_in_order() {
     let shell = ClusterShell::start(1);
     let table = shell.run("etcd.status()");
-    let columns: Vec<_> = table.lines().next().unwrap().split_whitespace().collect();
+    let columns: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!(columns.get(..3), Some(["name", "role", "lag"].as_slice()), "{table}");
     assert!(
         table.contains("not shown: ") && table.contains("raft_term"),
@@ -85,7 +85,8 @@ fn results_are_tables_with_columns_in_order() {
     );
     assert!(table.contains("infra1") && table.contains("leader"), "{table}");
     assert!(table.lines().all(|line| line.chars().count() <= 120), "{table}");
-    let record = shell.run("etcd.quorum()");
+    assert!(shell.run("etcd.quorum()").starts_with("sandbox is healthy"));
+    let record = shell.run("ans");
     assert!(record.starts_with("verdict ") && record.contains("\ncluster_id "), "{record}");
     assert_eq!(shell.run("ans.verdict"), "healthy", "the last result is kept");
     assert_eq!(shell.run("ans"), "healthy");

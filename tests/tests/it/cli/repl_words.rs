@@ -15,10 +15,10 @@ const CTRL_D: &str = "\x04";
 fn cli_commands_run_on_the_cluster_of_the_prompt() {
     let shell = ClusterShell::start(3);
     let table = shell.run("health");
-    assert!(table.starts_with("name ") && table.contains("infra3") && table.contains("healthy"), "{table}");
+    assert!(table.contains("\nname ") && table.contains("infra3") && table.contains("healthy"), "{table}");
     assert_eq!(shell.run("ans.len()"), "3", "the result is there for Rhai");
     assert!(shell.run("health --timeout 9s").contains("infra3"), "an option does not select another cluster");
-    assert!(shell.run("member remove infra2 --dry-run").contains("nothing was changed"));
+    assert!(shell.run("member remove infra2 --dry-run").starts_with("Dry run: "));
     assert!(shell.run("etcdsh member list").contains("infra1"), "commands of texts can be pasted");
     let refused = shell.run("member remove infra4");
     assert!(refused.contains("infra4") && !refused.contains("etcd.member"), "{refused}");

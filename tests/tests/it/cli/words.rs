@@ -45,7 +45,7 @@ fn dash_is_standard_input_or_output() {
         read("printf 'a\\n' | etcdsh put a --file - -q; etcdsh put b - -q; etcdsh get a -o raw; etcdsh get b -o raw"),
         "a\n-"
     );
-    assert!(run(&cluster, 0, "etcdsh snapshot save - | gzip > b.gz").stderr.contains("sha256"));
+    assert!(run(&cluster, 0, "etcdsh snapshot save - | gzip > b.gz").stderr.contains("SHA-256"));
     assert_eq!(read("cat b.gz | etcdsh snapshot verify - --columns ok,path,total_keys -o raw"), "true\t-\t2\n");
     assert_eq!(read("zcat b.gz | etcdsh keys --db - --keys-only -o raw"), "a\nb\n");
     assert_eq!(

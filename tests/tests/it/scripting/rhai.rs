@@ -80,7 +80,7 @@ fn results_are_printed_as_json_or_table() {
     let (_, lines, _) = run_to_end(&mut etcdsh(&cluster, &["eval", "-o", "jsonl", "etcd.member_list()"]));
     assert_eq!(lines.lines().count(), 3);
     let (_, table, _) = run_to_end(&mut etcdsh(&cluster, &["eval", "etcd.member_list()"]));
-    assert!(table.starts_with("name "), "{table}");
+    assert!(table.contains("\nname "), "{table}");
     assert!(!table.contains(['│', '\x1b']), "a pipe gets neither frames nor colours: {table}");
 }
 

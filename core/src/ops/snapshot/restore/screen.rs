@@ -53,7 +53,9 @@ fn summarize(report: &RestorePlan, cluster: &str, mode: RestoreMode) -> String {
     let names = report.members.iter().map(|member| escape_word(&member.name)).collect::<Vec<_>>().join(", ");
     let new = format!("the new ID {} and revision {}", report.cluster_id, report.revision);
     match (mode, report.executed) {
-        (RestoreMode::Refused, _) => format!("Dry run: the restore of {cluster} to {state} would be refused."),
+        (RestoreMode::Refused, _) => {
+            format!("Dry run: the restore of {cluster} ({names}) to {state} would be refused.")
+        }
         (RestoreMode::ByHand, _) => {
             format!("Nothing was changed. These commands restore {state}, as a cluster with {new}.")
         }
