@@ -14,6 +14,7 @@ use aws_lc_rs::digest::{Context as Digest, SHA256};
 use rustix::fs::{AtFlags, CWD, RenameFlags};
 
 use crate::caller_dirs::is_bucket_url;
+use crate::compression::{Compressor, HashedFile, start_compression};
 use crate::error::{Error, ErrorInfo, Result};
 
 /// Length of the SHA-256 that etcd sends after the data.
@@ -42,6 +43,7 @@ pub struct NewFile {
     tail: Vec<u8>,
     /// For a stream, the last bytes: they are written once all is checked.
     held: Option<Vec<u8>>,
+    compressor: Option<Compressor<HashedFile>>,
 }
 
 /// Size and checksums of a finished file.
@@ -53,7 +55,7 @@ pub struct SavedFileInfo {
     pub sha256: String,
     /// SHA-256 of the data, in hex; the file has it at its end.
     pub data_sha256: String,
-    /// CRC-32C of the whole file. It shows at little cost whether the file still has the bytes that were written.
+    /// CRC-32C of the whole snapshot. It shows at little cost whether the file still has the bytes that were written.
     pub crc: u32,
 }
 
@@ -103,6 +105,23 @@ impl NewFile {
         Ok(NewFile::from_open(file, directory, PathBuf::new(), false))
     }
 
+    /// Compresses the snapshot that is written. [`NewFile::finish_snapshot`] ends it.
+    pub fn with_compression(mut self) -> Result<Self> {
+        let compressor = self.file.try_clone().map(HashedFile::new).and_then(start_compression);
+        self.compressor = Some(compressor.map_err(|source| self.explain_write(source))?);
+        Ok(self)
+    }
+
+    fn explain_write(&self, source: io::Error) -> Error {
+        if self.held.is_some() {
+            OutputFailed(source).into()
+        } else if self.has_part_file() {
+            FileWriteError::from_io("write", &self.part, source).into()
+        } else {
+            FileWriteError::from_io("write to", &self.path, source).into()
+        }
+    }
+
     /// Returns the final path of the file.
     pub fn path(&self) -> &Path {
         &self.path
@@ -124,6 +143,7 @@ impl NewFile {
             data: Digest::new(&SHA256),
             tail: Vec::with_capacity(TRAILER_LEN),
             held: None,
+            compressor: None,
         }
     }
 
@@ -153,7 +173,7 @@ impl NewFile {
     pub fn check_free_space(&self, size: u64) -> Result<()> {
         // A device reports the space of /dev.
         let is_on_disk = self.file.metadata().is_ok_and(|meta| meta.is_file());
-        if is_on_disk { check_free_space(&self.file, &self.path, size) } else { Ok(()) }
+        if is_on_disk && self.compressor.is_none() { check_free_space(&self.file, &self.path, size) } else { Ok(()) }
     }
 
     /// Writes the next bytes.
@@ -162,17 +182,18 @@ impl NewFile {
     /// The disk is full or failed.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.size = self.size.saturating_add(bytes.len() as u64);
-        if let Some(held) = &mut self.held {
+        if let Some(compressor) = &mut self.compressor {
+            compressor.write_all(bytes).map_err(|source| self.explain_write(source))?;
+        } else if let Some(held) = &mut self.held {
             // Whole pages without a checksum would pass for a member's database. So the length stays odd until the end.
             held.extend_from_slice(bytes);
             let free = held.len().saturating_sub(TRAILER_LEN + usize::from(self.size.is_multiple_of(2)));
             self.file.write_all(held.drain(..free).as_slice()).map_err(OutputFailed)?;
         } else {
-            let (doing, path) = if self.has_part_file() { ("write", &self.part) } else { ("write to", &self.path) };
-            self.file.write_all(bytes).map_err(|source| FileWriteError::from_io(doing, path, source))?;
-        }
-        if self.has_part_file() {
-            start_writeback(&self.file, self.size - bytes.len() as u64..self.size);
+            self.file.write_all(bytes).map_err(|source| self.explain_write(source))?;
+            if self.has_part_file() {
+                start_writeback(&self.file, self.size - bytes.len() as u64..self.size);
+            }
         }
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.tail.extend_from_slice(bytes);
@@ -197,19 +218,17 @@ impl NewFile {
         if data.as_ref() != self.tail.as_slice() {
             return Err(FileWriteError::Checksum { announced: to_hex(&self.tail), found: to_hex(data.as_ref()) }.into());
         }
+        let compressed =
+            self.compressor.take().map(Compressor::finish).transpose().map_err(|source| self.explain_write(source))?;
         if let Some(held) = &self.held {
             self.file.write_all(held).map_err(OutputFailed)?;
         } else if self.has_part_file() {
             self.finish()?;
         }
         self.data.update(&self.tail);
-        let whole = self.data.clone().finish();
-        Ok(SavedFileInfo {
-            size: self.size,
-            sha256: to_hex(whole.as_ref()),
-            data_sha256: to_hex(data.as_ref()),
-            crc: self.crc,
-        })
+        let size = compressed.as_ref().map_or(self.size, |file| file.size);
+        let whole = compressed.map_or_else(|| self.data.clone(), |file| file.sum).finish();
+        Ok(SavedFileInfo { size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()), crc: self.crc })
     }
 
     /// Syncs the file to disk, and gives it its name.

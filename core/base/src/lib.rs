@@ -13,6 +13,7 @@ pub mod args;
 pub mod caller;
 pub mod caller_dirs;
 pub mod codes;
+pub mod compression;
 pub mod endpoint;
 pub mod error;
 pub mod event;

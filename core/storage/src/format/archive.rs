@@ -2,7 +2,7 @@
 //! first unpacked to a temporary file, which is removed with its last reader.
 
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use flate2::bufread::{DeflateDecoder, MultiGzDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
-use ruzstd::decoding::StreamingDecoder;
 
 use super::bolt::MetaPage;
 use super::data_file::{DataFile, MIN_FREE_SPACE, TemporaryKey};
@@ -19,7 +18,7 @@ use super::encryption::{self, DecryptedFile, DecryptionError, Identities};
 use super::read_ahead::ReadControl;
 use crate::codes;
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result};
-use crate::file::{FileWriteError, check_free_space, is_abandoned, is_random_suffix, random_suffix};
+use crate::file::{FileWriteError, check_free_space, io_error_code, is_abandoned, is_random_suffix, random_suffix};
 
 /// The largest unpacked size in bytes. etcd recommends at most 8 GiB for its databases.
 const MAX_UNPACKED_SIZE: u64 = 64 << 30;
@@ -69,17 +68,9 @@ impl ArchiveKind {
         let file = source.open_data()?;
         let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &|error| corrupt(error).into());
         match self {
-            ArchiveKind::Gzip => pieces(&mut MultiGzDecoder::new(with_progress(file, control))).map(drop),
+            ArchiveKind::Gzip => pieces(&mut MultiGzDecoder::new(with_progress(file, control))),
             ArchiveKind::Zstd => {
-                let mut archive = with_progress(file, control);
-                // Tools that compress on several cores write several frames.
-                while !archive.fill_buf().map_err(corrupt)?.is_empty() {
-                    let frame = StreamingDecoder::new(&mut archive).map_err(io::Error::other);
-                    if !pieces(&mut frame.map_err(corrupt)?)? {
-                        break;
-                    }
-                }
-                Ok(())
+                pieces(&mut zstd::Decoder::with_buffer(with_progress(file, control)).map_err(corrupt)?)
             }
             ArchiveKind::Zip => read_zip(path, file, control, take),
         }
@@ -101,7 +92,7 @@ fn read_zip(path: &Path, file: DataFile, control: &ReadControl, take: ChunkHandl
     let read_entry = |(wayfinder, method), control: &ReadControl, take: ChunkHandler<'_>| {
         let entry = archive.get_entry(wayfinder).map_err(wrong)?;
         let content = with_progress(entry.reader(), control);
-        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &corrupt).map(drop);
+        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &corrupt);
         match method {
             CompressionMethod::STORE => pieces(&mut entry.verifying_reader(content)),
             CompressionMethod::DEFLATE => pieces(&mut entry.verifying_reader(DeflateDecoder::new(content))),
@@ -128,13 +119,13 @@ fn begins_like_database(read: impl FnOnce(ChunkHandler<'_>) -> Result<()>) -> bo
     MetaPage::parse(&head).is_ok()
 }
 
-/// Passes on the content of a reader. Returns true if it has reached the end.
+/// Passes on the content of a reader.
 fn read_pieces(
     content: &mut dyn Read,
     control: &ReadControl,
     take: ChunkHandler<'_>,
     explain: &dyn Fn(io::Error) -> Error,
-) -> Result<bool> {
+) -> Result<()> {
     let mut piece = vec![0; UNPACK_CHUNK_SIZE];
     loop {
         let read = content.read(&mut piece).map_err(explain)?;
@@ -142,7 +133,7 @@ fn read_pieces(
             return Err(CallInterrupted.into());
         }
         if read == 0 || !take(piece.get(..read).unwrap_or_default())? {
-            return Ok(read == 0);
+            return Ok(());
         }
     }
 }
@@ -241,7 +232,8 @@ impl DatabaseFile {
     /// No key matches; the file is corrupt, too large, or has several databases; or the disk is full.
     pub fn unwrap_content(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
         let is_corruption = |error: &Error| {
-            ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, CallInterrupted::CODE].contains(&error.code())
+            ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, codes::DISK_FULL, CallInterrupted::CODE]
+                .contains(&error.code())
         };
         self.clone().read_wrapped(identities, directory, control).inspect_err(|error| {
             if is_corruption(error) {
@@ -281,7 +273,7 @@ impl DatabaseFile {
             }
         }
         let mut content = identities.decrypt(&self.path, with_progress(self.open_data()?, control))?;
-        self.copy_content(directory, true, |take| read_pieces(&mut content, control, take, &explain).map(drop))
+        self.copy_content(directory, true, |take| read_pieces(&mut content, control, take, &explain))
     }
 
     /// Writes what `read` passes on to a temporary file.
@@ -299,7 +291,11 @@ impl DatabaseFile {
             if size > limit {
                 return Err(ArchiveError::TooLarge { path: self.path.clone(), limit }.into());
             }
-            file.write_all(piece).map_err(|source| FileWriteError::from_io("write", copy.storage_path(), source))?;
+            file.write_all(piece).map_err(|source| ArchiveError::NotStored {
+                path: self.path.clone(),
+                directory: directory.to_owned(),
+                source,
+            })?;
             Ok(true)
         })?;
         Ok(copy)
@@ -468,6 +464,12 @@ enum ArchiveError {
     #[info(code = "too_large")]
     #[help("unpack the archive manually, and pass the unpacked file")]
     TooLarge { path: PathBuf, limit: u64 },
+    #[error("cannot unpack {} in {}", path.display(), directory.display())]
+    #[info(code = io_error_code(source))]
+    #[help(
+        "free enough space there for the uncompressed snapshot, or set XDG_STATE_HOME to a directory on a larger disk"
+    )]
+    NotStored { path: PathBuf, directory: PathBuf, source: io::Error },
 }
 
 #[cfg(test)]
@@ -497,7 +499,7 @@ mod tests {
     }
 
     fn zstd(content: &[u8]) -> Vec<u8> {
-        ruzstd::encoding::compress_to_vec(content, ruzstd::encoding::CompressionLevel::Fastest)
+        zstd::encode_all(content, 1).unwrap()
     }
 
     /// Counts the files of a directory, and the open ones that have no name there.

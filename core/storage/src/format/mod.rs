@@ -26,6 +26,7 @@ pub(crate) mod go_json;
 pub mod hashkv;
 pub mod history_digest;
 mod key_sorter;
+pub mod leased_keys;
 pub mod leases;
 pub mod mvcc;
 pub mod prefix;
