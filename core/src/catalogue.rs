@@ -76,6 +76,8 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::backup::follow::BackupFollow>(),
     make_entry::<ops::backup::list::BackupList>(),
     make_entry::<ops::backup::copy::BackupCopyOperation>(),
+    make_entry::<ops::backup::delete::BackupDelete>(),
+    make_entry::<ops::backup::accept::BackupAccept>(),
     make_entry::<ops::backup::extract::BackupExtract>(),
     make_entry::<ops::member::MemberList>(),
     make_entry::<ChangeOperation<ops::member::MemberAdd>>(),

@@ -7,6 +7,7 @@ use etcdsh_base::file::ABANDONED_AFTER;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::prelude::*;
+use crate::acceptance::AcceptanceMarker;
 use crate::directory::BackupDirError;
 use crate::metadata::{
     BackupFile, BackupFileName, BackupMetadata, IncompleteUpload, MAX_METADATA_SIZE, MetadataError, SnapshotListing,
@@ -65,6 +66,7 @@ pub(crate) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
     let used: BTreeSet<String> = snapshots().map(|file| metadata_name(file.name.as_ref())).collect();
     let orphans = sizes.keys().filter(|name| name.ends_with(".json") && !used.contains(**name));
     contents.invalid.extend(orphans.filter_map(|name| find_invalid_name(&path.join(name), "the snapshot is missing")));
+    contents.accepted.extend(sizes.keys().copied().filter_map(AcceptanceMarker::parse));
     Ok(contents.sort())
 }
 

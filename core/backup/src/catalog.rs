@@ -57,7 +57,7 @@ impl BackupFile {
     /// Returns true if both have the same snapshot. A renamed backup never expires, so its copy needs its name too.
     pub(crate) fn is_copy_of(&self, original: &BackupFile) -> bool {
         let identify = |BackupFile { metadata, .. }: &BackupFile| {
-            (metadata.cluster_id, metadata.time, metadata.plain_sha256.as_ref().unwrap_or(&metadata.sha256).clone())
+            (metadata.cluster_id, metadata.time, metadata.snapshot_sha256().clone())
         };
         let has_name = || metadata_path(&self.path).file_name() == metadata_path(&original.path).file_name();
         identify(self) == identify(original) && (has_backup_name(&original.path) || has_name())
@@ -201,7 +201,8 @@ impl BackupCatalog {
     /// Lists the histories that have ended, each with the one that a restore has put in its place.
     fn list_restores(&self, dirs: &CallerDirs) -> Vec<HistoryRestore> {
         let (histories, mut restores) = (self.list_histories(), Vec::new());
-        for new in &histories {
+        let given_up = self.list_given_up();
+        for new in histories.iter().filter(|history| !given_up.contains(&history.id)) {
             let mut sources = new.list_restore_sources();
             // A later history with the same cluster ID has lost the restored data.
             if histories
@@ -243,10 +244,15 @@ impl BackupCatalog {
         found
     }
 
-    /// Lists the histories that a restore has replaced at their own URLs. No remedy names them while their successor can be restored.
+    /// Lists the histories that a restore has replaced at their own URLs, if their successor can be restored, and those that were given
+    /// up. No remedy names them.
     pub(crate) fn list_superseded(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
         let restores = self.list_restores(dirs).into_iter();
-        restores.filter(|it| it.is_in_place && self.find_newest_of(it.new).is_some()).map(|it| it.old).collect()
+        restores
+            .filter(|it| it.is_in_place && self.find_newest_of(it.new).is_some())
+            .map(|it| it.old)
+            .chain(self.list_given_up())
+            .collect()
     }
 
     /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no data.
@@ -298,6 +304,10 @@ impl BackupCatalog {
         };
         let mut routes: Vec<_> =
             histories.iter().filter(|it| !is_replaced(it)).flat_map(BackupHistory::list_newest_routes).collect();
+        let given_up = self.list_given_up();
+        if routes.iter().any(|route| !given_up.contains(&route.history_id)) {
+            routes.retain(|route| !given_up.contains(&route.history_id));
+        }
         if routes.len() > 1 {
             let problem = "has several histories, and none has replaced the others".to_owned();
             return Err(SeveralHistories::new(self, problem, &routes).into());
@@ -448,7 +458,7 @@ impl SeveralHistories {
                     "{name} (cluster {}, revision {}, {}{gap})",
                     route.cluster_id,
                     route.revision,
-                    format_seconds(route.time.0)
+                    format_seconds(route.dated.0)
                 ),
             }
         };

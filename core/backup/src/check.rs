@@ -37,7 +37,8 @@ pub(crate) async fn has_stored_sum(ctx: &CallContext<'_>, backup: &BackupFile) -
 /// The backup cannot be fetched. That is no corruption, and must not make an older one pass for the newest.
 pub async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<Option<Option<String>>> {
     let repository = BackupRepository::open(ctx, &BackupLocation::of_file(&backup.path))?;
-    match read_backup(ctx, backup).await {
+    // The unpacked copy is freed before the next backup needs its space.
+    match read_backup(&ctx.for_part(), backup).await {
         Ok(None) => Ok(Some(None)),
         _ if ctx.check_cancelled().is_ok() && repository.is_gone(&backup.path).await => Ok(None),
         Err(error) if error.code() == codes::OBJECT_ARCHIVED => Ok(Some(Some(error.to_single_line()))),
@@ -47,9 +48,11 @@ pub async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<
 
 async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &BackupFile) -> Result<Option<String>> {
     let fetched = fetch_file(ctx, path).await?;
-    if metadata.is_encrypted() {
+    if metadata.is_encrypted() || metadata.is_compressed() {
         match hash_file(fetched.data_path()).await {
-            Ok(sum) if sum == metadata.sha256 && ctx.load_identities()?.is_empty() => return Ok(None),
+            Ok(sum) if sum == metadata.sha256 && metadata.is_encrypted() && ctx.load_identities()?.is_empty() => {
+                return Ok(None);
+            }
             Ok(sum) if sum == metadata.sha256 => {}
             Ok(_) => return Ok(Some("it is corrupt: its SHA-256 does not match its metadata file".to_owned())),
             Err(error) => return Ok(Some(format!("it cannot be read: {error}"))),
@@ -57,7 +60,9 @@ async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &Back
     }
     let checked = match file_source::read_file(ctx, "folder", path, check_file).await {
         Err(error)
-            if ctx.cancel_token().is_cancelled() || error.is_retryable() || error.code() == codes::STORE_DENIED =>
+            if ctx.cancel_token().is_cancelled()
+                || error.is_retryable()
+                || matches!(error.code(), codes::STORE_DENIED | codes::DISK_FULL | codes::FILE_FAILED) =>
         {
             return Err(error);
         }

@@ -23,9 +23,11 @@ use etcdsh_base::codes;
 use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::file::{LockedFile, io_error_code, is_abandoned, sync_dir};
 use etcdsh_base::id::ClusterId;
+use etcdsh_observe::file_source::fetch::SNAPSHOT_ENDS;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, open, renameat_with};
 use rustix::io::Errno;
 
+use crate::acceptance::AcceptanceMarker;
 use crate::metadata::{
     BackupFile, BackupFileName, BackupMetadata, InvalidBackup, MAX_METADATA_SIZE, MetadataError, NAME_TIME_FORMAT,
     SnapshotListing, assess_backup, find_invalid_name, has_backup_name, is_snapshot_name, metadata_path,
@@ -49,6 +51,7 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
         if end == "json" {
             contents.invalid.extend(find_orphaned_metadata(&path));
         }
+        contents.accepted.extend(path.file_name().and_then(OsStr::to_str).and_then(AcceptanceMarker::parse));
         // A link such as `latest.db` is a second name, not a second backup.
         if !is_snapshot_name(&path) || path.is_symlink() && !has_backup_name(&path) {
             continue;
@@ -86,7 +89,7 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
 /// Reports a metadata file without its snapshot. While a backup is added or deleted, its snapshot has one of two names. On deletion, the metadata is
 /// removed before the second name.
 fn find_orphaned_metadata(metadata: &Path) -> Option<InvalidBackup> {
-    let ends: &[&str] = if BackupFileName::from_path(metadata)?.is_tagged { &["db", "db.age"] } else { &["db"] };
+    let ends: &[&str] = if BackupFileName::from_path(metadata)?.is_tagged { &SNAPSHOT_ENDS } else { &["db"] };
     let exists =
         |path: PathBuf| !is_gone(&unfinished_path(&path)) || !is_gone(&path) || !is_gone(&unfinished_path(&path));
     let has_one = ends.iter().map(|end| metadata.with_extension(end)).any(exists);

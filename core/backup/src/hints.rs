@@ -2,6 +2,8 @@
 //! where etcd's history does not reach back far enough.
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::member::Member;
+use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::local_history::line_file::LineFile;
 use etcdsh_observe::local_history::snapshots::list_saved_snapshots;
 use etcdsh_observe::revision_samples::find_time_of;
@@ -12,7 +14,7 @@ use super::prelude::*;
 use crate::catalog::{BackupCatalog, UnsentEvents};
 use crate::identity::HistoryId;
 use crate::log::RecoveryRoute;
-use crate::metadata::{has_backup_name, metadata_path};
+use crate::metadata::{MAX_METADATA_SIZE, file_name, has_backup_name, metadata_path, parse_metadata};
 
 /// The time for which a hint waits for a bucket.
 const HINT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -162,10 +164,9 @@ pub async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSo
         highest.map_or((own.path.clone(), time, revision), |route| (route.to_name(), route.time, route.revision));
     let omission = catalog.find_newest_of(own.history_id()).filter(|route| route.revision > revision).map(|route| {
         format!(
-            "this snapshot has revision {revision}, but {location} has later changes, up to revision {} at {}. To restore them too, \
-             pass {} in place of the snapshot (`--at` or `--revision` on the location chooses an earlier state)",
+            "{location} has later changes, up to revision {} at {}; to restore them too, pass {}",
             route.revision,
-            format_seconds(route.time.0),
+            format_seconds(route.dated.0),
             quote_argument(&route.to_name().to_string_lossy())
         )
     });
@@ -177,12 +178,23 @@ pub async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSo
     Some(RestoreSource { cluster_id, time, newest, losses })
 }
 
+/// Reads the member list in the metadata of a snapshot, or of the base snapshot of a point in time.
+pub async fn read_stored_members(ctx: &CallContext<'_>, file: &Path) -> Option<Vec<Member>> {
+    let base = ctx.find_point_in_time(file).and_then(|point| split_point_in_time(&point.pinned));
+    let file = base.map_or_else(|| file.to_owned(), |(base, _)| base);
+    let file = file.canonicalize().unwrap_or(file);
+    let location = ctx.open_location(BackupLocation::of_file(&file).path()).ok()?;
+    let bytes =
+        ctx.run_cancellable(location.read(&file_name(&metadata_path(&file)), MAX_METADATA_SIZE)).await.ok()??;
+    Some(parse_metadata(&bytes).ok()?.members).filter(|members| !members.is_empty())
+}
+
 /// Names the newest backup of the cluster that a restore has put in the place of a history.
 pub(crate) fn describe_successor(ctx: &CallContext<'_>, catalog: &BackupCatalog, history: HistoryId) -> Option<String> {
     let has_replaced = |id: &HistoryId| catalog.list_replaced_by(ctx.caller_dirs(), *id).get(&history) == Some(&true);
     let successors = catalog.list_histories().into_iter().map(|history| history.id).filter(has_replaced);
     let route = successors.filter_map(|id| catalog.find_newest_of(id)).max_by_key(|route| route.time)?;
-    let (name, time) = (quote_argument(&route.to_name().to_string_lossy()), format_seconds(route.time.0));
+    let (name, time) = (quote_argument(&route.to_name().to_string_lossy()), format_seconds(route.dated.0));
     Some(format!(
         "this snapshot is from before a restore. The restored cluster has later backups, of which the newest is {name}, from {time}"
     ))

@@ -12,6 +12,7 @@ use etcdsh_client::rpc::{Cluster, EncodedEvent, EventBatch, Node, RangeQuery, Re
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::file_source::read_file;
 use etcdsh_observe::hash::can_spare;
+use etcdsh_observe::snapshot::list_suspects;
 use etcdsh_observe::state::lineage::MIN_REVISION_BUMP;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::changes::ChangeEvent;
@@ -150,7 +151,10 @@ pub struct LiveCluster {
 
 impl LiveCluster {
     pub fn new(cluster: &Arc<Cluster>, view: &ClusterView, reader: EventReader) -> Self {
-        let healthy = view.list_serving_voters().into_iter().find_map(|voter| voter.endpoint.clone());
+        let suspects = list_suspects(view);
+        let mut voters = view.list_serving_voters();
+        voters.sort_by_key(|voter| suspects.contains(&voter.member.id));
+        let healthy = voters.into_iter().find_map(|voter| voter.endpoint.clone());
         LiveCluster {
             cluster: Arc::clone(cluster),
             view: view.clone(),
@@ -307,9 +311,11 @@ async fn has_other_keys(ctx: &CallContext<'_>, snapshot: &Path, old: &BackupFile
     if read_file(ctx, "folder", snapshot, read_range).await?.compacted_revision() > Some(old.metadata.revision.0) {
         return Ok(false);
     }
-    let revision = Some(read_file(ctx, "folder", &old.path, read_range).await?.newest_revision());
+    // An unpacked copy of the backup is freed with this context.
+    let part = ctx.for_part();
+    let revision = Some(read_file(&part, "folder", &old.path, read_range).await?.newest_revision());
     let hash_keys = move |image: &BoltFile| compute_hashkv(image, revision, revision).map(|it| it.hash);
-    Ok(read_file(ctx, "folder", &old.path, hash_keys).await? != read_file(ctx, "folder", snapshot, hash_keys).await?)
+    Ok(read_file(&part, "folder", &old.path, hash_keys).await? != read_file(ctx, "folder", snapshot, hash_keys).await?)
 }
 
 /// Assigns new snapshots of a cluster to the histories of a location.

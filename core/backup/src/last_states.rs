@@ -17,6 +17,8 @@ pub struct LastState {
     pub is_encrypted: bool,
     /// True if the cluster should have its writes: it has the cluster's ID or ran at its URLs, and no restore has replaced it.
     pub is_of_cluster: bool,
+    /// True after `backup accept`.
+    pub is_given_up: bool,
     /// The digest of its newest snapshot with that one's revision, if it has the cluster's ID.
     pub digest: Option<(HistoryDigest, Revision)>,
 }
@@ -45,19 +47,19 @@ pub async fn list_last_states(
         (view.cluster_id, &origin),
         revision,
     ));
+    let given_up = catalog.list_given_up();
     let mut states = Vec::new();
     for history in &histories {
         let Some(route) = catalog.find_newest_of(history.id) else { continue };
         let has_id = history.cluster_id == view.cluster_id;
-        let ran_here =
-            if has_id { history.find_origin().is_same(&origin) } else { history.find_origin().is_known_same(&origin) };
         let newest = history.backups.first().map(|backup| &backup.metadata).filter(|it| has_id && !it.lacks_revisions);
         states.push(LastState {
             file: route.to_name(),
             revision: route.revision,
             time: route.time,
             is_encrypted: route.is_encrypted(),
-            is_of_cluster: ran_here && !replaced.contains(&history.id),
+            is_of_cluster: history.ran_at(view.cluster_id, &origin) && !replaced.contains(&history.id),
+            is_given_up: given_up.contains(&history.id),
             digest: newest.and_then(|it| Some((it.history.clone()?, it.revision))),
         });
     }

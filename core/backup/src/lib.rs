@@ -13,11 +13,13 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+pub mod acceptance;
 pub mod attempts;
 mod bucket;
 pub mod catalog;
 pub mod check;
 pub mod copy;
+pub mod deletion;
 pub mod directory;
 pub mod follow;
 pub mod gaps;

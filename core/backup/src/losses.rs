@@ -92,10 +92,11 @@ impl BackupCatalog {
             format!(
                 "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or one of the two is from a \
                  member that lagged or had lost writes. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks \
-                 data, `doctor` names the newest state to restore",
+                 data, `doctor` names the newest state to restore; if it went back on purpose, run `backup accept {}`",
                 highest.path.display(),
                 highest.metadata.revision,
-                newest.metadata.revision
+                newest.metadata.revision,
+                self.location.to_argument()
             )
         })
     }

@@ -1,16 +1,19 @@
 //! The metadata file beside each snapshot, the names of both, and the listing of a location's snapshots.
 //!
-//! Encrypted backups and those in a bucket have a random tag in their names. Versions without encryption ignore such names.
+//! Compressed or encrypted backups and those in a bucket have a random tag in their names. Versions without encryption ignore such names.
 
 use std::io;
 
 use chrono::{DateTime, NaiveDateTime, Utc};
 use etcdsh_base::id::MemberId;
+use etcdsh_base::member::Member;
 use etcdsh_base::random::random_number;
 use etcdsh_base::text_file::decode_text;
+use etcdsh_observe::file_source::fetch::{SNAPSHOT_ENDS, strip_snapshot_end};
 use etcdsh_storage::format::history_digest::HistoryDigest;
 
 use super::prelude::*;
+use crate::acceptance::AcceptanceMarker;
 use crate::identity::BackupLineage;
 
 pub(crate) const METADATA_FORMAT: u32 = 1;
@@ -45,6 +48,12 @@ pub struct BackupMetadata {
     /// For an encrypted file, the SHA-256 of the snapshot in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plain_sha256: Option<String>,
+    /// For a compressed file, the SHA-256 of the snapshot in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uncompressed_sha256: Option<String>,
+    /// The member list of the cluster. Some versions of etcd store an incomplete one in the snapshot.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<Member>,
     /// Shows whether a later snapshot continues this one, without reading it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryDigest>,
@@ -99,6 +108,8 @@ impl BackupMetadata {
             total_keys: 0,
             verified: true,
             plain_sha256: None,
+            uncompressed_sha256: None,
+            members: Vec::new(),
             history: None,
             started: None,
             lineage: None,
@@ -124,6 +135,15 @@ impl BackupMetadata {
         self.plain_sha256.is_some()
     }
 
+    pub fn is_compressed(&self) -> bool {
+        self.uncompressed_sha256.is_some()
+    }
+
+    /// Returns the SHA-256 of the snapshot, however it is stored.
+    pub(crate) fn snapshot_sha256(&self) -> &String {
+        self.uncompressed_sha256.as_ref().or(self.plain_sha256.as_ref()).unwrap_or(&self.sha256)
+    }
+
     pub(crate) fn to_text(&self) -> serde_json::Result<String> {
         Ok(serde_json::to_string_pretty(self)? + "\n")
     }
@@ -140,7 +160,19 @@ fn read_time<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<DateTi
 }
 
 pub(crate) fn metadata_path(path: &Path) -> PathBuf {
-    strip_age(path).with_extension("json")
+    match strip_snapshot_end(&file_name(path)) {
+        Some(stem) => path.with_file_name(format!("{stem}.json")),
+        None => path.with_extension("json"),
+    }
+}
+
+pub(crate) fn choose_snapshot_end(is_compressed: bool, is_encrypted: bool) -> &'static str {
+    match (is_compressed, is_encrypted) {
+        (false, false) => "db",
+        (false, true) => "db.age",
+        (true, false) => "db.zst",
+        (true, true) => "db.zst.age",
+    }
 }
 
 pub(crate) fn parse_metadata(bytes: &[u8]) -> Result<BackupMetadata, MetadataError> {
@@ -185,6 +217,8 @@ pub struct SnapshotListing {
     pub invalid: Vec<InvalidBackup>,
     #[serde(skip)]
     pub incomplete: Vec<IncompleteUpload>,
+    #[serde(skip)]
+    pub accepted: Vec<AcceptanceMarker>,
 }
 
 /// A snapshot in a bucket whose metadata file is not written yet, or is already deleted.
@@ -206,11 +240,7 @@ impl SnapshotListing {
 
 /// Returns true if a file ends like the snapshot of a backup.
 pub(crate) fn is_snapshot_name(path: &Path) -> bool {
-    strip_age(path).extension().is_some_and(|end| end == "db")
-}
-
-fn strip_age(path: &Path) -> PathBuf {
-    if path.extension().is_some_and(|end| end == "age") { path.with_extension("") } else { path.to_owned() }
+    strip_snapshot_end(&file_name(path)).is_some()
 }
 
 /// Reports a file that has the name of a backup, but is not one.
@@ -236,9 +266,10 @@ pub(crate) fn assess_backup(
     metadata: Result<BackupMetadata, MetadataError>,
     size: io::Result<u64>,
 ) -> Result<Option<BackupFile>, InvalidBackup> {
-    let is_encrypted = strip_age(path) != path;
-    // A user may have encrypted a plain backup beside it.
-    let name = BackupFileName::from_path(path).filter(|name| name.is_tagged || !is_encrypted);
+    let has_end = |end: &str| file_name(path).ends_with(&format!(".{end}"));
+    let is_described = |it: &BackupMetadata| has_end(choose_snapshot_end(it.is_compressed(), it.is_encrypted()));
+    // A user may have compressed or encrypted a plain backup beside it.
+    let name = BackupFileName::from_path(path).filter(|name| name.is_tagged || has_end("db"));
     let cluster_id = name.map(|name| name.cluster_id);
     let has_both_files = !matches!(metadata, Err(MetadataError::Missing));
     let invalid = |problem: String| InvalidBackup {
@@ -249,8 +280,8 @@ pub(crate) fn assess_backup(
         has_both_files,
     };
     let metadata = match (metadata, cluster_id) {
-        (Ok(metadata), None) if metadata.is_encrypted() != is_encrypted => return Ok(None),
-        (Ok(metadata), Some(_)) if metadata.is_encrypted() != is_encrypted => {
+        (Ok(metadata), None) if !is_described(&metadata) => return Ok(None),
+        (Ok(metadata), Some(_)) if !is_described(&metadata) => {
             return Err(invalid("the metadata file describes another snapshot".to_owned()));
         }
         (Ok(metadata), _) => metadata,
@@ -306,7 +337,7 @@ impl<'n> BackupFileName<'n> {
 
     /// Returns the extension of the snapshot that this file belongs to.
     pub(crate) fn snapshot_end(&self) -> &'static str {
-        if self.end.starts_with("db.age") { "db.age" } else { "db" }
+        SNAPSHOT_ENDS.into_iter().find(|end| self.end.starts_with(end)).unwrap_or("db")
     }
 
     /// Returns true for files of a backup that is being saved or deleted.

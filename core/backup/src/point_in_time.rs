@@ -476,7 +476,7 @@ async fn open_route(
     (route, asked): (&RecoveryRoute, PastLimit),
     name: &Path,
 ) -> Result<()> {
-    let (mut revision, mut time) = (route.revision, route.time);
+    let (mut revision, mut time) = (route.revision, route.dated);
     if !route.is_snapshot() {
         let file =
             DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
@@ -553,25 +553,22 @@ fn warn_of_pause(ctx: &CallContext<'_>, limit: PastLimit, segments: &FetchedSegm
 /// Lists what a snapshot may not have as it was. No watch reports these things.
 fn list_losses(snapshot: &PastSnapshot, base: &ClusterRecords, base_time: UtcTimestamp) -> Vec<String> {
     let count = |count: u64| if count == 1 { "1 lease".to_owned() } else { format!("{count} leases") };
-    let time = format_seconds(base_time.0);
-    let users = match base.users.iter().take(10).map(|user| escape_word(&user.name)).collect::<Vec<_>>().join(", ") {
-        names if names.is_empty() => "no users".to_owned(),
-        names if base.users.len() > 10 => format!("{names}, …"),
-        names => names,
-    };
-    let kept = match snapshot.keyless_leases {
-        0 => String::new(),
-        kept => format!(", and those of the base snapshot exist again until they expire ({})", count(kept)),
-    };
-    let mut losses = vec![
-        format!(
-            "users, roles and passwords are those of the base snapshot from {time} ({users}), which can lag behind the cluster by an \
-             hour: a user who was removed since then exists again. Members and alarms are those of the base snapshot too"
-        ),
-        format!(
-            "leases without keys cannot be restored exactly: newer ones are missing{kept}. Leases with keys start their TTL again"
-        ),
-    ];
+    let mut losses = Vec::new();
+    if !base.users.is_empty() {
+        let names: Vec<_> = base.users.iter().take(5).map(|user| escape_word(&user.name)).collect();
+        let more = if base.users.len() > names.len() { ", …" } else { "" };
+        losses.push(format!(
+            "users ({}{more}), roles and passwords are as of {}: a user who was removed since then exists again",
+            names.join(", "),
+            format_seconds(base_time.0)
+        ));
+    }
+    if snapshot.keyless_leases > 0 {
+        losses.push(format!(
+            "leases without keys are those of the base snapshot ({}); newer ones are missing",
+            count(snapshot.keyless_leases)
+        ));
+    }
     if snapshot.guessed_leases > 0 {
         losses.push(format!(
             "the TTL of {} is unknown, so it is {GUESSED_LEASE_TTL} seconds: `backup follow` could not look it up in time",

@@ -25,7 +25,7 @@ impl BackupLocation {
     }
 
     /// Returns the location that contains a backup file.
-    pub(crate) fn of_file(file: &Path) -> Self {
+    pub fn of_file(file: &Path) -> Self {
         Self::parse(file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
     }
 

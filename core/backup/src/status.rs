@@ -222,6 +222,7 @@ fn list_own_backups<'c>(
     // Only the change log knows of a move since the last snapshot.
     let moved = catalog.list_histories().into_iter().filter(|history| history.find_origin().shares_urls(&origin));
     histories.extend(moved.map(|history| history.id).chain(log.map(|log| log.manifest.history_id)));
+    let histories = &histories - &catalog.list_given_up();
     of_cluster().filter(|backup| histories.contains(&backup.history_id())).collect()
 }
 

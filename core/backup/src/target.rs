@@ -1,4 +1,4 @@
-//! Adds a backup to a directory or a bucket, from a cluster or from a local file, plain or encrypted.
+//! Adds a backup to a directory or a bucket, from a cluster or from a local file, and compresses or encrypts it.
 //!
 //! A check needs the whole plain snapshot in a file. Unless that file is the backup itself, it has no name, so that no kill leaves it
 //! behind; for an encrypted base snapshot it is in memory, if it fits. The upload follows the file while it grows, and is completed after the check.
@@ -7,13 +7,13 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::sync::mpsc::{Receiver, Sender};
 
 use chrono::{DateTime, Utc};
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::file::{FileWriteError, NewFile, SavedFileInfo, io_error_code, random_suffix};
 use etcdsh_base::member::MemberRef;
 use etcdsh_base::units::escape_word;
+use etcdsh_observe::file_source::fetch::strip_snapshot_end;
 use etcdsh_observe::snapshot::save_from_member;
 use etcdsh_observe::{ClusterView, file_source};
 use etcdsh_storage::format::archive::DatabaseFile;
@@ -28,8 +28,10 @@ use super::prelude::*;
 use crate::directory::{BackupDirError, BackupDirLock, BackupJob, PendingBackup, is_gone};
 use crate::hints::record_location;
 use crate::identity::HistoryFinder;
-use crate::metadata::{BackupFile, BackupFileName, BackupMetadata, choose_tagged_name, file_name, metadata_path};
-use crate::upload::{GrowingFile, send_chunks};
+use crate::metadata::{
+    BackupFile, BackupFileName, BackupMetadata, choose_snapshot_end, choose_tagged_name, file_name, metadata_path,
+};
+use crate::upload::{FileSum, GrowingFile, SnapshotEncoding, send_chunks};
 
 /// Returns the given keys, or those of the profile.
 ///
@@ -73,7 +75,7 @@ fn explain_work_file(ctx: &CallContext<'_>, source: Error) -> Error {
 }
 
 /// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it after a kill.
-fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result<(DatabaseFile, File)> {
+pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result<(DatabaseFile, File)> {
     let state = &ctx.caller_dirs().state;
     let work = if in_memory {
         DatabaseFile::create_in_memory(state)?
@@ -191,7 +193,7 @@ pub struct BackupTarget<'t> {
     /// None for a bucket.
     pub(crate) lock: Option<BackupDirLock>,
     cluster_id: ClusterId,
-    recipients: &'t Recipients,
+    encoding: SnapshotEncoding,
     job: BackupJob,
 }
 
@@ -212,7 +214,7 @@ impl<'t> BackupTarget<'t> {
         ctx: &CallContext<'_>,
         repository: &'t BackupRepository,
         cluster_id: ClusterId,
-        recipients: &'t Recipients,
+        recipients: &Recipients,
         job: BackupJob,
     ) -> Result<Self> {
         etcdsh_base::allocator::return_freed_memory();
@@ -220,10 +222,17 @@ impl<'t> BackupTarget<'t> {
             BackupLocation::Directory(path) => Some(lock_dir(ctx, path, cluster_id, job)?),
             BackupLocation::Bucket(_) => None,
         };
-        Ok(BackupTarget { repository, lock, cluster_id, recipients, job })
+        let encoding = SnapshotEncoding { compresses: false, recipients: recipients.clone() };
+        Ok(BackupTarget { repository, lock, cluster_id, encoding, job })
     }
 
-    /// Saves and checks a snapshot of the cluster, and adds it. A corrupt one is kept only in a directory, without encryption.
+    #[must_use]
+    pub fn with_compression(mut self, compresses: bool) -> Self {
+        self.encoding.compresses = compresses;
+        self
+    }
+
+    /// Saves and checks a snapshot of the cluster, and adds it. A corrupt one is kept only in a directory, as a plain file.
     ///
     /// # Errors
     /// The snapshot cannot be saved or stored, or the call was interrupted.
@@ -233,7 +242,7 @@ impl<'t> BackupTarget<'t> {
         source: SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let (backup, snapshot) = match self.lock.as_ref().filter(|_| self.recipients.is_empty()) {
+        let (backup, snapshot) = match self.lock.as_ref().filter(|_| !self.encoding.changes_bytes()) {
             Some(lock) => ctx.run_cancellable(self.save_in_place(ctx, source, finder, lock)).await?,
             None => self.save_and_send(ctx, source, finder).await?,
         };
@@ -267,7 +276,7 @@ impl<'t> BackupTarget<'t> {
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
         let size = source.0.statuses().map(|status| status.db_size).max().unwrap_or(0);
-        let is_secret = self.job == BackupJob::ChangeLog && !self.recipients.is_empty();
+        let is_secret = self.job == BackupJob::ChangeLog && self.encoding.encrypts();
         let (work, file) = create_work_file(ctx, is_secret && fits_in_memory(size))?;
         let (path, (finished, is_finished)) = (work.data_path().to_owned(), std::sync::mpsc::channel());
         let save = async {
@@ -275,13 +284,19 @@ impl<'t> BackupTarget<'t> {
             let (origin, written) =
                 self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
             let _ = finished.send(());
+            let sum = FileSum::Crc(written.crc);
             match CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?.metadata {
-                metadata if metadata.verified => Ok(metadata),
+                metadata if metadata.verified => Ok((metadata, sum)),
                 metadata => Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into()),
             }
         };
-        let name = self.reserve_name(Utc::now(), None, !self.recipients.is_empty())?;
-        let (backup, metadata) = self.send(ctx, name, (&path, size, is_finished), self.recipients, save).await?;
+        let name = self.reserve_name(
+            Utc::now(),
+            None,
+            choose_snapshot_end(self.encoding.compresses, self.encoding.encrypts()),
+        )?;
+        let growing = GrowingFile { file: open_file(&path)?, size, is_finished, is_new: true };
+        let (backup, metadata) = self.send(ctx, name, growing, &self.encoding, save).await?;
         Ok((backup, CheckedSnapshot { metadata, path, origin: None, _work: Some(work) }))
     }
 
@@ -299,6 +314,7 @@ impl<'t> BackupTarget<'t> {
         let origin = BackupMetadata {
             member_id: saved.member_id,
             member: saved.member,
+            members: view.members.iter().map(|member| member.member.clone()).collect(),
             etcd: escape_word(&etcd.unwrap_or_default()),
             revision: saved.revision,
             started: Some(started),
@@ -318,17 +334,20 @@ impl<'t> BackupTarget<'t> {
         if !metadata.verified {
             return Err(BackupTargetError::SnapshotCorrupt { member: metadata.member.clone() }.into());
         }
-        let no_keys = Recipients::default();
-        let recipients = if metadata.is_encrypted() { &no_keys } else { self.recipients };
+        let mut encoding = if metadata.is_encrypted() { SnapshotEncoding::default() } else { self.encoding.clone() };
+        encoding.compresses &= !metadata.is_compressed();
+        let end = choose_snapshot_end(
+            metadata.is_compressed() || encoding.compresses,
+            metadata.is_encrypted() || encoding.encrypts(),
+        );
         let origin = origin.as_deref().map(file_name);
-        let name =
-            self.reserve_name(metadata.time, origin.as_deref(), metadata.is_encrypted() || !recipients.is_empty())?;
+        let name = self.reserve_name(metadata.time, origin.as_deref(), end)?;
         if let ReservedName::Final(name) = &name
             && BackupFileName::parse(name).is_none()
         {
             ctx.run_cancellable(self.check_name_is_free(name)).await?;
         }
-        let (finished, is_finished): (Sender<()>, _) = std::sync::mpsc::channel();
+        let (finished, is_finished) = std::sync::mpsc::channel();
         let describe = async {
             let _ = finished.send(());
             // A file that cannot be read is reported by its SHA-256.
@@ -336,9 +355,10 @@ impl<'t> BackupTarget<'t> {
                 true => read_history(ctx, path).await.ok(),
                 false => metadata.history.clone(),
             };
-            Ok(BackupMetadata { history, ..metadata.clone() })
+            Ok((BackupMetadata { history, ..metadata.clone() }, FileSum::Sha256(metadata.sha256.clone())))
         };
-        let (backup, _) = self.send(ctx, name, (path, metadata.size, is_finished), recipients, describe).await?;
+        let source = GrowingFile { file: open_file(path)?, size: metadata.size, is_finished, is_new: false };
+        let (backup, _) = self.send(ctx, name, source, &encoding, describe).await?;
         record_location(ctx.caller_dirs(), self.cluster_id, &self.repository.location);
         Ok(backup)
     }
@@ -348,11 +368,10 @@ impl<'t> BackupTarget<'t> {
     }
 
     /// Chooses the name of a new backup, or of a copy of the file `origin`.
-    fn reserve_name(&self, time: DateTime<Utc>, origin: Option<&str>, is_encrypted: bool) -> Result<ReservedName> {
+    fn reserve_name(&self, time: DateTime<Utc>, origin: Option<&str>, end: &str) -> Result<ReservedName> {
         let parsed = origin.and_then(BackupFileName::parse);
-        let end = if is_encrypted { "db.age" } else { "db" };
         if let (Some(renamed), None) = (origin, parsed) {
-            let stem = renamed.trim_end_matches(".age").trim_end_matches(".db");
+            let stem = strip_snapshot_end(renamed).unwrap_or(renamed);
             return Ok(ReservedName::Final(format!("{stem}.{end}")));
         }
         let time = parsed.map_or(time, |name| name.time);
@@ -362,7 +381,7 @@ impl<'t> BackupTarget<'t> {
         let name = same.map_or_else(|| choose_tagged_name(self.cluster_id, time, end), str::to_owned);
         Ok(match &self.lock {
             None => ReservedName::Final(name),
-            Some(lock) if is_encrypted => ReservedName::Pending(lock.start_named_backup(&name)?),
+            Some(lock) if end != "db" => ReservedName::Pending(lock.start_named_backup(&name)?),
             Some(lock) => ReservedName::Pending(lock.start_backup(time)?),
         })
     }
@@ -376,28 +395,27 @@ impl<'t> BackupTarget<'t> {
         Ok(())
     }
 
-    /// Sends a file of about some size while `describe` makes its metadata, and then commits both. Returns the backup, and the metadata
+    /// Sends a file while `describe` makes its metadata and its checksum, and then commits both. Returns the backup, and the metadata
     /// of the local file.
     async fn send(
         &self,
         ctx: &CallContext<'_>,
         name: ReservedName,
-        (path, size, is_finished): (&Path, i64, Receiver<()>),
-        recipients: &Recipients,
-        describe: impl Future<Output = Result<BackupMetadata>>,
+        source: GrowingFile,
+        encoding: &SnapshotEncoding,
+        describe: impl Future<Output = Result<(BackupMetadata, FileSum)>>,
     ) -> Result<(BackupFile, BackupMetadata)> {
-        let file = File::open(path).map_err(|source| BackupDirError::from_io("read", path, source))?;
         let upload_name = match &name {
             ReservedName::Pending(pending) => file_name(pending.snapshot_path()),
             ReservedName::Final(name) => name.clone(),
         };
         let mut upload = ctx.run_cancellable(self.repository.files.start_upload(&upload_name)).await?;
-        upload.set_expected_size(size.unsigned_abs());
-        let (is_described, source) = (std::cell::Cell::new(false), GrowingFile { file, is_finished });
+        upload.set_expected_size(source.size.unsigned_abs());
+        let is_described = std::cell::Cell::new(false);
         let describe = async { describe.await.inspect(|_| is_described.set(true)) };
-        let sending = send_chunks(ctx, source, recipients.clone(), &mut upload, &is_described);
-        let sent = ctx.run_cancellable(try_join(describe, sending)).await.and_then(|(metadata, sums)| {
-            if sums.read == metadata.sha256 { Ok((metadata, sums)) } else { Err(BackupTargetError::Changed.into()) }
+        let sending = send_chunks(ctx, source, encoding.clone(), &mut upload, &is_described);
+        let sent = ctx.run_cancellable(try_join(describe, sending)).await.and_then(|((metadata, expected), sums)| {
+            if sums.read == expected { Ok((metadata, sums)) } else { Err(BackupTargetError::Changed.into()) }
         });
         let (local, sums) = match sent {
             Ok(sent) => sent,
@@ -407,10 +425,14 @@ impl<'t> BackupTarget<'t> {
             }
         };
         let size = ByteSize::new(ctx.run_cancellable(upload.finish()).await?).0;
-        let metadata = match sums.encrypted {
-            Some(sha256) => BackupMetadata { size, sha256, plain_sha256: Some(sums.read), ..local.clone() },
-            None => BackupMetadata { size, ..local.clone() },
-        };
+        let mut metadata =
+            BackupMetadata { size, sha256: sums.encoded.unwrap_or_else(|| local.sha256.clone()), ..local.clone() };
+        if encoding.compresses {
+            metadata.uncompressed_sha256 = Some(local.sha256.clone());
+        }
+        if encoding.encrypts() {
+            metadata.plain_sha256 = Some(local.snapshot_sha256().clone());
+        }
         let backup = match (name, &self.lock) {
             (ReservedName::Pending(pending), Some(lock)) => pending.commit(lock, metadata)?,
             _ => ctx.run_cancellable(self.write_metadata(&upload_name, metadata)).await?,
@@ -431,6 +453,10 @@ impl<'t> BackupTarget<'t> {
             _ => Err(BackupTargetError::Vanished { path }.into()),
         }
     }
+}
+
+fn open_file(path: &Path) -> Result<File, BackupDirError> {
+    File::open(path).map_err(|source| BackupDirError::from_io("read", path, source))
 }
 
 /// Locks a directory, and removes what killed runs have left.

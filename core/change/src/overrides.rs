@@ -25,6 +25,7 @@ const RECOVER: &[RefusalCode] = &[
     V2Data,
     CheckFailed,
     AddressesChanged,
+    LeaderDiffers,
 ];
 
 /// Returns the codes that can refuse an operation. One that continues or reverts another change has them all.

@@ -41,7 +41,8 @@ pub(crate) fn find_stopped_member(resumed: &ResumeState, view: &ClusterView) -> 
 pub fn find_completion(resumed: &ResumeState, action: &ChangeAction) -> Option<String> {
     let is_done =
         action.was_done_by(resumed).unwrap_or_else(|| action.traits().leaves_no_trace && has_done(resumed, action));
-    is_done.then(|| format!("run {} already completed this step", resumed.run))
+    let file = action.saved_snapshot().map(|file| format!(": {}", file.display())).unwrap_or_default();
+    is_done.then(|| format!("run {} already completed this step{file}", resumed.run))
 }
 
 /// Returns whether an earlier run finished an action.

@@ -260,13 +260,23 @@ impl MemberDriver {
         read.is_ok_and(|done| done.stdout_text().lines().any(|line| line.starts_with("0 ") && line != "0 0"))
     }
 
+    async fn kill_process(&self, pid: &str) {
+        if let Err(error) = self.site().machine.run_action(&["sh", "-c", "kill -s KILL \"$0\"", pid]).await {
+            tracing::debug!(member = self.member_name(), %error, "cannot kill the process");
+        }
+    }
+
+    /// Tries to kill the member's etcd while it is being stopped. Only that stop shows whether it has ended.
+    pub async fn cut_shutdown_short(&self, ctx: &CallerContext<'_>) {
+        if let Ok(Some(process)) = self.find_process(ctx).await {
+            self.kill_process(&process.pid).await;
+        }
+    }
+
     /// Stops the member. A frozen process is killed first, so that it does not wake up and act on what it knew.
     pub async fn fence(&self, ctx: &CallerContext<'_>, is_frozen: bool, timeout: Duration) -> Result<()> {
         if is_frozen && let Some(pid) = self.process_id(ctx).await? {
-            let killed = self.site().machine.run_action(&["sh", "-c", "kill -s KILL \"$0\"", &pid]).await;
-            if let Err(error) = killed {
-                tracing::debug!(member = self.member_name(), %error, "cannot kill the process");
-            }
+            self.kill_process(&pid).await;
         }
         self.stop(ctx, timeout).await?;
         match self.process_state(ctx).await? {

@@ -142,6 +142,8 @@ etcdsh_base::choice! {
         CheckFailed = "check_failed",
         /// The members have new peer URLs, and only a rebuild can tell them to each other.
         AddressesChanged = "addresses_changed",
+        /// A restore would give the leader key of Patroni to a former leader.
+        LeaderDiffers = "leader_differs",
     }
 }
 

@@ -16,6 +16,7 @@ use etcdsh_base::{codes, record};
 use etcdsh_client::rpc::{AlarmKind, Node};
 
 use crate::call::context::CallContext;
+use crate::members::{compare_statuses, find_lasting_difference};
 use crate::view::{ClusterView, MemberView};
 
 record! {
@@ -115,8 +116,33 @@ pub async fn save_to_file(
     Ok((saved, finished))
 }
 
-/// Chooses the member to read from: a healthy voter without a CORRUPT alarm, with the newest revision. The leader is the last choice,
-/// because it has the most work.
+/// Returns the flag `--compress` if the caller has set it, to true or to false.
+pub fn read_compress_flag(ctx: &CallContext<'_>, flag: bool) -> Option<bool> {
+    (flag || ctx.was_given("compress")).then_some(flag)
+}
+
+/// Returns true if a call compresses its snapshots, by its flag or else by the setting.
+pub fn choose_compression(ctx: &CallContext<'_>, flag: bool) -> bool {
+    read_compress_flag(ctx, flag).unwrap_or_else(|| ctx.require_settings().is_ok_and(|profile| profile.compress))
+}
+
+/// Names the members that have another revision than the majority after the same entries.
+pub async fn describe_differing(ctx: &CallContext<'_>, view: &ClusterView) -> Option<String> {
+    let differing = compare_statuses(ctx, view).await?.differing;
+    let names: Vec<_> = differing.iter().filter_map(|id| view.get(*id)).map(|it| it.member.display_name()).collect();
+    Some(format!(
+        "no majority has the same data as {}; `hash` compares the members, and `cluster recover` repairs them",
+        names.join(" or ")
+    ))
+}
+
+/// Lists the members that one sample shows to differ. That is no proof, but enough to prefer the others.
+pub fn list_suspects(view: &ClusterView) -> Vec<MemberId> {
+    find_lasting_difference(view, view)
+}
+
+/// Chooses the member to read from: a healthy voter without a CORRUPT alarm that agrees with the majority, with the newest revision.
+/// Among those, the leader is the last choice, because it has the most work.
 ///
 /// # Errors
 /// No member fits, or the wanted one does not respond.
@@ -139,7 +165,9 @@ pub fn choose_member<'v>(
     let has_voters = view.voters().next().is_some();
     let fit = view.members.iter().filter(|m| !has_voters || !m.member.is_learner).filter(is_fit);
     let known = fit.filter_map(|m| Some((m, find_revision(m)?)));
-    let best = known.max_by_key(|(m, revision)| (Some(m.member.id) != leader, *revision));
+    let suspects = list_suspects(view);
+    let best =
+        known.max_by_key(|(m, revision)| (!suspects.contains(&m.member.id), Some(m.member.id) != leader, *revision));
     Ok(best.ok_or(NoSnapshotSource)?.0)
 }
 

@@ -28,7 +28,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 7] = [
     ),
     (
         "they belong to restores, which tests/it/restore/safety.rs has",
-        "member_answers cluster_serves other_cluster newer_data",
+        "member_answers cluster_serves other_cluster newer_data leader_differs",
     ),
     (
         "they need real hosts, which tests/it/hosts has",

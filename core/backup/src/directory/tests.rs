@@ -419,6 +419,6 @@ fn errors_have_codes_and_arguments() {
     backup_in_progress (folder): /backup/etcd `backup run`
       help:
     backup_unsound: /backup/etcd/a.db
-      help: `--member` `hash` `snapshot verify`
+      help: `--member` `cluster recover --dry-run` `snapshot verify`
     ");
 }

@@ -5,6 +5,7 @@
 //! history.
 
 use etcdsh_base::wait::{MAX_PAUSE, sleep};
+use etcdsh_observe::snapshot::describe_differing;
 use etcdsh_observe::{ObserveDepth, observe_members};
 use etcdsh_storage::format::changes::PastLimit;
 
@@ -235,6 +236,10 @@ impl<'k> Housekeeper<'k> {
             .await?;
         // A base snapshot that cannot be saved must not keep the expiry from freeing space.
         let based = self.keep_base_current(spool, (&writer, &log), id).await;
+        if let Some(difference) = self.compare_members().await {
+            self.warn_once(format!("nothing is deleted, because {difference}"));
+            return based;
+        }
         let cleaned = clean_log(self.ctx, (&writer, spool), log, &settings).await;
         let mut result = Ok(());
         if matches!(cleaned, Ok(true)) || Instant::now() >= self.next_catalog {
@@ -251,6 +256,14 @@ impl<'k> Housekeeper<'k> {
             Ok(()) => _ = self.cleanup_failure.clear(),
         }
         based
+    }
+
+    /// Describes the members whose data differ. The older backups may be the only right ones then.
+    async fn compare_members(&self) -> Option<String> {
+        if !self.shared.lock_state().is_recording() {
+            return None;
+        }
+        describe_differing(self.ctx, &observe_members(self.ctx, ObserveDepth::Status).await.ok()?).await
     }
 
     /// Reports where the location differs from what the user may expect.
@@ -319,7 +332,8 @@ impl<'k> Housekeeper<'k> {
         }
         let start = Instant::now();
         self.next_check = start + STATE_INTERVAL;
-        let outcome = compare_hash(self.ctx, route).await?;
+        // A context keeps the files that it has unpacked.
+        let outcome = compare_hash(&self.ctx.for_part(), route).await?;
         let pause = if matches!(outcome, HashOutcome::Unknown) { STATE_INTERVAL } else { Duration::from_secs(1) };
         self.next_check = Instant::now() + (start.elapsed() * PAUSE_FACTOR).max(pause);
         let required = pending.filter(|check| check.is_required && is_covered);
@@ -409,7 +423,8 @@ impl<'k> Housekeeper<'k> {
         let start = Instant::now();
         let (backup, _) =
             BackupTarget::open(self.ctx, &repository, id.cluster_id, &settings.recipients, BackupJob::ChangeLog)?
-                .save_from_cluster(self.ctx, (&view, None), &finder)
+                .with_compression(settings.compress)
+                .save_from_cluster(&self.ctx.for_part(), (&view, None), &finder)
                 .await?;
         self.next_base = Instant::now() + (start.elapsed() * PAUSE_FACTOR).saturating_sub(STATE_INTERVAL);
         if !backup.metadata.verified {

@@ -125,8 +125,8 @@ async fn reload_settings(
     let (first, mut failure) = (shared.cluster.profile(), RepeatedFailure::default());
     // Settings from Nushell's configuration are in no file.
     let is_stored = reread_profile(ctx, first).is_ok_and(|it| {
-        (&it.name, &it.encrypt_to, &it.maintain, &it.backups)
-            == (&first.name, &first.encrypt_to, &first.maintain, &first.backups)
+        (&it.name, &it.encrypt_to, &it.maintain, &it.backups, it.compress)
+            == (&first.name, &first.encrypt_to, &first.maintain, &first.backups, first.compress)
     });
     let (mut mounted, mut stale) = (MountedFiles::list(first, options), RepeatedFailure::default());
     loop {

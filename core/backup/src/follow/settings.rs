@@ -21,6 +21,7 @@ const DEFAULT_MERGE_EVERY: ElapsedTime = ElapsedTime(HOUR);
 pub struct FollowOptions {
     pub encrypt_to: Vec<String>,
     pub allow_plaintext: bool,
+    pub compress: Option<bool>,
     pub keep_changes: Option<ElapsedTime>,
     pub keep_bases: Option<RetentionRules>,
     pub base_every: Option<ElapsedTime>,
@@ -36,6 +37,7 @@ pub(crate) struct FollowSettings {
     /// True if this host can read what it writes.
     pub(crate) can_decrypt: bool,
     pub(crate) allow_plaintext: bool,
+    pub(crate) compress: bool,
     pub(crate) keep_changes: Option<ElapsedTime>,
     pub(crate) keep_bases: RetentionRules,
     pub(crate) base_every: ElapsedTime,
@@ -90,6 +92,7 @@ impl FollowSettings {
             can_decrypt: recipients.is_empty() || ctx.load_identities().is_ok_and(|identities| !identities.is_empty()),
             recipients,
             allow_plaintext: options.allow_plaintext,
+            compress: options.compress.unwrap_or(profile.compress),
             keep_changes: options.keep_changes.or(read_period("keep_changes")?),
             keep_bases: options
                 .keep_bases

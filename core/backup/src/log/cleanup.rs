@@ -17,6 +17,8 @@ use super::spool::{SENT_DIR, SegmentSpool};
 use super::writer::LogWriter;
 use super::{ChangeLog, ChangeLogs, LOG_DIR};
 use crate::check::has_stored_sum;
+use crate::deletion::FileGroup;
+use crate::identity::HistoryId;
 use crate::metadata::{BackupFile, file_name};
 use crate::prelude::*;
 
@@ -215,7 +217,7 @@ async fn check_successor(
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the base snapshot {} is corrupt, so the older ones are kept", path.display())]
 #[info(code = "chain_broken")]
-#[help("put the file back from a copy, or delete it")]
+#[help("put the file back from a copy, or run `backup delete {}`", quote_argument(&path.to_string_lossy()))]
 struct SuccessorCorrupt {
     path: PathBuf,
 }
@@ -404,6 +406,45 @@ impl ChangeLogs {
 }
 
 impl BackupRepository {
+    /// Lists all files of the change log of a history, with the markers of its base snapshots. The manifest comes last, so that a log
+    /// that is partly deleted is still listed.
+    pub(crate) async fn list_log_files(
+        &self,
+        logs: &ChangeLogs,
+        history: HistoryId,
+        backups: &[BackupFile],
+    ) -> Result<Vec<FileGroup>> {
+        let log = logs.logs.iter().find(|log| log.manifest.history_id == history);
+        let top = self.files.join(LOG_DIR);
+        let legacy = log.iter().flat_map(|log| &log.files).filter(|file| file.directory.address() == top.address());
+        let mut names: Vec<_> = legacy.map(|file| file.name.clone()).collect();
+        for marker in &logs.markers {
+            if log.is_some_and(|log| log.has_base_named(&marker.base.file))
+                || backups.iter().any(|backup| file_name(&backup.path) == marker.base.file)
+            {
+                names.push(marker.to_name());
+            }
+        }
+        let mut groups = vec![FileGroup { directory: top, names }];
+        for name in [MERGED_DIR, SEGMENT_DIR, MANIFEST_DIR] {
+            let directory = self.open_log_dir(history).join(name);
+            let mut files = directory.list().await?.files;
+            files.sort_by_key(|file| (file.modified, std::cmp::Reverse(file.name.clone())));
+            groups.push(FileGroup { directory, names: files.into_iter().map(|file| file.name).collect() });
+        }
+        Ok(groups)
+    }
+
+    /// Removes the directories of a change log, as far as they are empty.
+    pub(crate) fn remove_log_dirs(&self, history: HistoryId) {
+        if !self.location.is_bucket() {
+            let directory = self.open_log_dir(history);
+            for name in [MERGED_DIR, SEGMENT_DIR, MANIFEST_DIR, ""] {
+                let _ = std::fs::remove_dir(directory.address().join(name));
+            }
+        }
+    }
+
     /// Deletes the markers of base snapshots that no manifest names any more. Locked ones are tried again later.
     pub(crate) async fn delete_markers(&self, markers: &[BaseMarker]) -> Result<()> {
         for marker in markers {

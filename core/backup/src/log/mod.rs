@@ -185,7 +185,7 @@ impl ChangeLog {
     pub(crate) fn ends_with_encrypted_snapshot(&self) -> bool {
         let names = self.snapshots.keys().filter_map(|name| BackupFileName::parse(name));
         let own = names.filter(|name| name.cluster_id == self.manifest.cluster_id && name.end == name.snapshot_end());
-        own.map(|name| (name.time, name.end == "db.age")).max().is_some_and(|(_, is_encrypted)| is_encrypted)
+        own.map(|name| (name.time, name.end.ends_with(".age"))).max().is_some_and(|(_, is_encrypted)| is_encrypted)
     }
 
     pub(crate) fn to_entry(&self) -> ManifestEntry {

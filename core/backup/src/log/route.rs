@@ -28,6 +28,9 @@ pub struct RecoveryRoute {
     /// The revision and the time of the state. The one that is not the limit is an upper bound.
     pub revision: Revision,
     pub time: UtcTimestamp,
+    /// The time with which the state is shown. For the end of a chain, it is the last one that is proven: a writer that lags receives
+    /// old events.
+    pub dated: UtcTimestamp,
 }
 
 impl RecoveryRoute {
@@ -43,6 +46,7 @@ impl RecoveryRoute {
             limit: PastLimit::Revision(revision.0),
             revision,
             time,
+            dated: time,
         }
     }
 
@@ -100,8 +104,8 @@ impl BaseReach<'_> {
             }
             PastLimit::End => {
                 let route = self.find_route(PastLimit::Revision(self.revision.0))?;
-                let proven = self.list_spans().next_back().map(|span| span.to);
-                return Some(RecoveryRoute { time: route.time.max(proven.unwrap_or(route.time)), ..route });
+                let dated = self.list_spans().next_back().map_or(base.time, |span| span.to);
+                return Some(RecoveryRoute { time: route.time.max(dated), dated, ..route });
             }
             _ => return None,
         };
@@ -122,6 +126,7 @@ impl BaseReach<'_> {
             limit,
             revision,
             time,
+            dated: time,
         })
     }
 }
@@ -162,7 +167,7 @@ impl ChangeLog {
     pub(crate) fn find_route_without(&mut self, route: &RecoveryRoute) -> Option<RecoveryRoute> {
         Arc::make_mut(&mut self.snapshots).remove(&route.base.file);
         let chain = self.manifest.chains.iter().find(|chain| chain.bases.contains(&route.base))?;
-        Some(RecoveryRoute { time: route.time, ..self.find_chain_route(chain, route.limit)? })
+        Some(RecoveryRoute { time: route.time, dated: route.dated, ..self.find_chain_route(chain, route.limit)? })
     }
 
     /// Finds a route in each chain. In logs of earlier versions, two chains can have different data for a revision.

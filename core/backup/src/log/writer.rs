@@ -50,6 +50,8 @@ struct WriterState {
     entry: ManifestEntry,
     /// The time of the last entry's request; none if its outcome is unknown.
     written: Option<UtcTimestamp>,
+    /// The time of the last entry with the proven times. Those of merges and deletions do not extend the recovery window.
+    heartbeat: UtcTimestamp,
 }
 
 /// How much [`LogWriter::send_spool`] commits.
@@ -73,7 +75,7 @@ impl LogWriter {
     pub(crate) async fn claim(repository: &BackupRepository, entry: ManifestEntry, id: &str) -> Result<Self> {
         let claim = WriterClaim { id: id.to_owned(), session: format!("{:016x}", random_number()), is_stopped: false };
         let (history_id, next) = (entry.manifest.history_id, entry.manifest.clone());
-        let state = Mutex::new(WriterState { entry, written: None });
+        let state = Mutex::new(WriterState { entry, written: None, heartbeat: repository.now() });
         let writer = LogWriter { repository: repository.clone(), history_id, claim, state };
         {
             let mut state = writer.state.lock().await;
@@ -145,7 +147,8 @@ impl LogWriter {
             }
             number += number - known;
         }
-        *state = WriterState { entry: ManifestEntry { number, modified: now, manifest }, written: Some(now) };
+        state.entry = ManifestEntry { number, modified: now, manifest };
+        state.written = Some(now);
         Ok(())
     }
 
@@ -245,7 +248,7 @@ impl LogWriter {
             let is_waiting = |name: &SealedName| {
                 current.contains(&name.id.chain) && state.entry.manifest.find_chain(name.id.chain).is_none()
             };
-            let age = state.written.map_or(i64::MAX, |written| (self.repository.now().0 - written.0).abs());
+            let age = state.written.map_or(i64::MAX, |_| (self.repository.now().0 - state.heartbeat.0).abs());
             let is_due = match mode {
                 SendMode::Segments => false,
                 SendMode::Heartbeat => age >= self.repository.location.heartbeat_interval(),
@@ -290,6 +293,7 @@ impl LogWriter {
         }
         if is_due || next.last_segment != state.entry.manifest.last_segment {
             self.write_entry(&mut state, next, mode == SendMode::Stop && !has_more).await?;
+            state.heartbeat = state.entry.modified;
             let ended = proofs.iter().filter(|(id, _)| !has_more && !current.contains(id));
             ended.into_iter().try_for_each(|(id, _)| spool.remove_proof(*id))?;
         }

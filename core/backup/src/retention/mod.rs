@@ -24,7 +24,8 @@ const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
 const OTHER_HISTORY: &str = "its history differs from that of the new backup: the cluster was restored or has lost data, or one of the two \
                              is from a member that had lost writes. It may have the only copy of some writes, so keep it unless `hash` \
                              finds that the members agree, and `snapshot diff keys FILE --live` shows nothing that you need. If it is \
-                             from another cluster with the same ID, keep it, and give that cluster its own backup location";
+                             from another cluster with the same ID, keep it, and give that cluster its own backup location. \
+                             After a deliberate restore, `backup accept` ends this warning";
 const EARLIER_HISTORY: &str = "it belongs to an earlier history of this cluster in this location";
 const NO_EVIDENCE: &str =
     "it has no data in common with the new backup, so it may be from another cluster with the same ID";
@@ -77,7 +78,7 @@ pub async fn apply_rules(
         outcome.has_lost = true;
         outcome.removed.retain(|backup| !backup.metadata.verified || !lost.contains(&backup.history_id()));
     }
-    if outcome.kept.len() == 1 {
+    if catalog.snapshots.backups.len() == 1 {
         ctx.warn(describe_first_backup(&repository.location));
     }
     let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
@@ -183,6 +184,12 @@ fn select_for_deletion(
             .into_iter()
             .map(|backup| file_name(&backup.path)),
     );
+    let given_up = catalog.list_given_up();
+    protected.extend(
+        kept.iter()
+            .filter(|it| it.metadata.verified && given_up.contains(&it.history_id()))
+            .map(|it| file_name(&it.path)),
+    );
     let is_expired = |backup: &&BackupFile| {
         let is_free = has_backup_name(&backup.path)
             && backup.path != newest.path
@@ -208,7 +215,10 @@ pub(crate) async fn is_clock_right(ctx: &CallContext<'_>, repository: &BackupRep
     Ok(difference <= MAX_CLOCK_DIFFERENCE)
 }
 
-async fn list_unlocked<'b>(repository: &BackupRepository, backups: &'b [BackupFile]) -> Result<Vec<&'b BackupFile>> {
+pub(crate) async fn list_unlocked<'b>(
+    repository: &BackupRepository,
+    backups: &'b [BackupFile],
+) -> Result<Vec<&'b BackupFile>> {
     let locks = stream::iter(backups).map(|backup| bucket::is_backup_locked(&repository.files, backup));
     let locks: Vec<bool> = locks.buffered(REQUESTS_AT_ONCE).try_collect().await?;
     Ok(backups.iter().zip(locks).filter(|(_, is_locked)| !is_locked).map(|(backup, _)| backup).collect())
@@ -269,7 +279,7 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
     format!(
         "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
          or a backup is from a member that had lost writes. First compare the members with `hash`. If they agree and the cluster \
-         lacks data, restore {}. `doctor --backups {}` says what to check before you delete a backup",
+         lacks data, restore {}. If it lacks nothing, or went back on purpose, run `backup accept {}`",
         ends.iter().map(describe).collect::<Vec<_>>().join(" or "),
         catalog.location.to_argument()
     )
@@ -323,7 +333,7 @@ async fn filter_continued(
             Err(_) if repository.is_gone(&old.path).await => continue,
             Err(_) => UNREADABLE,
         };
-        ctx.warn(format!("{} is kept until you delete it: {reason}", old.path.display()));
+        ctx.warn(format!("{} is kept until `backup delete` removes it: {reason}", old.path.display()));
     }
     (continued, has_other)
 }

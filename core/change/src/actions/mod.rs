@@ -156,6 +156,11 @@ pub trait Action {
         None
     }
 
+    /// Returns the file in which it saves the data of the cluster.
+    fn saved_snapshot(&self) -> Option<&std::path::Path> {
+        None
+    }
+
     // Requirements.
 
     /// Returns the member on whose host it acts. That host is observed before the step.

@@ -24,6 +24,7 @@ use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use etcdsh_observe::view::{ClusterView, MemberView};
 use serde::{Deserialize, Serialize};
 
+use crate::actions::restore_cluster::shorten_stop;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::lock::write_while;
 use crate::engine::{RunningStep, StepEffect};
@@ -85,6 +86,15 @@ impl Action for RecoveryStep {
         ActionTraits { needs_lock, ..ActionTraits::ON_HOSTS }
     }
 
+    fn saved_snapshot(&self) -> Option<&Path> {
+        match self {
+            Self::ChooseSource { request, file, .. } if request.backup.as_ref().is_none_or(|it| it.file != *file) => {
+                Some(file)
+            }
+            _ => None,
+        }
+    }
+
     fn target_label(&self, _view: &ClusterView) -> String {
         self.members().iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ")
     }
@@ -124,9 +134,11 @@ impl Action for RecoveryStep {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         match self {
-            Self::FenceMembers { members, frozen, .. } => {
+            Self::FenceMembers { members, frozen, is_whole_cluster } => {
                 let fence = async |name: &String| {
-                    require_driver(step.ctx, name)?.fence(step.ctx, frozen.contains(name), step.timeout).await
+                    let host = require_driver(step.ctx, name)?;
+                    let stop = host.fence(step.ctx, frozen.contains(name), step.timeout);
+                    if *is_whole_cluster { shorten_stop(step, &host, stop).await } else { stop.await }
                 };
                 run_on_all(members, fence).await.map(|_| StepEffect::default())
             }

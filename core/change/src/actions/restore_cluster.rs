@@ -18,7 +18,7 @@ use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_base::value::to_value;
-use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
+use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 use etcdsh_base::{codes, record};
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
@@ -47,6 +47,9 @@ use crate::hosts::{check_still_running, run_on_all};
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";
 /// The timeout of a connection to a peer URL.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which a member may shut down when all members stop. etcd commits its database every 100 ms.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
+const PORT_CHECK_PAUSE: Duration = Duration::from_millis(250);
 
 /// A step of a restore, with the names of its members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -316,8 +319,11 @@ impl ClusterRestore {
     async fn stop_members(&self, step: &RunningStep<'_>) -> Result<()> {
         self.progress.may_have_stopped.set(true);
         run_on_all(self.list_pending(), async |member| guard_member(step.ctx, member.require_host()?).await).await?;
-        run_on_all(self.list_pending(), async |member| member.require_host()?.stop(step.ctx, step.timeout).await)
-            .await?;
+        run_on_all(self.list_pending(), async |member| {
+            let host = member.require_host()?;
+            shorten_stop(step, host, host.stop(step.ctx, step.timeout)).await
+        })
+        .await?;
         if self.members.iter().any(|member| member.is_restored) || step.allows(RefusalCode::MemberAnswers) {
             return Ok(());
         }
@@ -432,6 +438,42 @@ impl ClusterRestore {
         }
         RestoreIncomplete { token: self.token.clone(), archives: self.list_archives(), source }.into()
     }
+}
+
+/// Awaits the stop of a member while all others stop too. etcd would wait seven seconds for its watchers to leave, and the leader as
+/// long for a successor. It closes its client port before both. That shows that its process manager is stopping it, and will not start
+/// it again, so it is killed then.
+pub(super) async fn shorten_stop(
+    step: &RunningStep<'_>,
+    host: &MemberDriver,
+    stop: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let member =
+        step.view.members.iter().find(|it| it.member.name == host.member_name() && it.known_status().is_some());
+    let Some(endpoint) = member.and_then(|it| it.endpoint.as_ref()).filter(|it| it.socket_path().is_none()) else {
+        return stop.await;
+    };
+    if is_port_closed(endpoint).await {
+        return stop.await;
+    }
+    let kill = async {
+        while !is_port_closed(endpoint).await {
+            sleep(PORT_CHECK_PAUSE).await;
+        }
+        sleep(SHUTDOWN_GRACE).await;
+        host.cut_shutdown_short(step.ctx).await;
+    };
+    let mut stop = std::pin::pin!(stop);
+    tokio::select! {
+        stopped = &mut stop => stopped,
+        () = kill => stop.await,
+    }
+}
+
+async fn is_port_closed(endpoint: &Endpoint) -> bool {
+    let connection = tokio::net::TcpStream::connect((endpoint.host().to_owned(), endpoint.port()));
+    let Ok(Err(error)) = tokio::time::timeout(CONNECT_TIMEOUT, connection).await else { return false };
+    error.kind() == std::io::ErrorKind::ConnectionRefused
 }
 
 /// Keeps a member from starting without data. A user who may not write units can still restore.

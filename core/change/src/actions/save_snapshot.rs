@@ -39,6 +39,10 @@ impl Action for SaveSnapshot {
         self.path.as_ref().map(|path| path.exists() && may_have_saved(resumed, path))
     }
 
+    fn saved_snapshot(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
     fn is_waived(&self, _view: &ClusterView, allow: &[RefusalCode]) -> bool {
         allow.contains(&RefusalCode::NoSnapshot)
     }
@@ -85,18 +89,13 @@ impl ChangePlan {
 }
 
 fn find_planned_snapshot(resumed: &ResumeState) -> Option<PathBuf> {
-    resumed.planned.iter().find_map(|step| find_snapshot_file(ChangeAction::deserialize(step).ok()?))
+    resumed.planned.iter().find_map(|step| ChangeAction::deserialize(step).ok()?.saved_snapshot().map(Path::to_owned))
 }
 
 /// Returns whether a snapshot may have been saved to this file: the last attempt succeeded, or its outcome is unknown.
 pub(crate) fn may_have_saved(resumed: &ResumeState, file: &Path) -> bool {
-    let last =
-        list_begun(resumed).find_map(|(action, outcome)| (find_snapshot_file(action)? == file).then_some(outcome));
+    let last = list_begun(resumed).find_map(|(action, outcome)| (action.saved_snapshot()? == file).then_some(outcome));
     matches!(last, Some(None | Some("done" | "already")))
-}
-
-fn find_snapshot_file(action: ChangeAction) -> Option<PathBuf> {
-    if let ChangeAction::SaveSnapshot(save) = action { save.path } else { None }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::{LockedFile, sync_dir};
 use etcdsh_base::units::{UtcTimestamp, format_rfc3339};
-use etcdsh_base::value::Value;
+use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::local_history::format_file_time;
 use etcdsh_observe::local_history::runs::journal_dir;
 use etcdsh_observe::refusal::RefusalCode;
@@ -64,6 +64,12 @@ pub enum JournalEntry<'a> {
         ok: bool,
         /// The error code, if the run failed.
         code: Option<&'a str>,
+    },
+    /// After the end, an encrypted file has replaced a snapshot.
+    Encrypted {
+        from: &'a str,
+        /// The path, size and hash of the new file.
+        file: &'a Record,
     },
 }
 

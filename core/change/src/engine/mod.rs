@@ -5,6 +5,7 @@
 pub mod journal;
 pub mod lock;
 pub mod named_lock;
+mod safety_snapshots;
 mod step;
 
 use std::cell::{Cell, RefCell};
@@ -141,6 +142,7 @@ pub(crate) async fn execute_plan(
             None => run.explain_stop(report, &after, error),
         });
     }
+    run.encrypt_snapshots(&journal, &mut report).await;
     report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
     let result = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
     let times = report.steps.iter().map(|step| step.took.to_duration());

@@ -16,7 +16,7 @@ use crate::value::{Record, Value};
 /// Settings that describe one cluster.
 pub(super) const CLUSTER_SETTINGS: [&str; 3] = ["labels", "maintain", "backups_also"];
 /// Settings at the top of a file that apply to every profile, so that choosing one never switches encryption off.
-pub(super) const INHERITED_SETTINGS: [&str; 3] = ["encrypt_to", "identity", "store"];
+pub(super) const INHERITED_SETTINGS: [&str; 4] = ["encrypt_to", "identity", "store", "compress"];
 /// The table at the top of a file with object storage settings by URL.
 pub(super) const STORES: &str = "stores";
 
@@ -118,6 +118,8 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
         let checked = match (name, &value) {
             ("labels", Value::Record(labels)) if labels.iter().all(|(_, label)| label.as_text().is_some()) => value,
             ("labels", _) => return Err(invalid("is not a table of strings", "use the form { env = \"prod\" }")),
+            ("compress", Value::Bool(_)) => value,
+            ("compress", _) => return Err(invalid("should be true or false", "write the value without quotes")),
             ("maintain", Value::Record(_)) => value,
             ("maintain", _) => return Err(invalid("is not a table", "use the form [profiles.NAME.maintain]")),
             ("store", _) => read_store(&value, dirs).map(|_| value).map_err(|error| error.in_part(name, which))?,
@@ -140,7 +142,8 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
 /// Moves the checked settings of this module from the merged layers into a new profile.
 pub(super) fn start_profile(merged: &mut Record) -> Profile {
     let [labels, maintain, also] = CLUSTER_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
-    let [encrypt_to, identity, store] = INHERITED_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
+    let [encrypt_to, identity, store, compress] =
+        INHERITED_SETTINGS.map(|name| merged.remove(name).unwrap_or(Value::Null));
     let texts = |list: &Value| -> Vec<String> {
         list.as_list().unwrap_or_default().iter().filter_map(Value::as_text).map(str::to_owned).collect()
     };
@@ -152,6 +155,7 @@ pub(super) fn start_profile(merged: &mut Record) -> Profile {
         maintain: maintain.as_record().cloned().unwrap_or_default(),
         backups_also: texts(&also).into_iter().map(PathBuf::from).collect(),
         encrypt_to: texts(&encrypt_to),
+        compress: compress == Value::Bool(true),
         identity: identity.as_text().map(PathBuf::from),
         store: store.as_record().cloned(),
         ..Profile::default()

@@ -179,6 +179,8 @@ pub struct Profile {
     pub backups_also: Vec<PathBuf>,
     /// Public keys to encrypt backups to, or files with such keys.
     pub encrypt_to: Vec<String>,
+    /// True if new snapshots are compressed.
+    pub compress: bool,
     /// File with the private keys of encrypted backups.
     pub identity: Option<PathBuf>,
     /// Validated object storage settings.
@@ -221,6 +223,7 @@ impl Default for Profile {
             backups: None,
             backups_also: Vec::new(),
             encrypt_to: Vec::new(),
+            compress: false,
             identity: None,
             store: None,
             labels: BTreeMap::new(),

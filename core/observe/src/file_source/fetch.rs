@@ -90,9 +90,17 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
     Ok(copy)
 }
 
+/// The extensions of the snapshot of a backup. None begins with an earlier one.
+pub const SNAPSHOT_ENDS: [&str; 4] = ["db.zst.age", "db.zst", "db.age", "db"];
+
+/// Returns the part of a name that the snapshot of a backup shares with its metadata file.
+pub fn strip_snapshot_end(name: &str) -> Option<&str> {
+    SNAPSHOT_ENDS.iter().find_map(|end| name.strip_suffix(end)?.strip_suffix('.'))
+}
+
 /// Returns true if the object is a backup, and the SHA-256 in its metadata file differs from that of the copy.
 async fn differs_from_metadata(location: &Location, name: &str, copy: &Path) -> bool {
-    let Some(stem) = name.trim_end_matches(".age").strip_suffix(".db") else { return false };
+    let Some(stem) = strip_snapshot_end(name) else { return false };
     let Ok(Some(metadata)) = location.read(&format!("{stem}.json"), 1 << 16).await else { return false };
     let metadata: serde_json::Value = serde_json::from_slice(&metadata).unwrap_or_default();
     let Some(expected) = metadata.get("sha256").and_then(|sum| sum.as_str()) else { return false };
@@ -164,7 +172,7 @@ fn remove_old_copies(directory: &Path, max_total: u64) {
 async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
     let files = location.list().await?.files;
     let is_backup = |file: &&StoredFile| {
-        let stem = file.name.trim_end_matches(".age").strip_suffix(".db");
+        let stem = strip_snapshot_end(&file.name);
         stem.is_some_and(|stem| {
             files.iter().any(|metadata| metadata.name.starts_with(stem) && metadata.name.ends_with(".json"))
         })

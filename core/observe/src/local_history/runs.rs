@@ -153,6 +153,7 @@ impl RunRecord {
                         }
                     }
                 }
+                "encrypted" => run.rename_snapshot(&word(line, "from"), line.get("file").unwrap_or(&Json::Null)),
                 "end" => {
                     let ok = line.get("ok").and_then(Json::as_bool) == Some(true);
                     run.state = if ok { RunState::Done } else { RunState::Stopped };
@@ -162,6 +163,19 @@ impl RunRecord {
             }
         }
         Some(run)
+    }
+
+    /// Lets the steps describe the encrypted file that has replaced a snapshot.
+    fn rename_snapshot(&mut self, from: &str, file: &Json) {
+        let Some(to) = file.get("path").and_then(Json::as_str) else { return };
+        for step in self.steps.iter_mut().filter(|step| step.detail.contains(from)) {
+            step.detail = step.detail.replace(from, to);
+            for (name, value) in step.result.as_object_mut().into_iter().flatten() {
+                if let Some(new) = file.get(name) {
+                    value.clone_from(new);
+                }
+            }
+        }
     }
 
     /// Returns the number of finished steps.

@@ -21,6 +21,22 @@ pub fn new_snapshot_path(state: &Path, cluster: ClusterId) -> PathBuf {
     snapshot_dir(state).join(format!("{cluster}-{}-{:04x}.db", format_file_time(), random_number() & 0xffff))
 }
 
+/// Returns true if a change has chosen this path itself.
+pub fn is_generated_path(state: &Path, path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let cluster = name.split('-').next().and_then(|id| id.parse().ok());
+    path.parent() == Some(&snapshot_dir(state)) && cluster.is_some_and(|cluster| has_generated_name(name, cluster))
+}
+
+pub fn encrypted_path(path: &Path) -> PathBuf {
+    path.with_added_extension("age")
+}
+
+/// Returns the path that a snapshot has now. It may have been encrypted after its change.
+pub fn find_final_path(path: &Path) -> PathBuf {
+    if !path.exists() && encrypted_path(path).exists() { encrypted_path(path) } else { path.to_owned() }
+}
+
 /// Lists the saved snapshots of a cluster, each with its time in nanoseconds.
 pub fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
     let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten().map(|file| file.path());
@@ -61,7 +77,8 @@ pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
 
 /// Returns whether a file has a generated name. Files of the user do not.
 fn has_generated_name(name: &str, cluster: ClusterId) -> bool {
-    let rest = name.strip_prefix(&format!("{cluster}-")).and_then(|rest| rest.strip_suffix(".db"));
+    let rest =
+        name.strip_prefix(&format!("{cluster}-")).and_then(|rest| rest.trim_end_matches(".age").strip_suffix(".db"));
     rest.and_then(|rest| rest.split_once('-')).is_some_and(|(time, number)| {
         let hex = number.len() == 4 && number.chars().all(|digit| digit.is_ascii_hexdigit());
         hex && NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).is_ok()

@@ -39,7 +39,8 @@ pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
 pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<DatabaseFacts, String>> {
     let checked = match read_file(ctx, "file", path, check_file).await {
         Err(error)
-            if error.is_retryable() || [codes::FILE_UNREADABLE, CallInterrupted::CODE].contains(&error.code()) =>
+            if error.is_retryable()
+                || [codes::FILE_UNREADABLE, codes::DISK_FULL, CallInterrupted::CODE].contains(&error.code()) =>
         {
             return Err(error);
         }

@@ -1,5 +1,6 @@
 //! `backup copy`: copies the backups that another location lacks.
 
+use etcdsh_backup::acceptance::list_missing_markers;
 use etcdsh_backup::catalog::BackupCatalog;
 use etcdsh_backup::copy::BackupCopier;
 use etcdsh_backup::history_map::HistoryMap;
@@ -47,6 +48,12 @@ record! {
         /// The duration.
         #[role(Detail)]
         took: ElapsedTime,
+        /// True if something was copied; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
+        /// True; a run or a dry run that is refused is an error.
+        #[role(Detail)]
+        ok: bool,
     }
 }
 
@@ -57,7 +64,7 @@ impl Operation for BackupCopyOperation {
         name: "backup copy",
         summary: "Copy the backups that another location lacks.",
         details: "It copies the valid snapshots of all clusters, the newest first, and then their change logs. It deletes \
-                  nothing. Each copy is checked against its SHA-256 before it counts. Encrypted data are copied as they \
+                  nothing. Each copy is checked against its SHA-256 before it counts. Compressed or encrypted data are copied as they \
                   are, so no key is needed.\n\n\
                   If the target lacks a file that has changed, or a file that a change log has lost, the others are \
                   copied, and the command fails. To continue an interrupted copy, or to add the latest events, run it \
@@ -92,6 +99,7 @@ impl Operation for BackupCopyOperation {
         let unsent = ctx.run_cancellable(describe_unsent(ctx, &from, &source)).await?;
         let histories = HistoryMap::build(ctx, (&source, &known), None).await;
         ctx.check_cancelled()?;
+        let markers = list_missing_markers(&source, &known, &histories);
         let source = histories.apply_to(source);
         let missing = source.list_missing_in(&known);
         let copier = BackupCopier { from: &from, to: &to, recipients: &recipients, histories: &histories };
@@ -113,6 +121,7 @@ impl Operation for BackupCopyOperation {
         }
         let copied = copied.map_err(rename("to"))?;
         if !dry_run {
+            to.write_markers(&markers).await?;
             to.clear_uploads(ctx).await;
         }
         let lost = source.list_unreadable(&known);
@@ -130,6 +139,8 @@ impl Operation for BackupCopyOperation {
             present: (valid - missing.len()).try_into().unwrap_or(i64::MAX),
             segments: segments.try_into().unwrap_or(i64::MAX),
             took: start.elapsed().into(),
+            changed: !dry_run && copied.len() + segments + markers.len() > 0,
+            ok: true,
         })
     }
 }
@@ -173,7 +184,7 @@ struct NothingToCopy {
 #[error("the copy is incomplete, because the source cannot supply {}; other backups copied: {copied}", lost.join(", "))]
 #[info(code = "backup_changed", argument = "from")]
 #[help(
-    "`backup list {} --check` shows the cause; put back the original files, or delete a corrupt backup with its metadata file",
+    "`backup list {} --check` shows the cause; put back the original files, or remove a corrupt backup with `backup delete`",
     from.to_argument()
 )]
 struct CopyIncomplete {

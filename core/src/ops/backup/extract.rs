@@ -133,7 +133,7 @@ impl Operation for BackupExtract {
             None => file.finish(),
         };
         tokio::task::spawn_blocking(finish).await.map_err(Error::internal)??;
-        let time = snapshot.time.filter(|_| matches!(limit, PastLimit::Revision(_))).unwrap_or(route.time);
+        let time = snapshot.time.filter(|_| matches!(limit, PastLimit::Revision(_))).unwrap_or(route.dated);
         Ok(ExtractedSnapshot {
             path: if ctx.output.is_some() { "-".to_owned() } else { path.to_string_lossy().into_owned() },
             moment: format_with_local_time(time.0),

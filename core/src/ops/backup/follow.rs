@@ -4,6 +4,7 @@ use etcdsh_backup::follow::settings::{FollowOptions, check_period};
 use etcdsh_backup::follow::{follow_cluster, plan_follow};
 use etcdsh_backup::retention::RetentionRules;
 use etcdsh_backup::{BackupLocation, BackupRepository};
+use etcdsh_observe::snapshot::read_compress_flag;
 
 use crate::ops::prelude::*;
 
@@ -17,6 +18,8 @@ args! {
         encrypt_to: Vec<String>,
         /// Store unencrypted data even if the newest backups in the location are encrypted.
         allow_plaintext: bool,
+        /// Compress the base snapshots with zstd; by default `compress` of the profile.
+        compress: bool,
         /// Stop after this time; by default it runs until Ctrl-C or SIGTERM.
         duration: Option<ElapsedTime>,
         /// Length of the recovery window. `keep_changes` of the profile replaces the default, and so does a longer
@@ -161,6 +164,7 @@ fn parse_options(ctx: &CallContext<'_>, args: &Args) -> Result<FollowOptions, Ba
     Ok(FollowOptions {
         encrypt_to: args.encrypt_to.clone(),
         allow_plaintext: args.allow_plaintext,
+        compress: read_compress_flag(ctx, args.compress),
         keep_changes: check_period("keep_changes", if_given("keep_changes", args.keep_changes))?,
         keep_bases: Some(RetentionRules::parse(counts)?).filter(|_| counts.iter().any(Option::is_some)),
         base_every: choose(("base_every", args.base_every), ("fold_every", if_given("fold_every", args.fold_every)))?,

@@ -86,7 +86,7 @@ record! {
         encrypted: bool,
         /// For a base snapshot, the last time that its change log can restore. Only `backup list` sets it.
         restorable_to: Option<UtcTimestamp>,
-        /// The revision at that time.
+        /// The last revision that it can restore.
         restorable_revision: Option<Revision>,
         /// The result of `--check`: sound, unknown or damaged; null without it.
         #[role(Verdict)]
@@ -97,6 +97,8 @@ record! {
         /// True if its revisions have a gap, because its member had lost writes. False also if that is unknown: a compaction hides the
         /// gap, version 0.1.0 did not record it, and snapshots of other tools are read only with `--check`.
         lacks_revisions: bool,
+        /// True if the file is compressed.
+        compressed: bool,
     }
 }
 
@@ -260,7 +262,7 @@ async fn add_change_logs(
     }
     for row in rows.iter_mut() {
         let route = logs.iter().find_map(|log| log.find_route(PastLimit::End, Some(&file_name(row.path.as_ref()))));
-        (row.restorable_to, row.restorable_revision) = route.map(|route| (route.time, route.revision)).unzip();
+        (row.restorable_to, row.restorable_revision) = route.map(|route| (route.dated, route.revision)).unzip();
     }
     for problem in problems {
         ctx.warn(problem.clone());
@@ -332,6 +334,7 @@ pub(super) fn build_row(backup: &BackupFile) -> BackupRow {
         verdict: None,
         history_id: Some(backup.history_id().to_string()),
         encrypted: metadata.is_encrypted(),
+        compressed: metadata.is_compressed(),
         lacks_revisions: metadata.lacks_revisions,
     }
 }

@@ -1,6 +1,7 @@
 //! `backup run`: saves a verified snapshot to a backup location, and deletes expired ones.
 
 use chrono::Utc;
+use etcdsh_backup::acceptance::list_missing_markers;
 use etcdsh_backup::attempts::record_attempt;
 use etcdsh_backup::catalog::BackupCatalog;
 use etcdsh_backup::copy::BackupCopier;
@@ -16,7 +17,7 @@ use etcdsh_backup::{BackupLocation, BackupRepository, recorded};
 use etcdsh_base::codes;
 use etcdsh_observe::replay::Replay;
 use etcdsh_observe::revision_samples::record_revision;
-use etcdsh_observe::snapshot::choose_member;
+use etcdsh_observe::snapshot::{choose_compression, choose_member, describe_differing};
 use etcdsh_storage::format::encryption::Recipients;
 
 use super::list::{BackupRow, build_invalid_row, build_row};
@@ -29,7 +30,7 @@ args! {
         /// the profile.
         folder: Option<PathBuf>,
     ) {
-        /// Member to read from; by default the healthy follower with the newest revision.
+        /// Member to read from; by default a healthy follower that agrees with the majority.
         member: Option<MemberRef>,
         /// Keep this number of latest backups. Without any rule, nothing is deleted.
         keep_last: Option<i64>,
@@ -46,6 +47,8 @@ args! {
         /// Keep copies of the backup and of the change log in these locations, by the same rules; by default
         /// `backups_also` of the profile.
         also: Vec<PathBuf>,
+        /// Compress the backup with zstd; by default `compress` of the profile.
+        compress: bool,
         /// Encrypt to these age public keys, or files of them; by default `encrypt_to` of the profile.
         encrypt_to: Vec<String>,
         /// Store an unencrypted backup even if the newest backups in the location are encrypted.
@@ -58,7 +61,7 @@ choice! {
     pub enum BackupVerdict {
         /// No older backup shows a loss.
         Done = "done",
-        /// An older backup has data that the cluster has lost, or the new one lacks revisions.
+        /// An older backup has data that the cluster has lost, the new one lacks revisions, or the members differ.
         Warning = "warning",
     }
 }
@@ -70,7 +73,7 @@ record! {
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
         /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a different history,
-        /// or the new one lacks revisions.
+        /// the new one lacks revisions, or the members differ.
         #[role(Verdict)]
         verdict: BackupVerdict,
         /// The new backup; null for a dry run.
@@ -88,6 +91,12 @@ record! {
         /// The copies of the new backup, one for each location of `--also`.
         #[role(Detail)]
         copies: Vec<BackupRow>,
+        /// True if a backup was saved; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
+        /// True; a run or a dry run that is refused is an error.
+        #[role(Detail)]
+        ok: bool,
     }
 }
 
@@ -101,8 +110,8 @@ impl Operation for BackupRun {
                   the backup. Only one `backup run` at a time uses a directory for the same cluster. It also removes \
                   the files of an interrupted run. If one of several locations fails, the others get the backup, and the \
                   command fails.\n\n\
-                  Older backups are deleted only if the new one is valid and continues their history. The newest valid \
-                  backup, the one with the highest revision, renamed backups, and base snapshots that a change log \
+                  Older backups are deleted only if the members agree, and the new one is valid and continues their history. \
+                  The newest valid backup, the one with the highest revision, renamed backups, and base snapshots that a change log \
                   needs are always kept. A backup from before a loss of data, or one that cannot be read, is kept with \
                   a warning. In a bucket, nothing is deleted under an object lock, or while the clocks of this host and the server differ by more \
                   than five minutes.\n\n\
@@ -113,8 +122,9 @@ impl Operation for BackupRun {
         multi_cluster: on_multiple_clusters(ClusterPace::Limited, &["folder", "also"]),
         examples: &[
             example!(
-                "Save a backup, and keep one for each of the last 7 days",
+                "Save a compressed backup, and keep one for each of the last 7 days",
                 folder = "/backup/etcd",
+                compress = true,
                 keep_last = 3,
                 keep_daily = 7
             ),
@@ -160,10 +170,15 @@ impl Operation for BackupRun {
         let only_pruned = locations
             .first()
             .filter(|first| args.also.is_empty() && profile.backups.is_some() && !first.is_of_profile(profile));
+        let difference = describe_differing(ctx, &view).await;
+        if let Some(difference) = &difference {
+            ctx.warn(format!("no backup is deleted, because {difference}"));
+        }
         let job = SnapshotJob {
             view: &view,
             member: args.member.as_ref(),
-            rules,
+            rules: if difference.is_some() { RetentionRules::default() } else { rules },
+            compress: choose_compression(ctx, args.compress),
             only_pruned,
             recipients,
             allow_plaintext: args.allow_plaintext,
@@ -173,22 +188,10 @@ impl Operation for BackupRun {
             false => job.save(ctx, &locations).await.inspect_err(|error| record(Some(error)))?,
         };
         record(None);
-        let kept = outcomes
-            .first()
-            .into_iter()
-            .flat_map(|first| first.kept.iter().map(build_row).chain(first.invalid.iter().map(build_invalid_row)));
-        let has_lost = outcomes.iter().any(|outcome| outcome.has_lost);
-        let report = BackupReport {
-            summary: String::new(),
-            verdict: if has_lost { BackupVerdict::Warning } else { BackupVerdict::Done },
-            saved: saved.first().map(build_row),
-            removed: outcomes.iter().flat_map(|outcome| &outcome.removed).map(build_row).collect(),
-            kept: kept.collect(),
-            took: start.elapsed().into(),
-            copies: saved.iter().skip(1).map(build_row).collect(),
-        };
-        let locked = outcomes.iter().map(|outcome| outcome.locked).sum();
-        let mut report = BackupReport { summary: summarize_run(&report, locked), ..report };
+        let mut report = build_report(&saved, &outcomes, start);
+        if difference.is_some() {
+            report.verdict = BackupVerdict::Warning;
+        }
         if args.dry_run && ctx.predicts_result {
             let planned = plan_backup(&view, job.member)?;
             let size = view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
@@ -200,6 +203,27 @@ impl Operation for BackupRun {
         }
         Ok(report)
     }
+}
+
+fn build_report(saved: &[BackupFile], outcomes: &[RetentionOutcome], start: Instant) -> BackupReport {
+    let kept = outcomes
+        .first()
+        .into_iter()
+        .flat_map(|first| first.kept.iter().map(build_row).chain(first.invalid.iter().map(build_invalid_row)));
+    let has_lost = outcomes.iter().any(|outcome| outcome.has_lost);
+    let report = BackupReport {
+        summary: String::new(),
+        verdict: if has_lost { BackupVerdict::Warning } else { BackupVerdict::Done },
+        saved: saved.first().map(build_row),
+        removed: outcomes.iter().flat_map(|outcome| &outcome.removed).map(build_row).collect(),
+        kept: kept.collect(),
+        took: start.elapsed().into(),
+        copies: saved.iter().skip(1).map(build_row).collect(),
+        changed: !saved.is_empty(),
+        ok: true,
+    };
+    let locked = outcomes.iter().map(|outcome| outcome.locked).sum();
+    BackupReport { summary: summarize_run(&report, locked), ..report }
 }
 
 /// Returns the location and those of its copies, each once.
@@ -223,6 +247,7 @@ struct SnapshotJob<'j> {
     /// The one location to which the rules apply, if they do not apply to all.
     only_pruned: Option<&'j BackupLocation>,
     recipients: Recipients,
+    compress: bool,
     allow_plaintext: bool,
 }
 
@@ -253,12 +278,16 @@ impl SnapshotJob<'_> {
         let (planned, mut outcomes, mut first) = (plan_backup(self.view, self.member)?, Vec::new(), None);
         for location in locations {
             let repository = BackupRepository::open(ctx, location)?;
-            let catalog = ctx.run_cancellable(repository.read_catalog_if_any()).await?;
+            let mut catalog = ctx.run_cancellable(repository.read_catalog_if_any()).await?;
             if self.recipients.is_empty() && !self.allow_plaintext {
                 catalog.check_plaintext(self.view.cluster_id)?;
             }
             match &first {
-                Some(first) => self.plan_copy_expiry(ctx, (first, &catalog), &planned)?,
+                Some(first) => {
+                    let markers = list_missing_markers(first, &catalog, &HistoryMap::default());
+                    catalog.snapshots.accepted.extend(markers);
+                    self.plan_copy_expiry(ctx, (first, &catalog), &planned)?;
+                }
                 None if locations.len() > 1 => first = Some(repository.read_catalog_if_any().await?),
                 None => {}
             }
@@ -339,13 +368,15 @@ impl SnapshotJob<'_> {
         saved: &mut SavedBackups,
     ) -> Result<RetentionOutcome> {
         let repository = BackupRepository::open(ctx, location)?;
-        let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?;
+        let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?
+            .with_compression(self.compress);
         let (mut catalog, mut histories) = (self.inspect_location(ctx, &repository).await?, HistoryMap::default());
         let live = LiveCluster::new(ctx.require_cluster()?, self.view, EventReader::Backup);
         let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
             (Some(snapshot), Some((_, source, first))) => {
                 let new = NewBackup { backup: first, content: snapshot.path(), live: &live };
                 histories = HistoryMap::build(ctx, (source, &catalog), Some(new)).await;
+                repository.write_markers(&list_missing_markers(source, &catalog, &histories)).await?;
                 snapshot.metadata.lineage.clone_from(&first.metadata.lineage);
                 histories.apply_to_backup(&mut snapshot.metadata);
                 (target.add_snapshot(ctx, snapshot).await?, &*snapshot)
@@ -444,6 +475,8 @@ fn replay_run(
         kept: kept.map(build_row).collect(),
         took: ElapsedTime(0),
         copies: Vec::new(),
+        changed: !dry_run,
+        ok: true,
     };
     let summary = if dry_run { summarize_run(&report, 0) } else { report.summary.clone() };
     Ok(BackupReport { summary, saved: (!dry_run || predicts).then(|| build_row(&newest)), ..report })

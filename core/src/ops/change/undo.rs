@@ -12,6 +12,7 @@ use etcdsh_observe::keys::{
     read_stored_key, read_stored_keys,
 };
 use etcdsh_observe::local_history::runs::{RunName, RunRecord, find_last_resume, find_run};
+use etcdsh_observe::local_history::snapshots::find_final_path;
 use serde::Deserialize;
 
 use crate::ops::prelude::*;
@@ -141,7 +142,7 @@ fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
         ChangeAction::SaveSnapshot(SaveSnapshot { path, .. }) => {
             // A resumed run does not repeat the revision.
             let revision = step.result.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(i64::MAX);
-            Some((path.filter(|path| path.exists())?, Revision(revision)))
+            Some((path.as_deref().map(find_final_path).filter(|path| path.exists())?, Revision(revision)))
         }
         _ => None,
     });

@@ -184,6 +184,9 @@ impl PodProfile {
         pod.add_setting("backups", backups.display().to_string());
         pod.add_setting("backups_also", Vec::from_iter(profile.backups_also.iter().map(|it| it.display().to_string())));
         pod.add_setting("encrypt_to", profile.encrypt_to.clone());
+        if profile.compress {
+            pod.add_setting("compress", true);
+        }
         pod.files.extend(profile.encrypt_to.iter().filter(|key| key.starts_with('/')).map(PathBuf::from));
         profile.identity.iter().filter(|path| path.exists()).for_each(|path| pod.add_file("identity", path));
         let metrics = profile.metrics.iter().map(|(member, url)| (member.clone(), url.to_string().into()));

@@ -94,7 +94,11 @@ async fn install_units(
     if is_live {
         check_systemd()?;
     }
-    let (service, settings) = (ServiceSetup::new(dirs, args.run_as.clone())?, list_setting_flags(profile)?);
+    let service = ServiceSetup::new(dirs, args.run_as.clone())?;
+    let mut settings = list_setting_flags(profile)?;
+    if args.compress {
+        settings.push("--compress".to_owned());
+    }
     let backups = args.backups.iter().map(|directory| directory.display().to_string());
     let maintain: Vec<_> =
         settings.iter().cloned().chain(backups.clone().flat_map(|it| ["--backups".to_owned(), it])).collect();
@@ -129,7 +133,7 @@ async fn install_units(
     } else {
         format!("nothing was started; copy the units to {UNIT_DIR}, and enable {}", started.join(" and "))
     };
-    Ok(MaintainReport::from_steps(summary, steps))
+    Ok(MaintainReport { changed: !args.dry_run, ..MaintainReport::from_steps(summary, steps) })
 }
 
 fn check_systemd() -> Result<()> {

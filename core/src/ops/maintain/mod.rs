@@ -16,6 +16,7 @@ use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::call::spec::MultiCluster;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::snapshot::choose_compression;
 use etcdsh_observe::unreachable_cluster::find_other_members;
 
 use crate::ops::defrag::rule::Rule;
@@ -28,6 +29,8 @@ args! {
     pub struct Args() {
         /// The backup location: a directory or an s3:// URL. Defaults to `backups` in the profile.
         backups: Option<PathBuf>,
+        /// Compress the backups with zstd; by default `compress` of the profile.
+        compress: bool,
         /// Show what would be done, without saving, changing or installing anything.
         dry_run: bool,
         /// Check that the command works unattended, then write systemd units and start their timer.
@@ -123,6 +126,12 @@ record! {
         /// The YAML for Kubernetes, with `--install --cronjob`.
         #[role(Detail)]
         manifest: Option<String>,
+        /// True if a backup was saved, a member was defragmented, or units were written; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
+        /// True if no step has failed, or would fail.
+        #[role(Detail)]
+        ok: bool,
     }
 }
 
@@ -177,7 +186,11 @@ impl Operation for MaintainOperation {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<MaintainReport> {
         let profile = ctx.require_settings()?;
-        let profile = Profile { backups: args.backups.clone().or_else(|| profile.backups.clone()), ..profile.clone() };
+        let profile = Profile {
+            backups: args.backups.clone().or_else(|| profile.backups.clone()),
+            compress: choose_compression(ctx, args.compress),
+            ..profile.clone()
+        };
         let rules = read_rules(&profile)?;
         install::check_options(&args)?;
         if args.install {
@@ -278,7 +291,7 @@ fn skip_run(
 
 /// Compares the problems with those of the last run, saves them, and builds the report.
 fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: Option<&StateFile>) -> MaintainReport {
-    let MaintenanceRun { rules, steps, notes, found, mut state, reading, .. } = run;
+    let MaintenanceRun { rules, steps, notes, found, mut state, reading, changed, .. } = run;
     let mut news = state.update_problems(&found, UtcTimestamp::now());
     if let Some(Err(error)) = file.map(|file| file.write_state(&state)) {
         news.extend(state.add_write_failure(&error));
@@ -301,7 +314,14 @@ fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: 
     ];
     let dry = if file.is_some() { "" } else { "dry run on " };
     let summary = format!("{dry}{}: {}", escape_word(name), parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
-    MaintainReport { summary, verdict, steps, news, open: state.problems, notes: notes.into_inner(), manifest: None }
+    MaintainReport {
+        verdict,
+        news,
+        open: state.problems,
+        notes: notes.into_inner(),
+        changed,
+        ..MaintainReport::from_steps(summary, steps)
+    }
 }
 
 fn build_reading(
@@ -330,7 +350,18 @@ fn build_reading(
 impl MaintainReport {
     fn from_steps(summary: String, steps: Vec<MaintainStep>) -> Self {
         let (news, open, notes) = Default::default();
-        MaintainReport { summary, verdict: MaintainVerdict::Done, steps, news, open, notes, manifest: None }
+        let ok = steps.iter().all(|step| step.outcome != StepOutcome::Failed);
+        MaintainReport {
+            summary,
+            verdict: MaintainVerdict::Done,
+            steps,
+            news,
+            open,
+            notes,
+            manifest: None,
+            changed: false,
+            ok,
+        }
     }
 }
 

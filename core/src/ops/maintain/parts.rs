@@ -60,6 +60,8 @@ pub(super) struct MaintenanceRun<'r> {
     pub(super) state: MaintenanceState,
     /// The gauges and the reachability that `doctor` found.
     pub(super) reading: ClusterReading,
+    /// True once a backup is saved. Nothing is defragmented without one.
+    pub(super) changed: bool,
 }
 
 impl<'r> MaintenanceRun<'r> {
@@ -72,7 +74,7 @@ impl<'r> MaintenanceRun<'r> {
         let notes = RefCell::new(state.as_ref().err().cloned().into_iter().collect());
         let (steps, found, reading) = Default::default();
         let state = state.unwrap_or_default();
-        MaintenanceRun { ctx, is_dry, lock_error: None, rules, steps, notes, found, state, reading }
+        MaintenanceRun { ctx, is_dry, lock_error: None, rules, steps, notes, found, state, reading, changed: false }
     }
 
     /// Warns that the run holds no lock in the cluster. At worst this causes a duplicate backup: changes have their own
@@ -102,6 +104,7 @@ impl<'r> MaintenanceRun<'r> {
         self.check_skipped_backup(newest, begun);
         // A backup also counts if only its copy has failed.
         let saved = saved.or_else(|| newest.filter(|newest| newest.time >= begun).cloned());
+        self.changed = !self.is_dry && saved.is_some();
         let (took, start) = (start.elapsed().into(), self.begin_step()?);
         let defrag =
             self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, saved.is_some() || is_planned).await;
@@ -209,7 +212,8 @@ impl<'r> MaintenanceRun<'r> {
         {
             return (self.fail_backup(&refusal), None);
         }
-        let mut args: Record = [("dry_run", self.is_dry.into())].into_iter().collect();
+        let mut args: Record =
+            [("dry_run", self.is_dry.into()), ("compress", cluster.profile().compress.into())].into_iter().collect();
         // A member without a quorum may be behind the others, so no older backup is deleted.
         match find_member_without_quorum(view) {
             Some(member) => args.insert("member", member.to_string()),
@@ -233,7 +237,8 @@ impl<'r> MaintenanceRun<'r> {
         };
         self.found.checked.extend([BACKUP_FAILED, BACKUP_WARNING]);
         // The earlier backups are gone, as with a share that is no longer mounted.
-        let is_alone = self.state.last_backup.is_some() && kept + removed == 1;
+        let is_alone =
+            self.state.last_backup.is_some() && kept + removed == 1 && self.notes.borrow().len() > earlier_notes;
         if report.verdict != BackupVerdict::Done || is_alone {
             let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
             self.found.add_problem(

@@ -66,8 +66,10 @@ impl RoundInput<'_> {
         // A backup that was given up is still better than no data.
         let takes_any =
             self.find_best_database().is_none() && (self.diagnosis.best.is_none() || request.allows_serving);
-        let is_ahead =
-            listing.states.iter().any(|it| Some(it.revision) > own && (takes_any || !self.is_given_up(it.time)));
+        let is_ahead = listing
+            .states
+            .iter()
+            .any(|it| Some(it.revision) > own && (takes_any || !it.is_given_up && !self.is_given_up(it.time)));
         if !is_ahead && (listing.problem.is_none() || has_choice) {
             return Ok(());
         }

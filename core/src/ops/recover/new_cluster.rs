@@ -4,8 +4,10 @@ use etcdsh_base::version::Version;
 use etcdsh_change::actions::recover_cluster::{RecoveryStep, find_programs};
 use etcdsh_change::actions::restore_cluster::ClusterRestore;
 use etcdsh_change::recovery::planner::{BackupCopy, NewData};
+use etcdsh_host::MemberDriver;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::local_history::snapshots::new_snapshot_path;
+use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::view::same_urls;
 use etcdsh_storage::format::bolt::BoltFile;
@@ -13,6 +15,7 @@ use etcdsh_storage::restore::NewCluster;
 
 use super::round::{PlannedRound, RoundInput};
 use crate::ops::prelude::*;
+use crate::ops::snapshot::restore::leases::{LeaseReview, ReplacedCluster};
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
 
 /// The snapshot of a new cluster, as far as it is known before the members are stopped.
@@ -52,6 +55,22 @@ pub(super) async fn add_steps(
     // The journal stays under the old cluster, which the hosts have until the new data are installed.
     *plan = ChangePlan { cluster_id: view.cluster_id, ..new.plan_steps(plan.clone().with_step(choose, reason)) };
     Ok(Some(new))
+}
+
+/// Checks the locks and leaders that come back if the plan restores a backup as it is.
+pub(super) async fn check_leases(round: &PlannedRound<'_>, allow: &[RefusalCode]) -> Result<Option<String>> {
+    let Some((NewData::Backup(backup), _)) = &round.recovery.new_cluster else { return Ok(None) };
+    if backup.later_log.is_some() || backup.installed_over.is_some() {
+        return Ok(None);
+    }
+    let ctx = round.input.ctx;
+    let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+    let replaced = ReplacedCluster { view: Some(&round.input.gathered.evidence.view), hosts: &hosts };
+    let review = LeaseReview::read(ctx, &backup.file, &replaced).await?;
+    if let Some(warning) = review.check_leaders(allow.contains(&RefusalCode::LeaderDiffers))? {
+        ctx.warn(warning);
+    }
+    Ok(review.describe_prefixes())
 }
 
 async fn plan_from_backup(ctx: &CallContext<'_>, backup: &BackupCopy) -> Result<PlannedSnapshot> {

@@ -16,6 +16,7 @@ use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, re
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::diagnosis::finding::is_nearly_full;
 use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::local_history::snapshots::find_final_path;
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ClusterEvidence;
@@ -294,7 +295,8 @@ pub(super) fn describe_new_cluster(
     new: &ClusterRestore,
     recovery: &RecoveryPlan<'_>,
 ) -> Vec<String> {
-    let (id, revision, file) = (new.cluster_id, new.revision.get(), new.file.display());
+    let path = find_final_path(&new.file);
+    let (id, revision, file) = (new.cluster_id, new.revision.get(), path.display());
     let origin = match &recovery.new_cluster {
         Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
             format!(

@@ -218,6 +218,7 @@ impl RecoveryRun {
             .as_ref()
             .map(|_| LocalLock::for_restore(&ctx.caller_dirs().state))
             .transpose()?;
+        self.advice.extend(new_cluster::check_leases(round, &self.options.allow).await?);
         let mut plan = round.to_change_plan();
         let new = new_cluster::add_steps(round, &mut plan, self.args.etcd.clone()).await?;
         complete_plan(&mut plan, view, self.given.clone(), &self.options);

@@ -7,7 +7,7 @@ pub mod verify;
 
 use etcdsh_base::file::NewFile;
 use etcdsh_observe::observe_servers;
-use etcdsh_observe::snapshot::{SavedSnapshot, choose_member, save_to_file};
+use etcdsh_observe::snapshot::{SavedSnapshot, choose_compression, choose_member, describe_differing, save_to_file};
 use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
 
 use crate::ops::prelude::*;
@@ -19,10 +19,12 @@ args! {
         /// standard output.
         path: PathBuf,
     ) {
-        /// The member to read from; by default the healthy follower with the newest revision.
+        /// The member to read from; by default a healthy follower that agrees with the majority.
         member: Option<MemberRef>,
         /// Replace an existing file.
         force: bool,
+        /// Compress the snapshot with zstd; by default `compress` of the profile.
+        compress: bool,
         /// Abort if the member sends no data for this long.
         idle: ElapsedTime = "30s",
     }
@@ -42,6 +44,7 @@ impl Operation for SnapshotSave {
         capability: Capability::Snapshot,
         examples: &[
             example!("Save a snapshot", path = "backup.db"),
+            example!("Save a compressed snapshot", path = "backup.db.zst", compress = true),
             example!("Save a snapshot from a specific member", path = "backup.db", member = "infra2"),
         ],
         ..READS
@@ -49,22 +52,29 @@ impl Operation for SnapshotSave {
     type Args = SaveArgs;
     type Report = SavedSnapshot;
 
-    async fn run(ctx: &CallContext<'_>, SaveArgs { path, member, force, idle }: SaveArgs) -> Result<SavedSnapshot> {
+    async fn run(
+        ctx: &CallContext<'_>,
+        SaveArgs { path, member, force, compress, idle }: SaveArgs,
+    ) -> Result<SavedSnapshot> {
         let start = Instant::now();
         // The file is created first, so that missing space or permissions are reported before a member has to work.
         let (file, path) = match ctx.output {
             Some(stream) => (NewFile::for_stream(stream)?, PathBuf::from("-")),
             None => (NewFile::create(&path, force)?, path),
         };
-        if path
-            .extension()
-            .is_some_and(|end| ["gz", "tgz", "zst", "zip", "xz", "bz2"].iter().any(|packed| end == *packed))
-        {
-            let message = "the file is not compressed, despite its extension; to compress a snapshot, run \
-                           `etcdsh snapshot save - | gzip > FILE`";
-            ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
+        let compress = choose_compression(ctx, compress);
+        let file = if compress { file.with_compression()? } else { file };
+        let end = path.extension().and_then(|end| end.to_str()).unwrap_or_default();
+        if !compress && ["gz", "tgz", "zst", "zip", "xz", "bz2"].contains(&end) {
+            let remedy = "`snapshot save FILE --compress` writes it with zstd";
+            ctx.warn(format!("the file is not compressed, despite its extension; {remedy}"));
+        } else if compress && end != "zst" && ctx.output.is_none() {
+            ctx.warn("the file is compressed with zstd, despite its extension; unpack it for etcdutl".to_owned());
         }
         let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
+        if let Some(difference) = describe_differing(ctx, &view).await {
+            ctx.warn(difference);
+        }
         Ok(save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await?.0)
     }
 }

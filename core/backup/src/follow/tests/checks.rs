@@ -34,6 +34,8 @@ pub(super) struct LocationChecker {
     offered: OfferedSpans,
     backups: Vec<BackupFile>,
     pub(super) is_damaged: bool,
+    /// The histories that `backup delete` has removed.
+    deleted: BTreeSet<HistoryId>,
     /// The time at which each site was first seen with encrypted data.
     encrypted: BTreeMap<usize, UtcTimestamp>,
 }
@@ -47,7 +49,19 @@ impl LocationChecker {
         std::fs::create_dir(location).unwrap();
         let (host, sites, dice) = (ModelHost::new(location, "reader", journal), sites.clone(), Dice::new(seed));
         let (owners, answers, restored, offered, backups, encrypted) = Default::default();
-        LocationChecker { host, sites, dice, owners, answers, restored, offered, backups, is_damaged: false, encrypted }
+        LocationChecker {
+            host,
+            sites,
+            dice,
+            owners,
+            answers,
+            restored,
+            offered,
+            backups,
+            is_damaged: false,
+            deleted: BTreeSet::new(),
+            encrypted,
+        }
     }
 
     pub(super) fn has_encrypted(&self, site: usize) -> bool {
@@ -75,6 +89,24 @@ impl LocationChecker {
         });
     }
 
+    /// Allows for what `backup delete` has removed, which must not be the last backup of its site.
+    pub(super) fn accept_deletion(&mut self, chosen: &BackupFile, is_history: bool, allows_loss: bool) {
+        let history = chosen.history_id();
+        self.backups.retain(|it| if is_history { it.history_id() != history } else { it.path != chosen.path });
+        let mut left = self.backups.iter().filter(|it| find_site(it) == find_site(chosen));
+        // Only a restore gives a cluster another ID.
+        let replaces =
+            |it: &BackupFile| it.history_id() == history || it.metadata.cluster_id != chosen.metadata.cluster_id;
+        assert!(
+            left.any(|it| it.metadata.time >= chosen.metadata.time && (allows_loss || replaces(it))),
+            "nothing replaces it"
+        );
+        if is_history {
+            self.offered.remove(&history);
+            self.deleted.insert(history);
+        }
+    }
+
     /// Expects the answers of another location, and after a complete copy all of its times.
     pub(super) fn expect_copy_of(&mut self, source: &LocationChecker, is_complete: bool) {
         self.answers.extend(&source.answers);
@@ -94,7 +126,17 @@ impl LocationChecker {
         self.check_encryption(&catalog);
         for log in &catalog.logs.logs {
             let history = log.manifest.history_id;
+            // A writer that has not noticed the restore yet writes its manifest once more.
+            self.is_damaged |= self.deleted.contains(&history) && !log.list_missing().is_empty();
             assert!(self.is_damaged || log.list_missing().is_empty(), "{:?}", log.list_missing());
+            if let Some(end) = log.find_route(PastLimit::End, None) {
+                let is_proven = offered[&history].iter().any(|(from, to)| (from..=to).contains(&&end.dated));
+                assert!(
+                    is_proven || end.dated == end.base.time,
+                    "the newest state is dated {}",
+                    format_time(end.dated)
+                );
+            }
             if self.offered.get(&history) != offered.get(&history) {
                 self.check_samples(&catalog, log, &offered[&history]).await;
             }

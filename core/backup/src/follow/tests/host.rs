@@ -174,7 +174,8 @@ impl ModelHost {
         let has_chain = |log: &&ChangeLog| chain.is_some_and(|id| log.manifest.find_chain(id.chain).is_some());
         let recorded = catalog.logs.logs.iter().find(has_chain).map(|log| log.manifest.history_id);
         let job = if chain.is_some() { BackupJob::ChangeLog } else { BackupJob::Snapshot };
-        let target = BackupTarget::open(&ctx, &self.repository, cluster_id, &settings.recipients, job)?;
+        let target = BackupTarget::open(&ctx, &self.repository, cluster_id, &settings.recipients, job)?
+            .with_compression(settings.compress);
         std::fs::write(&path, site.lock().build_snapshot()).unwrap();
         let member = site.lock().index.to_string();
         let planned = BackupMetadata::for_planned_backup(cluster_id, chrono::DateTime::from_timestamp_nanos(now.0));

@@ -60,6 +60,13 @@ pub(super) enum Step {
         milliseconds: i64,
     },
     ChangeKey,
+    ToggleCompression,
+    /// `backup delete` for any one backup, or for its history. After a fault it is repeated.
+    Delete {
+        is_history: bool,
+        allows_loss: bool,
+        fault: Option<RequestFault>,
+    },
     /// A lifecycle rule removes all manifest entries but the newest.
     RemoveOldEntries,
     RemoveSegment,
@@ -151,6 +158,14 @@ pub(super) fn generate_steps(seed: u64) -> Vec<Step> {
         if dice.roll(3) > 0 {
             steps.push(dice.roll_run());
         }
+    }
+    for _ in 0..2 {
+        steps.insert(dice.roll(steps.len()), Step::ToggleCompression);
+    }
+    for _ in 0..4 {
+        let fault = Some(dice.roll_fault(&[FaultKind::Refuse(1)])).filter(|_| dice.roll(3) == 0);
+        let step = Step::Delete { is_history: dice.roll(2) == 0, allows_loss: dice.roll(3) > 0, fault };
+        steps.insert(steps.len() - dice.roll(STEP_COUNT / 2), step);
     }
     steps
 }

@@ -12,10 +12,12 @@ use super::follower::{FollowerTask, ModelFollower};
 use super::host::{FaultKind, ModelHost, ModelJournal, RequestFault, TaskState};
 use super::steps::{Dice, DiskLoss, FOLLOWER_SITES, Step};
 use crate::copy::BackupCopier;
+use crate::deletion::BackupDeleter;
 use crate::follow::settings::FollowSettings;
 use crate::history_map::HistoryMap;
 use crate::log::copy::expire_copy;
 use crate::log::spool::SegmentSpool;
+use crate::metadata::file_name;
 use crate::prelude::*;
 use crate::retention::{RetentionRules, apply_rules};
 
@@ -61,6 +63,7 @@ impl ModelWorld {
             keys: Vec::new(),
             can_decrypt: false,
             allow_plaintext: false,
+            compress: false,
             keep_changes: Some(ElapsedTime(KEEP_CHANGES)),
             keep_bases: keep_last(KEEP_BASES),
             base_every: ElapsedTime(20 * SECOND),
@@ -147,6 +150,15 @@ impl ModelWorld {
                 process(follower).into_iter().for_each(|process| process.lag.set(milliseconds * MILLISECOND));
             }
             Step::ChangeKey => self.change_key(),
+            Step::ToggleCompression => {
+                self.settings.compress ^= true;
+                for (process, _) in self.followers.iter().flatten() {
+                    process.settings.borrow_mut().compress = self.settings.compress;
+                }
+            }
+            Step::Delete { is_history, allows_loss, fault } => {
+                self.delete_backups(is_history, allows_loss, fault).await
+            }
             Step::RemoveOldEntries => {
                 for manifest in self.find_files("backups/changes/*/manifest") {
                     let entries = self.find_files(&format!("{}/*.json", manifest.display()));
@@ -290,6 +302,39 @@ impl ModelWorld {
             let is_refused = fault.is_some() && error.code() == codes::STORE_DENIED;
             let is_plain = settings.keys.is_empty() && error.code() == codes::ENCRYPTION_REQUIRED;
             assert!(is_refused || is_plain, "`backup run` has failed: {}", error.to_single_line());
+        }
+    }
+
+    async fn delete_backups(&mut self, is_history: bool, allows_loss: bool, fault: Option<RequestFault>) {
+        let host = self.build_host("operator");
+        let backups = host.repository.list_snapshots().await.unwrap().backups;
+        if backups.is_empty() {
+            return;
+        }
+        let chosen = self.dice.pick(&backups);
+        let delete = async || {
+            let ctx = host.build_context();
+            let catalog = host.repository.read_catalog().await?;
+            let deleter = BackupDeleter { repository: &host.repository, catalog: &catalog, allows_loss };
+            let plan = if is_history {
+                deleter.plan_history(&ctx, chosen.history_id()).await?
+            } else {
+                deleter.plan_backup(&ctx, &file_name(&chosen.path)).await?
+            };
+            let is_allowed = plan.refusal.is_none();
+            if is_allowed {
+                deleter.delete(&ctx, plan).await?;
+            }
+            Ok::<_, Error>(is_allowed)
+        };
+        host.gate.set_fault(fault);
+        let is_deleted = match delete().await {
+            Err(error) if error.code() == codes::STORE_DENIED => delete().await.unwrap(),
+            done => done.unwrap(),
+        };
+        if is_deleted {
+            self.journal.add_line(format!("  deleted {} of history {}", file_name(&chosen.path), chosen.history_id()));
+            self.location.accept_deletion(&chosen, is_history, allows_loss);
         }
     }
 

@@ -1,9 +1,14 @@
 //! Manifest entries that are corrupt, newer or saved by an editor, and foreign files beside them.
 
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use etcdsh_storage::format::encryption::Recipients;
+
 use super::super::manifest::{ChainPoint, LogChain, format_entry_name};
 use super::super::proof::TimeSpan;
 use super::super::segment::{SegmentName, SegmentPart, SegmentRange};
-use super::super::writer::LogWriter;
+use super::super::spool::SegmentSpool;
+use super::super::writer::{LogWriter, SendMode};
 use super::*;
 
 fn build_entry_path(number: u64) -> String {
@@ -96,4 +101,21 @@ async fn foreign_files_are_ignored() {
     assert_eq!((location.list_spans().await, count_logs_and_problems(&location).await), (vec![(0, 20)], (1, 0)));
     assert!(writer.read_log().await.unwrap().files.is_empty());
     writer.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_entry_of_a_merge_does_not_postpone_the_heartbeat() {
+    static SECONDS: AtomicI64 = AtomicI64::new(0);
+    let mut location = TestLocation::new();
+    location.repository.clock = Arc::new(|| at(SECONDS.load(Ordering::Relaxed)));
+    let entry = ManifestEntry { number: 0, modified: at(0), manifest: LogManifest::new(HISTORY, CLUSTER) };
+    let writer = LogWriter::claim(&location.repository, entry, "first").await.unwrap();
+    let spool = SegmentSpool::acquire(&location.home.path().join("spool")).unwrap().unwrap();
+    SECONDS.store(location.repository.location.heartbeat_interval() / SECOND, Ordering::Relaxed);
+    writer.commit(|manifest| manifest.is_encrypted = true).await.unwrap();
+    let before = writer.last_entry().await.number;
+    for _ in 0..2 {
+        writer.send_spool(&spool, &Recipients::default(), SendMode::Heartbeat).await.unwrap();
+        assert_eq!(writer.last_entry().await.number, before + 1);
+    }
 }

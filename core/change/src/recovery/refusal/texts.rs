@@ -330,7 +330,7 @@ pub(super) fn render_decrypting(backup: &BackupCopy, member: &str, request: &Rec
         quote_argument(&backup.file.to_string_lossy())
     );
     let remedy = format!(
-        "run {}. An unencrypted snapshot with those writes then stays in the state directory, until you delete it",
+        "run {}. A snapshot with those writes then stays in the state directory, unencrypted unless the profile has `encrypt_to`",
         RecoverCommand::repeat(request).with_allowed(RefusalCode::BackupEncrypted)
     );
     refusal(RefusalCode::BackupEncrypted, message, remedy)

@@ -44,7 +44,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             if status.damage.len() > 1 { format!(" (and {} more)", status.damage.len() - 1) } else { String::new() };
         let message = format!("some backups cannot be restored: {first}{more}");
         let remedy = format!(
-            "run `backup list {} --check` to list the affected backups; replace their files from a copy, or delete those backups",
+            "run `backup list {} --check` to list the affected backups; replace their files from a copy, or remove them with `backup delete`",
             quote_argument(location)
         );
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_CORRUPT, message, remedy));
@@ -53,7 +53,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message = format!("not all backups are complete: {gaps}");
         let remedy = "compare the members with `hash`. If they differ, save a backup from another member with `backup run --member \
                       NAME`, and run `cluster recover`. Keep all backups until the members agree and a newer backup is complete; then \
-                      delete those that `backup list` shows with lacks_revisions and without a restorable_revision";
+                      run `backup delete` for those that `backup list` shows with lacks_revisions and without a restorable_revision";
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_LACKS_REVISIONS, message, remedy));
     }
     for (other, reason) in &status.missing_copies {
@@ -71,7 +71,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if !status.unencrypted.is_empty() {
         let message =
             format!("the profile has `encrypt_to`, but this is not encrypted: {}", status.unencrypted.join(", and "));
-        let remedy = "run `backup run` and `backup follow` with this profile, and delete unencrypted backups that you no longer need";
+        let remedy = "run `backup run` and `backup follow` with this profile, and `backup delete` for unencrypted backups that you no longer need";
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_UNENCRYPTED, message, remedy));
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFindin
     let time = format_minutes(time.0);
     let message =
         format!("a cluster with this ID was at revision {had} on {time}, but the current revision is only {current}");
-    let remedy = "check that the members use their original data directories; if the cluster was recreated on purpose, this finding disappears after the next change that etcdsh makes";
+    let remedy = "check that the members use their original data directories; if the cluster was recreated on purpose, this finding disappears after `backup accept LOCATION`, or the next change that etcdsh makes";
     let finding = ClusterFinding::new(Warning, FindingCode::REVISION_LOST, message, remedy);
     Some(finding.with_evidence("revision", current.0).with_evidence("revision_before", had.0))
 }
@@ -53,14 +53,26 @@ pub fn list_lost_backups(facts: &ClusterFacts) -> Vec<&ValidBackup> {
     status.abandoned.iter().chain(status.fullest.iter().chain(valid).find(is_named)).collect()
 }
 
+/// The parts of a remedy that name the backup location.
+struct BackupCommands {
+    backup_run: String,
+    accept: String,
+}
+
 fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<ClusterFinding> {
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return None };
-    let backup_run = format_command("backup run", location, status);
+    let commands = BackupCommands {
+        backup_run: format_command("backup run", location, status),
+        accept: format!(
+            "run `backup accept {}`, which keeps the earlier backups until `backup delete` removes them",
+            quote_argument(location)
+        ),
+    };
     let describe_ends = |ends: &[ValidBackup], severity| {
         let first = ends.first()?;
         let finding = match ends.iter().any(|end| end.lacks_revisions) {
-            true => describe_incomplete(ends, &status.complete, &backup_run, severity),
-            false => describe_abandoned(ends, &backup_run, severity),
+            true => describe_incomplete(ends, &status.complete, &commands, severity),
+            false => describe_abandoned(ends, &commands, severity),
         };
         Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
     };
@@ -81,8 +93,8 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
     // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
     let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
     let finding = match highest.lacks_revisions {
-        true => describe_incomplete(std::slice::from_ref(highest), &status.complete, &backup_run, Error),
-        false => describe_lower_revision(facts, (highest, later), is_proven, &backup_run),
+        true => describe_incomplete(std::slice::from_ref(highest), &status.complete, &commands, Error),
+        false => describe_lower_revision(facts, (highest, later), is_proven, &commands),
     };
     Some(
         finding
@@ -101,7 +113,11 @@ fn list_states(states: &[ValidBackup]) -> String {
 }
 
 /// Names each history that may have data that the cluster lacks.
-fn describe_abandoned(ends: &[ValidBackup], backup_run: &str, severity: ReleaseSeverity) -> ClusterFinding {
+fn describe_abandoned(
+    ends: &[ValidBackup],
+    BackupCommands { backup_run, accept }: &BackupCommands,
+    severity: ReleaseSeverity,
+) -> ClusterFinding {
     let plan = |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path));
     let (earlier, plans) = (list_states(ends), ends.iter().map(plan).collect::<Vec<_>>().join(" or "));
     let message = format!(
@@ -113,8 +129,7 @@ fn describe_abandoned(ends: &[ValidBackup], backup_run: &str, severity: ReleaseS
         "first compare the members with `hash`. Unless all respond and agree, delete no backup, and run `cluster recover`. If they \
          agree, `snapshot diff keys FILE --live` compares a backup with the cluster. If the cluster lacks data, `undelete KEY --snapshot \
          FILE` brings back a key, and {plans} shows how to restore all of it, without the later writes. If it lacks nothing, run \
-         {backup_run}. Only if that backup lacks no revisions and this finding remains, delete the backups of the history that it \
-         then names, which `backup list` shows in the column history_id, and its directory below `changes`"
+         {backup_run}. Only if that backup lacks no revisions and this finding remains, {accept}"
     );
     ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy)
 }
@@ -123,7 +138,7 @@ fn describe_abandoned(ends: &[ValidBackup], backup_run: &str, severity: ReleaseS
 fn describe_incomplete(
     ends: &[ValidBackup],
     complete: &[ValidBackup],
-    backup_run: &str,
+    BackupCommands { backup_run, accept }: &BackupCommands,
     severity: ReleaseSeverity,
 ) -> ClusterFinding {
     let earlier = list_states(ends);
@@ -136,8 +151,7 @@ fn describe_incomplete(
          agree, run `snapshot diff keys FILE --live` for each of the newest complete backups: {backups}. If the cluster lacks data, \
          `snapshot restore plan FILE` shows how to restore one, without the later writes. A backup that lacks revisions can also \
          have wrong values, so restore it only for later writes that neither the cluster nor a complete backup has. If the cluster \
-         lacks nothing, run {backup_run}. If that backup is complete and this finding remains, move the backups that it then \
-         names, with all of the same history_id in `backup list` and their directory below `changes`, out of the location"
+         lacks nothing, run {backup_run}. If that backup is complete and this finding remains, {accept}"
     );
     ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy)
 }
@@ -147,7 +161,7 @@ fn describe_lower_revision(
     facts: &ClusterFacts,
     (highest, later): (&ValidBackup, Revision),
     is_proven: bool,
-    backup_run: &str,
+    BackupCommands { backup_run, accept }: &BackupCommands,
 ) -> ClusterFinding {
     let (path, had) = (quote_argument(&highest.path), highest.revision);
     let restore = if facts.has_hosts {
@@ -164,8 +178,8 @@ fn describe_lower_revision(
             "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
         );
         let remedy = format!(
-            "if the cluster went back on purpose, or that backup is from a member that differed from the others and has been \
-             repaired, move the backups of that history, and its change log, out of the location. Otherwise {restore}"
+            "{restore}. If the cluster went back on purpose, or that backup is from a member that differed from the others and has \
+             been repaired, {accept}"
         );
         return ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy);
     }
@@ -174,10 +188,9 @@ fn describe_lower_revision(
          another backup is from a member that lagged or had lost writes"
     );
     let remedy = format!(
-        "first compare the members with `hash`. Unless all respond and agree, run `cluster recover`. If they agree, and \
-         `snapshot diff keys {path} --live` shows only later changes, restore nothing, and run {backup_run}; if this finding then \
-         remains, or the cluster went back on purpose, move the backups of that history, and its change log, out of the location. If \
-         the cluster lacks data, {restore}"
+        "first compare the members with `hash`. Unless all respond and agree, run `cluster recover`. If they agree and the cluster \
+         lacks data, {restore}. If `snapshot diff keys {path} --live` shows only later changes, restore nothing, and run {backup_run}; \
+         if this finding then remains, or the cluster went back on purpose, {accept}"
     );
     ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy)
 }

@@ -72,7 +72,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if let Some(missing) =
         describe_problems(&responding, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
     {
-        let remedy = "set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
+        let remedy = "set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"; k3s and RKE2 serve that port only on loopback, unless they run with --etcd-expose-metrics";
         add(format!("disk, peer connections and load were not checked for {missing}"), remedy);
     }
     let lacks_settings = |known: &'_ MemberFacts| known.settings.is_err();

@@ -92,6 +92,14 @@ async fn inspect_member(ctx: &CallContext<'_>, member: &MemberView, to: Version)
     MemberInspection { id, settings, flags, leftovers }
 }
 
+/// Returns true if the files of a member have keys or users of the v2 API.
+///
+/// # Errors
+/// The files cannot be read.
+pub async fn has_v2_data(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<bool> {
+    inspect_wal(ctx, host).await.map(|left| left.stored > 0 || left.requests > 0)
+}
+
 async fn inspect_wal(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<V2Leftovers> {
     let copy = StagingDir::create_beside(&ctx.caller_dirs().state.join("upgrade-check").join(host.member_name()))?;
     host.copy_wal(ctx, copy.path()).await?;

@@ -107,10 +107,15 @@ async fn find_others(repository: &BackupRepository, catalog: &BackupCatalog, lim
         time: Some(file.modified),
         size: Some(ByteSize::new(file.size)),
         encrypted: file.name.ends_with(".age"),
+        compressed: is_compressed(&file.name),
         path: path.to_string_lossy().into_owned(),
         ..BackupRow::default()
     });
     Ok(rows.collect())
+}
+
+fn is_compressed(name: &str) -> bool {
+    [".gz", ".zip", ".zst"].iter().any(|end| name.trim_end_matches(".age").ends_with(end))
 }
 
 /// Builds a row without reading the file. The file time may have changed when it was copied.
@@ -118,7 +123,14 @@ fn build_unread_row(path: &Path) -> BackupRow {
     let time = modified_time(path).and_then(|time| DateTime::<Utc>::from(time).timestamp_nanos_opt());
     let size = path.metadata().ok().map(|meta| ByteSize::new(meta.len()));
     let path = path.to_string_lossy().into_owned();
-    BackupRow { time: time.map(UtcTimestamp), size, encrypted: path.ends_with(".age"), path, ..BackupRow::default() }
+    BackupRow {
+        time: time.map(UtcTimestamp),
+        size,
+        encrypted: path.ends_with(".age"),
+        compressed: is_compressed(&path),
+        path,
+        ..BackupRow::default()
+    }
 }
 
 /// Builds a row from the parts of a file that are quick to read.

@@ -20,8 +20,10 @@ use etcdsh_change::engine::lock::LocalLock;
 use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::hosts::run_on_all;
 use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
+use etcdsh_host::releases::FIRST_WITHOUT_V2_API;
 use etcdsh_host::{DataOwner, HostView, HostWork, MemberDriver};
 use etcdsh_observe::call::context::{CallContext, ResumeState};
+use etcdsh_observe::diagnosis::facts::inspection::has_v2_data;
 use etcdsh_observe::local_history::runs::list_runs;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::gather::list_other_clusters;
@@ -47,6 +49,13 @@ impl PlannedRestore {
         // Another restore would change the hosts while they are checked.
         let _lock = LocalLock::for_restore(&ctx.caller_dirs().state)?;
         self.check_hosts(ctx).await?;
+        self.check_leases(ctx, &list_hosts(ctx)?).await?;
+        if self.has_v2_data(ctx).await {
+            self.note_loss(
+                ctx,
+                "the data of the v2 API are in no snapshot, and stay only in the archived data".to_owned(),
+            );
+        }
         let file = file_source::locate_database(ctx, "file", &self.args.file).await?;
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let staging = create_staging_dir(&dirs, self.new.list_pending().count(), self.size())?;
@@ -58,6 +67,21 @@ impl PlannedRestore {
         let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait };
         let resumed = self.find_interrupted_run(ctx).map(|state| ctx.with_resume_state(state));
         run_on_hosts(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, &options, Some(&self.new)).await
+    }
+
+    /// Returns true if the first old disk that can be read has data of the v2 API.
+    async fn has_v2_data(&self, ctx: &CallContext<'_>) -> bool {
+        let running = self.old.iter().flat_map(|old| &old.members).find_map(MemberView::etcd_version);
+        let stored = self.checked.records.cluster_version.as_deref().and_then(Version::parse);
+        if running.or(stored) >= Some(FIRST_WITHOUT_V2_API) {
+            return false;
+        }
+        for host in self.new.list_pending().filter_map(|member| member.host.as_ref()) {
+            if let Ok(has_data) = has_v2_data(ctx, host).await {
+                return has_data;
+            }
+        }
+        false
     }
 
     /// Returns the arguments with all defaults resolved, because the cluster that `--live` reads is stopped later.

@@ -1,6 +1,7 @@
 //! `snapshot restore`: creates one member's data directory from a snapshot.
 
 mod hosts;
+pub(crate) mod leases;
 mod newer_data;
 pub mod plan;
 pub(crate) mod recovered;
@@ -19,6 +20,7 @@ use etcdsh_observe::revision_samples::record_restore;
 use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
 
 use crate::ops::prelude::*;
+use crate::ops::snapshot::restore::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
 
 choice! {
     /// Checks of `snapshot restore` that the user can override.
@@ -108,11 +110,16 @@ record! {
         size: ByteSize,
         /// The number of removed alarms.
         alarms_dropped: i64,
+        /// The leased keys, such as locks and leader keys, that the restore brings back or changes, by prefix.
+        leased_keys: Vec<LeasedPrefix>,
         /// Recommendations to read before you start the member.
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         advice: Vec<String>,
         /// The duration.
         took: ElapsedTime,
+        /// True, because a data directory was created.
+        #[role(Detail)]
+        changed: bool,
     }
 }
 
@@ -180,7 +187,11 @@ impl Operation for SnapshotRestore {
             warn_of_single_member(restored.members_before).iter().for_each(|warning| ctx.send_event(warning));
         }
         let moment = point.map(|point| format_with_local_time(point.time.0));
-        Ok(RestoredDataDir { moment, ..build_report(&spec, restored, start.elapsed()) })
+        let review = LeaseReview::read(ctx, &args.file, &ReplacedCluster::default()).await.unwrap_or_default();
+        if let Some(warning) = review.check_leaders(true)? {
+            ctx.warn(warning);
+        }
+        Ok(RestoredDataDir { moment, leased_keys: review.prefixes, ..build_report(&spec, restored, start.elapsed()) })
     }
 }
 
@@ -190,10 +201,7 @@ fn warn_of_low_revision(point: &PointInTime, spec: &RestoreSpec) -> Option<Opera
     let (newest, _) = point.newest;
     let ahead = u64::try_from(newest.0.saturating_sub(point.revision.0)).ok().filter(|ahead| *ahead > 0)?;
     let message = format!(
-        "the cluster advanced from revision {} to {newest} after the recovery target, so its clients may mistake old \
-         values for new ones. Add `--bump-revision {} --mark-compacted`, or use `snapshot restore plan`, which raises \
-         the revision",
-        point.revision,
+        "clients have seen revisions up to {newest}: add `--bump-revision {} --mark-compacted`, or use `snapshot restore plan`",
         ahead.saturating_add(revision::MIN_BUMP)
     );
     (spec.bump_revision.unwrap_or(0) <= ahead).then_some(OperationEvent::Warning { message })
@@ -202,9 +210,8 @@ fn warn_of_low_revision(point: &PointInTime, spec: &RestoreSpec) -> Option<Opera
 /// Returns a warning if the snapshot's cluster had several members: the default is a single-member cluster.
 fn warn_of_single_member(members_before: usize) -> Option<OperationEvent> {
     let message = format!(
-        "the snapshot's cluster had {members_before} members, but this data directory starts a new single-member \
-         cluster. To recover one member of a running cluster, use `member replace`; to restore the whole cluster, use \
-         `snapshot restore plan`"
+        "this starts a single-member cluster, but the snapshot has {members_before} members; `snapshot restore plan` restores all, and \
+         `member replace` repairs one"
     );
     (members_before > 1).then_some(OperationEvent::Warning { message })
 }
@@ -330,6 +337,8 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
         alarms_dropped: restored.alarms_dropped.try_into().unwrap_or(i64::MAX),
         advice,
         took: took.into(),
+        leased_keys: Vec::new(),
+        changed: true,
     }
 }
 
@@ -343,9 +352,8 @@ fn list_recommendations(
     let mut advice = Vec::new();
     if bump_revision.is_none() {
         advice.push(
-            "clients that have seen newer revisions, such as Kubernetes controllers, may mistake old values for new \
-             ones: restore with `--bump-revision` (`snapshot restore` also needs `--mark-compacted`), or restart all \
-             clients"
+            "restart all clients, or restore with `--bump-revision` (`snapshot restore` also needs `--mark-compacted`): they may have \
+             seen newer revisions"
                 .to_owned(),
         );
     }
@@ -355,11 +363,7 @@ fn list_recommendations(
         );
     }
     if was_full {
-        advice.push(
-            "the old cluster had exceeded its space quota, and so will the new one: run `space recover` after \
-             starting the new cluster, or it will reject writes"
-                .to_owned(),
-        );
+        advice.push("the data exceed the space quota: run `space recover` on the new cluster".to_owned());
     }
     if let Some(wal_dir) = wal_dir {
         advice.push(format!("start etcd with --wal-dir {}: otherwise etcd creates a new WAL", wal_dir.display()));

@@ -1,6 +1,6 @@
 //! `snapshot restore plan` and `restore cluster`: the parts of a cluster restore that need no access to the hosts.
 
-use etcdsh_backup::hints::{find_backup, warn_of_losses};
+use etcdsh_backup::hints::{find_backup, read_stored_members, warn_of_losses};
 use etcdsh_base::args::{self, Args as _, Param};
 use etcdsh_base::codes;
 use etcdsh_base::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
@@ -19,6 +19,7 @@ use etcdsh_storage::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
+use super::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
 use super::{generate_token, parse_bump, parse_initial_cluster};
 use crate::ops::prelude::*;
@@ -39,6 +40,8 @@ choice! {
         NewerData = "newer_data",
         /// The database of a data directory is older than its Raft snapshot.
         WritesMissing = "writes_missing",
+        /// The leader key of Patroni would go back to a former leader.
+        LeaderDiffers = "leader_differs",
     }
 }
 
@@ -69,7 +72,7 @@ args! {
         skip_hash_check: bool,
         /// Timeout for each step on a member's host, and for all members to become healthy.
         wait: ElapsedTime = "2min",
-        /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data, writes_missing.
+        /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data, writes_missing, leader_differs.
         allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
@@ -116,7 +119,7 @@ record! {
     pub struct RestorePlan {
         /// True if the restore was carried out; false for a plan.
         executed: bool,
-        /// True if no check failed; null without checks.
+        /// True if no check failed, or if a dry run would proceed; null without checks.
         #[role(Verdict)]
         ok: Option<bool>,
         /// The snapshot.
@@ -141,6 +144,8 @@ record! {
         reason: String,
         /// The members.
         members: Vec<PlannedMember>,
+        /// The leased keys, such as locks and leader keys, that the restore brings back or changes, by prefix.
+        leased_keys: Vec<LeasedPrefix>,
         /// Checks of the restored cluster.
         checks: Vec<ClusterCheck>,
         /// Recommendations.
@@ -148,6 +153,9 @@ record! {
         advice: Vec<String>,
         /// The duration.
         took: ElapsedTime,
+        /// True if data directories were created or replaced; false for a plan or a dry run.
+        #[role(Detail)]
+        changed: bool,
     }
 }
 
@@ -227,7 +235,8 @@ impl Operation for RestoreCluster {
                   the profile.\n\n\
                   Members are stopped only after the new data has been copied to all hosts. Old data directories are \
                   renamed, never deleted. The revision is raised so that watchers resync. Replacing a cluster that \
-                  still serves clients requires `--allow`.\n\n\
+                  still serves clients requires `--allow`, and so does giving the leader key of Patroni back to a former \
+                  leader.\n\n\
                   To resume an interrupted restore, run it again with its token, or use `change resume`.",
         search: &["disaster", "quorum loss"],
         target: OperationTarget::Cluster,
@@ -273,6 +282,7 @@ pub(super) struct PlannedRestore {
     pub(super) recommended: RevisionBump,
     /// What the restore leaves out, unless that was sent as warnings.
     pub(super) losses: Vec<String>,
+    pub(super) leased_keys: Vec<LeasedPrefix>,
     /// The number by which the revision is raised.
     pub(super) bump: u64,
     pub(super) new: ClusterRestore,
@@ -280,16 +290,21 @@ pub(super) struct PlannedRestore {
 
 /// Runs a restore under the name of an operation. A refused dry run has the plan in its error.
 async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args) -> Result<RestorePlan> {
+    // The plan of a refused dry run is made without the hosts, which know the current keys.
+    let compared = std::cell::OnceCell::new();
     let run = async |args: Args| {
         let start = Instant::now();
         let mut planned = PlannedRestore::new(ctx, args).await?;
         if planned.is_executed() {
             planned.losses.drain(..).for_each(|loss| ctx.warn(loss));
         }
-        if let Some(directory) = planned.args.data_dirs.clone() {
-            planned.create_in_dir(ctx, &directory).await?;
-        } else if planned.args.hosts {
-            planned.restore_on_hosts(ctx, operation).await?;
+        let done = planned.carry_out(ctx, operation).await;
+        if done.as_ref().is_err_and(|error| error.code() == RestoreRefusalCode::LeaderDiffers.word()) {
+            compared.get_or_init(|| planned.leased_keys.clone());
+        }
+        done?;
+        if let Some(keys) = compared.get() {
+            planned.leased_keys.clone_from(keys);
         }
         planned.into_report(ctx, start)
     };
@@ -298,7 +313,8 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
         done => return done,
     };
     warn_of_losses(ctx, &args.file).await;
-    let allow = [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing]].concat();
+    let allow =
+        [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers]].concat();
     let plan = Box::pin(run(Args { hosts: false, data_dirs: None, allow, ..args })).await;
     // The advice is for a manual restore.
     let plan = plan.ok().and_then(|plan| to_value(&RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }).ok());
@@ -364,13 +380,18 @@ impl PlannedRestore {
         if !args.allow.contains(&RestoreRefusalCode::WritesMissing) && ctx.resume_state().is_none() {
             file_source::check_not_outdated(&args.file)?;
         }
-        let checked = check_snapshot(ctx, &args).await?;
+        let mut checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
         check_corruption(ctx, &args, &checked)?;
         let sha256 = checked.stats.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot = checked.span.newest_revision();
         let backup = find_backup(ctx, &args.file).await;
+        if backup.is_some()
+            && let Some(listed) = read_stored_members(ctx, &args.file).await
+        {
+            checked.records.members = correct_members(&checked.records.members, listed);
+        }
         let losses = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
         let origins = list_origin_names(&args.file, backup.as_ref(), &sha256);
         let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot), &origins, old.as_ref());
@@ -395,7 +416,48 @@ impl PlannedRestore {
             replaces: old.iter().map(|view| view.cluster_id).collect(),
             progress: RestoreProgress::default(),
         };
-        Ok(PlannedRestore { args, checked, old, unreachable_error, recommended, losses, bump, new })
+        Ok(PlannedRestore {
+            args,
+            checked,
+            old,
+            unreachable_error,
+            recommended,
+            losses,
+            leased_keys: Vec::new(),
+            bump,
+            new,
+        })
+    }
+
+    async fn carry_out(&mut self, ctx: &CallContext<'_>, operation: &'static str) -> Result<()> {
+        if self.args.hosts {
+            return self.restore_on_hosts(ctx, operation).await.map(drop);
+        }
+        self.check_leases(ctx, &[]).await?;
+        match &self.args.data_dirs {
+            Some(directory) => self.create_in_dir(ctx, directory).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Warns before a restore, or adds advice to a plan.
+    pub(super) fn note_loss(&mut self, ctx: &CallContext<'_>, loss: String) {
+        if self.is_executed() { ctx.warn(loss) } else { self.losses.push(loss) }
+    }
+
+    /// Finds the leased keys that come back, and refuses to make a former leader of Patroni the primary.
+    pub(super) async fn check_leases(&mut self, ctx: &CallContext<'_>, hosts: &[MemberDriver]) -> Result<()> {
+        // Once a member has the restored data, its disk is the newest, and says nothing about the old cluster.
+        let has_begun = self.new.members.iter().any(|member| member.is_restored);
+        let replaced =
+            if has_begun { ReplacedCluster::default() } else { ReplacedCluster { view: self.old.as_ref(), hosts } };
+        let review = LeaseReview::read(ctx, &self.args.file, &replaced).await?;
+        let warning = review.check_leaders(self.allows(RestoreRefusalCode::LeaderDiffers));
+        self.leased_keys = review.prefixes;
+        if let Some(warning) = warning? {
+            self.note_loss(ctx, warning);
+        }
+        Ok(())
     }
 
     pub(super) fn allows(&self, check: RestoreRefusalCode) -> bool {
@@ -573,6 +635,13 @@ async fn add_member_names(
 
 pub(super) fn list_members(view: &ClusterView) -> Vec<Member> {
     view.members.iter().map(|member| member.member.clone()).collect()
+}
+
+/// Prefers the member list in the metadata of a backup, unless a member was added or removed before the snapshot began.
+fn correct_members(stored: &[Member], listed: Vec<Member>) -> Vec<Member> {
+    let is_same =
+        stored.len() == listed.len() && listed.iter().all(|member| stored.iter().any(|it| it.id == member.id));
+    if is_same { fill_in_names(&listed, stored) } else { fill_in_names(stored, &listed) }
 }
 
 /// Adds missing names to the members of a snapshot. Members are matched by ID or peer URLs.

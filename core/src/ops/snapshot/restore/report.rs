@@ -37,7 +37,8 @@ impl PlannedRestore {
         let options = self.list_etcdsh_options(ctx);
         Ok(RestorePlan {
             executed: self.is_executed(),
-            ok: (!checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
+            changed: self.is_executed(),
+            ok: (self.args.dry_run || !checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
             path: self.args.file.to_string_lossy().into_owned(),
             members: self.new.members.iter().map(|member| self.build_member_row(member, &database, &options)).collect(),
             moment: point.map(|point| format_with_local_time(point.time.0)),
@@ -49,6 +50,7 @@ impl PlannedRestore {
             recommended_bump: i64::try_from(self.recommended.by).unwrap_or(i64::MAX),
             advice,
             reason: self.recommended.reason,
+            leased_keys: self.leased_keys,
             checks,
             took: start.elapsed().into(),
         })
@@ -148,22 +150,18 @@ impl PlannedRestore {
         let was_full = checked.records.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
         let mut advice = list_recommendations(Some(by).filter(|by| *by > 0), alarms, was_full, None);
         if by > 0 && by <= ahead {
-            advice.push(format!(
-                "`--bump-revision {by}` is too low: the old cluster was {ahead} revisions ahead, and its clients may mistake old values for new \
-                 ones"
-            ));
+            advice.push(format!("`--bump-revision {by}` is too low: the old cluster was {ahead} revisions ahead"));
         }
         if let Some((revision, member)) = self.find_newer_member() {
             let new = self.new.find_member(&member);
             let remedy = match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
-                None => "to keep the newest data of all members, run `cluster recover` instead".to_owned(),
+                None => "`cluster recover` keeps it".to_owned(),
                 Some((archive, host_name)) => {
                     // The cluster ID is in the WAL.
                     let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
                     format!(
-                        "its data is archived in {} on {host_name}. To go back, pass that directory instead of the snapshot, with \
-                         `--skip-hash-check` and `--allow cluster_serves`{more}. Compare it first with the other archives, by \
-                         `snapshot verify` and `wal list`: they may have more, and a restore takes no writes from a WAL",
+                        "to go back, restore {} of {host_name} with `--skip-hash-check` and `--allow cluster_serves`{more}; \
+                         its WAL and the other archives may have more",
                         archive.data
                     )
                 }
@@ -174,10 +172,7 @@ impl PlannedRestore {
         let left: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
         if !left.is_empty() {
             let left = left.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ");
-            advice.push(format!(
-                "these former members are not part of the new cluster: {left}. Make sure that they never start again \
-                 with their old data"
-            ));
+            advice.push(format!("never start these former members on their old data: {left}"));
         }
         let is_in_snapshot =
             |new: &RestoreMember| checked.records.members.iter().any(|member| member.name == new.spec.name);
@@ -186,25 +181,18 @@ impl PlannedRestore {
             && members.iter().all(is_in_snapshot)
         {
             advice.push(
-                "etcd 3.4 keeps members from before a restore in its snapshots: check that all restored members are \
-                 current members, or list the members with `--initial-cluster`"
-                    .to_owned(),
+                "a snapshot of etcd 3.4 can list former members; if this one does, pass `--initial-cluster`".to_owned(),
             );
         }
         if checked.records.auth_enabled == Some(true) {
-            advice.push(
-                "restart clients that have logged in: requests with an auth token of the old cluster get no response \
-                 until the new cluster has applied as many writes as the old one"
-                    .to_owned(),
-            );
+            advice.push("restart clients that have logged in: their old auth tokens get no response".to_owned());
         }
         if self.new.progress.checks.borrow().iter().any(|check| check.ok.is_none()) {
             advice.push("some members could not be compared yet: run `hash` after the next write".to_owned());
         }
         if !self.args.hosts && self.args.data_dirs.is_none() && self.args.initial_cluster_token.is_none() {
             advice.push(format!(
-                "use the commands from the same plan for all members, because each plan has its own token. To show \
-                 this plan again, add `--initial-cluster-token {}`",
+                "all members need the commands of one plan; `--initial-cluster-token {}` shows this one again",
                 quote_argument(&self.new.token)
             ));
         }
@@ -217,16 +205,13 @@ impl PlannedRestore {
         let is_on_each_host = self.args.file.is_dir() || self.args.file.ends_with("snap/db");
         if is_on_each_host && !self.args.hosts && self.args.data_dirs.is_none() && self.new.members.len() > 1 {
             advice.push(
-                "all members need the data of this host, and another host may have other data at the same path: run all commands \
-                 here, or add `--data-dirs restored`, and copy the new directories to their hosts"
+                "all members need the data of this host: add `--data-dirs restored`, and copy the new directories to their hosts"
                     .to_owned(),
             );
         }
         if self.has_made_data_dirs() {
             advice.push(
-                "copy each data directory to its member's host, and start all members. Add the other settings of the \
-                 old members to the start commands, such as TLS certificates and the quota, and the client URLs of \
-                 members that have moved"
+                "copy each data directory to its host, and start all members with their other settings, such as TLS and the quota"
                     .to_owned(),
             );
         }
@@ -244,10 +229,7 @@ impl PlannedRestore {
         if let Some(old) =
             ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id).filter(|old| *old != new)
         {
-            advice.push(format!(
-                "change `cluster_id` in the profile from {old} to {new}: otherwise etcdsh refuses to work with the \
-                 new cluster"
-            ));
+            advice.push(format!("change `cluster_id` in the profile from {old} to {new}"));
         }
         advice
     }

@@ -1,0 +1,201 @@
+//! The locks and leaders that a restore brings back. Patroni promotes the node that its leader key names, however far that lags.
+
+use etcdsh_base::file::{NewFile, StagingDir};
+use etcdsh_host::{CopiedPart, MemberDriver};
+use etcdsh_observe::file_source::read_file;
+use etcdsh_observe::snapshot::save_from_member;
+use etcdsh_observe::view::quorum_of;
+use etcdsh_storage::format::leased_keys::{LeaderNames, LeasedKeys, PrefixChanges};
+use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
+use etcdsh_storage::format::wal::{list_puts, read_store_requests};
+use futures_util::future::join_all;
+
+use crate::ops::prelude::*;
+
+record! {
+    /// The leased keys below a prefix that a restore brings back or changes.
+    pub struct LeasedPrefix {
+        /// Up to two levels of the keys. It is empty for the keys beyond 100 prefixes.
+        prefix: String,
+        /// The number of those keys. If the current data are unknown, all leased keys of the snapshot count.
+        keys: i64,
+        /// The number of keys that no longer exist; null if the current data are unknown.
+        revived: Option<i64>,
+        /// The number of keys that now have another value or lease; null if the current data are unknown.
+        changed: Option<i64>,
+        /// The first three keys.
+        examples: Vec<String>,
+    }
+}
+
+/// Where the data that a restore replaces can be read.
+#[derive(Default)]
+pub(crate) struct ReplacedCluster<'c> {
+    pub(crate) view: Option<&'c ClusterView>,
+    pub(crate) hosts: &'c [MemberDriver],
+}
+
+/// A local copy of those data. Reading the keys from a member would crash one that has a corrupt page.
+struct CurrentCopy {
+    database: PathBuf,
+    wal: Option<PathBuf>,
+    /// False if members that cannot be read may have later writes.
+    is_newest: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct LeaseReview {
+    pub(crate) prefixes: Vec<LeasedPrefix>,
+    /// The leader keys of Patroni, except those that are known to stay the same.
+    leaders: BTreeMap<Vec<u8>, LeaderNames>,
+}
+
+impl LeaseReview {
+    /// Compares the leased keys of a snapshot with the current ones, as far as those can be read.
+    ///
+    /// # Errors
+    /// The call was interrupted.
+    pub(crate) async fn read(ctx: &CallContext<'_>, file: &Path, replaced: &ReplacedCluster<'_>) -> Result<Self> {
+        // A corrupt snapshot is restored on request.
+        ctx.run_cancellable(Box::pin(Self::compare(ctx, file, replaced))).await.or_else(|error| {
+            ctx.check_cancelled()?;
+            ctx.warn(format!(
+                "cannot tell which locks and leaders the restore brings back: {}",
+                error.to_single_line()
+            ));
+            Ok(LeaseReview::default())
+        })
+    }
+
+    async fn compare(ctx: &CallContext<'_>, file: &Path, replaced: &ReplacedCluster<'_>) -> Result<Self> {
+        let mut leased = read_file(ctx, "file", file, LeasedKeys::read).await?;
+        if leased.is_empty() {
+            return Ok(LeaseReview::default());
+        }
+        let mut is_newest = None;
+        if let Some((copy, _staging)) = replaced.copy_data(ctx, file).await {
+            let compared = copy.look_up(ctx, leased).await;
+            is_newest = compared.is_ok().then_some(copy.is_newest);
+            leased = match compared {
+                Ok(compared) => compared,
+                Err(_) => read_file(ctx, "file", file, LeasedKeys::read).await?,
+            };
+        }
+        let mut leaders = std::mem::take(&mut leased.leaders);
+        leaders.retain(|_, names| is_newest != Some(true) || names.current.as_ref() != Some(&names.restored));
+        let build_row = |(prefix, group): (Vec<u8>, PrefixChanges)| LeasedPrefix {
+            prefix: String::from_utf8_lossy(&prefix).into_owned(),
+            keys: group.revived + group.changed,
+            revived: is_newest.and(Some(group.revived)),
+            changed: is_newest.and(Some(group.changed)),
+            examples: group.first_keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect(),
+        };
+        let groups = read_file(ctx, "file", file, move |image| leased.group_changes(image)).await?;
+        Ok(LeaseReview { prefixes: groups.into_iter().map(build_row).collect(), leaders })
+    }
+
+    /// Returns a warning if a former leader of Patroni may get its key back.
+    ///
+    /// # Errors
+    /// That is known, and was not allowed.
+    pub(crate) fn check_leaders(&self, is_allowed: bool) -> Result<Option<String>> {
+        let show = |bytes: &[u8]| escape_word(&String::from_utf8_lossy(bytes)).replace('`', "'");
+        let mut moves = Vec::new();
+        let mut differs = false;
+        for (key, names) in &self.leaders {
+            let current = names.current.as_ref().filter(|current| **current != names.restored);
+            differs |= current.is_some();
+            let now = current
+                .map_or_else(|| "which may no longer lead".to_owned(), |name| format!("but {} leads", show(name)));
+            moves.push(format!("{} back to {}, {now}", show(key), show(&names.restored)));
+        }
+        if moves.is_empty() {
+            return Ok(None);
+        }
+        let problem = LeaderReturns { moves: moves.join(", and ") };
+        if differs && !is_allowed {
+            return Err(problem.into());
+        }
+        Ok(Some(format!("{problem}. To be safe, {}", suggest_patroni_steps())))
+    }
+
+    /// Names the prefixes, for a result that has no column for them.
+    pub(crate) fn describe_prefixes(&self) -> Option<String> {
+        let describe = |row: &LeasedPrefix| format!("{} ({})", escape_word(&row.prefix), row.keys);
+        let named: Vec<_> = self.prefixes.iter().take(5).map(describe).collect();
+        let more = if self.prefixes.len() > named.len() { ", …" } else { "" };
+        (!named.is_empty())
+            .then(|| format!("leased keys that the restore brings back or changes: {}{more}", named.join(", ")))
+    }
+}
+
+impl ReplacedCluster<'_> {
+    /// Copies the data of the quorum, or else the newest disk.
+    async fn copy_data(&self, ctx: &CallContext<'_>, file: &Path) -> Option<(CurrentCopy, StagingDir)> {
+        let serving = self.view.filter(|view| view.healthy_voters() > 0);
+        if serving.is_none() && self.hosts.is_empty() {
+            return None;
+        }
+        let dirs =
+            file_source::choose_dirs_for_copies(ctx, &file_source::locate_database(ctx, "file", file).await.ok()?)
+                .ok()?;
+        let staging = StagingDir::create_beside(&dirs.state.join("stored")).ok()?;
+        let database = staging.path().join("live.db");
+        if let Some(view) = serving
+            && save_from_member(ctx, view, NewFile::create(&database, false).ok()?, None).await.is_ok()
+        {
+            return Some((CurrentCopy { database, wal: None, is_newest: true }, staging));
+        }
+        Some((self.copy_newest_disk(ctx, file, staging.path()).await?, staging))
+    }
+
+    async fn copy_newest_disk(&self, ctx: &CallContext<'_>, file: &Path, directory: &Path) -> Option<CurrentCopy> {
+        let states = join_all(self.hosts.iter().map(|host| host.read_stored_state(ctx))).await;
+        let disks: Vec<_> =
+            self.hosts.iter().zip(states).filter_map(|(host, state)| Some((host, state.ok()?))).collect();
+        let (host, newest) = disks.iter().max_by_key(|(_, state)| (state.revision, state.applied_index))?;
+        let range =
+            read_file(ctx, "file", file, |image| read_revision_range(image, &read_applied_state(image)?)).await.ok()?;
+        if newest.revision.0 < range.newest_revision() {
+            return None;
+        }
+        let copy = host.copy_disk(ctx, CopiedPart::All(u64::MAX), directory).await.ok()?;
+        let with_data = disks.iter().filter(|(_, state)| state.revision.0 > 1).count();
+        Some(CurrentCopy {
+            database: copy.database?,
+            wal: copy.wal,
+            is_newest: with_data >= quorum_of(self.hosts.len()),
+        })
+    }
+}
+
+impl CurrentCopy {
+    async fn look_up(&self, ctx: &CallContext<'_>, leased: LeasedKeys) -> Result<LeasedKeys> {
+        let wal = self.wal.clone().filter(|_| !leased.leaders.is_empty());
+        let compare = move |image: &BoltFile| {
+            let mut leased = leased.compare_with(image)?;
+            let applied = read_applied_state(image)?.consistent_index.unwrap_or(0);
+            // The database still tells the leader if the WAL is corrupt.
+            for request in wal.and_then(|wal| read_store_requests(&wal, applied).ok()).unwrap_or_default() {
+                for (key, value) in list_puts(&request) {
+                    leased.add_pending(key, value);
+                }
+            }
+            Ok(leased)
+        };
+        read_file(ctx, "file", &self.database, compare).await
+    }
+}
+
+fn suggest_patroni_steps() -> &'static str {
+    "run `patronictl pause --wait` if etcd serves, stop Patroni on all nodes, restore, wait until the leader key has expired, and start \
+     Patroni on the primary first"
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the restore gives Patroni's key {moves}, so PostgreSQL can lose committed rows")]
+#[info(code = "leader_differs", sent = SendState::Never)]
+#[help("{}. Once Patroni is stopped, add `--allow leader_differs`", suggest_patroni_steps())]
+struct LeaderReturns {
+    moves: String,
+}
