@@ -3,6 +3,7 @@
 mod backups;
 mod calls;
 mod changes;
+mod compression;
 mod files;
 mod follow;
 mod interleave;
@@ -32,13 +33,14 @@ const PAGE: &str = "docs/reference/benchmarks.md";
 /// A name for the command line, and the function that measures one table.
 type BenchSubject = (&'static str, fn(&BenchRun) -> Result<BenchTable>);
 
-const SUBJECTS: [BenchSubject; 9] = [
+const SUBJECTS: [BenchSubject; 10] = [
     ("calls", calls::measure),
     ("reads", keys::measure_reads),
     ("files", files::measure),
     ("writes", keys::measure_writes),
     ("scaling", scaling::measure),
     ("backups", backups::measure),
+    ("compression", compression::measure),
     ("follow", follow::measure),
     ("changes", changes::measure),
     ("recovery", recovery::measure),

@@ -8,9 +8,10 @@
 //! packaged-etcd/etcd                    the etcd of this distribution, for `try`; the tests must not find it
 //! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
 //! kubeadm-1.34/, kubeadm-1.34.missing   the same for the Kubernetes nodes
+//! patroni-4.1.6/                        Patroni, and what the host lacks of PostgreSQL
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny
-//! tools/{versitygw,age,age-keygen,promtool}
+//! tools/{versitygw,age,age-keygen,promtool,zstd}
 //! go/, strace/, bin/{go,strace}         only if the host lacks them; `bin` has the scripts that start them
 //! packagers/, image-base/, python/      the tools that make packages, and the libraries of the image
 //! debian-11/                            the system in which packages are tested

@@ -33,7 +33,7 @@ cargo xtask package [--test] [--quick] [--programs DIR]
                                      build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
                                      with --test, run lintian, and install, use and remove each in Debian 11, which needs root;
                                      with --quick, use fast compression; with --programs, package the binaries in DIR without building
-cargo xtask setup [--for test|full|kubeadm]
+cargo xtask setup [--for test|full|kubeadm|patroni]
                                      install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, start three members, lose the quorum and recover; on a terminal, open a shell
 cargo xtask test [--full] [--part NAME | ARGS]
@@ -42,7 +42,8 @@ cargo xtask test [--full] [--part NAME | ARGS]
                                      the parts are checks, backup, changes, hosts, recover, other, timed and kubeadm
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;
-                                     subjects: calls, reads, files, writes, scaling, backups, follow, changes, recovery (default: all);
+                                     subjects: calls, reads, files, writes, scaling, backups, compression, follow, changes,
+                                     recovery (default: all);
                                      with --quick, use tiny data; with --check, a missed target is an error;
                                      with --write, update docs/reference/benchmarks.md
 cargo xtask dependencies [--advisories]
@@ -81,6 +82,7 @@ fn run_task(args: &[OsString]) -> Result<()> {
         ["setup"] | ["setup", "--for", "test"] => setup::run(&TaskSettings::from_env()?, SetupScope::Test),
         ["setup", "--for", "full"] => setup::run(&TaskSettings::from_env()?, SetupScope::Full),
         ["setup", "--for", "kubeadm"] => setup::kubeadm::install(&TaskSettings::from_env()?),
+        ["setup", "--for", "patroni"] => setup::patroni::install(&TaskSettings::from_env()?),
         ["install"] => install::run(&TaskSettings::from_env()?, None),
         ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),
         ["package", options @ ..] => package::run(&TaskSettings::from_env()?, options),

@@ -8,6 +8,7 @@ pub(crate) mod kubeadm;
 pub(crate) mod machines;
 pub(crate) mod nu;
 pub(crate) mod packagers;
+pub(crate) mod patroni;
 mod prerequisites;
 mod tools;
 
@@ -24,7 +25,7 @@ pub(crate) enum SetupScope {
     /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the root
     /// file system of the test hosts.
     Test,
-    /// The same, and the releases of Nushell that have to be built.
+    /// The same, Patroni, and the releases of Nushell that have to be built.
     Full,
 }
 
@@ -37,6 +38,10 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     let steps = install_for_tests(settings, &cache, &go, scope == SetupScope::Full);
     cache.delete_staging_dirs()?;
     combine_errors(steps)?;
+    drop(cache);
+    if scope == SetupScope::Full {
+        patroni::install(settings)?;
+    }
     let directory = settings.cache.display();
     print_progress("setup", &format!("done in {}: {directory}", format_elapsed(started)));
     Ok(())

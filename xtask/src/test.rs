@@ -24,6 +24,7 @@ const TIMED: &str = "timed";
 const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
 /// The part with real Kubernetes nodes, and its module. It has a setup of its own, and each of its tests needs two cores.
 const KUBEADM: &str = "kubeadm";
+const PATRONI_TEST: &str = "restore::patroni::postgres_keeps_every_committed_row";
 
 /// The time without the end of any test after which the remaining ones count as hanging.
 const LONGEST_SILENCE: Duration = Duration::from_secs(600);
@@ -65,6 +66,12 @@ impl<'a> TestOptions<'a> {
         self.part == Some(KUBEADM) || name.is_some_and(|name| name.starts_with(&format!("{KUBEADM}::")))
     }
 
+    /// A name also selects slow tests.
+    fn names_patroni(&self) -> bool {
+        let name = self.args.first().and_then(|name| name.to_str());
+        name.is_some_and(|name| PATRONI_TEST.contains(name))
+    }
+
     fn includes_kubeadm(&self) -> bool {
         self.names_kubeadm() || (self.is_full && self.part.is_none() && self.args.is_empty())
     }
@@ -96,6 +103,9 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
     )?;
     if options.includes_kubeadm() {
         setup::kubeadm::install(settings)?;
+    }
+    if options.names_patroni() {
+        setup::patroni::install(settings)?;
     }
     let mut run = TestRun { settings, options, output: String::new() };
     let result = run.run_stages();

@@ -6,7 +6,7 @@ use super::run::{BenchRun, ensure, read_megabytes, read_number};
 use super::servers::{BackgroundProcess, BenchCluster, listen, start_slow_link};
 use crate::error::Result;
 
-const REMOVE_OBJECTS: &str =
+pub(super) const REMOVE_OBJECTS: &str =
     "rm -rf objects/bucket/run attributes/bucket/run objects/bucket/copy attributes/bucket/copy";
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {

@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::setup::print_progress;
 
 /// The most that ten times the keys may cost.
-const FACTOR: f64 = 12.0;
+pub(super) const FACTOR: f64 = 12.0;
 /// The names of the clusters with few and with many keys, and of the directories with their files.
 const NAMES: [&str; 2] = [NAME, SECOND_NAME];
 

@@ -67,6 +67,7 @@ fn list_prerequisites(host: HostAbilities) -> Vec<Prerequisite> {
         // With apt, setup puts these into the cache.
         (!has_apt, "go", &["go"], "builds etcd and an S3 server"),
         (!has_apt, "age", &["age", "age-keygen"], "decrypts backups"),
+        (!has_apt, "zstd", &["zstd"], "unpacks backups"),
         (!has_apt, "prometheus", &["promtool"], "checks metrics and alert rules"),
         (!has_apt && is_linux, "strace", &["strace"], "simulates slow and failing disks"),
     ];

@@ -1,4 +1,4 @@
-//! Installs the other programs that tests run: an S3 server, age, promtool and strace.
+//! Installs the other programs that tests run: an S3 server, age, zstd, promtool and strace.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -13,8 +13,8 @@ const S3_SERVER_VERSION: &str = "1.8.0";
 
 /// Debian packages, and the programs that are taken from the first one that has them. After Debian 12, promtool has
 /// its own package.
-const PACKAGED: [(&[&str], &[&str]); 2] =
-    [(&["age"], &["age", "age-keygen"]), (&["prometheus", "promtool"], &["promtool"])];
+const PACKAGED: [(&[&str], &[&str]); 3] =
+    [(&["zstd"], &["zstd"]), (&["age"], &["age", "age-keygen"]), (&["prometheus", "promtool"], &["promtool"])];
 
 /// Does the part that waits for the network, so that it can run while etcd is built.
 pub(super) fn download(settings: &TaskSettings, cache: &LockedCache, go: &Path) -> Result<()> {

@@ -24,7 +24,7 @@ var (
 	keys    = flag.Int("keys", 5000, "number of keys")
 	size    = flag.Int("size", 256, "size of each value in bytes")
 	prefix  = flag.String("prefix", "bench/", "prefix of the keys")
-	content = flag.String("content", "text", "text, binary, or kube for Kubernetes objects in no order")
+	content = flag.String("content", "text", "text, binary, kube for Kubernetes objects in no order, or pods, which have their own size")
 	writers = flag.Int("writers", 16, "number of concurrent transactions")
 	rate    = flag.Int("rate", 0, "write this number of keys per second until killed")
 )
@@ -97,6 +97,9 @@ func writeSteadily(client *clientv3.Client) {
 }
 
 func makePair(number int) (string, string) {
+	if *content == "pods" {
+		return makePod(number)
+	}
 	const letters = "abcdefghijklmnopqrstuvwxyz0123456789-/.: "
 	random, isText := rand.NewPCG(uint64(number), 0), *content != "binary"
 	value := make([]byte, *size)
