@@ -19,6 +19,7 @@ pub mod load;
 pub mod machines;
 pub mod operator;
 pub mod pages;
+pub mod patroni;
 pub mod ports;
 pub mod programs;
 pub mod proxy;

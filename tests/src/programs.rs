@@ -54,7 +54,7 @@ pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
     None
 }
 
-/// Returns a system that test machines boot. If setup has noted that they cannot run here, a skip is reported.
+/// Returns a tree of programs, such as a system that test machines boot. If setup has noted that it cannot run here, a skip is reported.
 pub(crate) fn find_system(name: &str) -> Option<PathBuf> {
     if let Ok(reason) = std::fs::read_to_string(cache_dir().join(format!("{name}.missing"))) {
         report_skip(&reason);
@@ -83,7 +83,7 @@ fn find_nu_release(version: &str) -> PathBuf {
     path
 }
 
-/// Returns the path of `versitygw`, `age`, `age-keygen` or `promtool`.
+/// Returns the path of `versitygw`, `age`, `age-keygen`, `zstd` or `promtool`.
 pub fn find_tool(name: &str) -> PathBuf {
     let path = cache_dir().join("tools").join(name);
     assert!(path.exists(), "{name} is missing: run `cargo xtask setup`");

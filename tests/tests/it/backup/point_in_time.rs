@@ -141,7 +141,7 @@ fn check_extracted_files(user: &PastUser<'_>, good: &RecoveryTarget) {
     for (name, option) in [("whole", ""), ("compacted", " --compact")] {
         let report = user.call(&format!("backup extract backups --at {at} {name}.db{option}"));
         assert_eq!((report["revision"].as_i64(), &report["changes"]), (Some(good.revision), &json!(114)), "{report}");
-        assert!(report["advice"][0].as_str().unwrap().contains("a user who was removed"), "{report}");
+        assert!(!report["advice"].to_string().contains("user"), "the cluster has no users: {report}");
         let configs = MemberConfig::for_members(1, &cluster.home().join(name), false);
         let (member, is_old) = (&configs[0], cluster.tools.version.to_string().starts_with("3.4"));
         let mut restore = cluster.command(cluster.tools.program(if is_old { "etcdctl" } else { "etcdutl" }));
@@ -223,12 +223,12 @@ fn check_restores(user: &PastUser<'_>, good: &RecoveryTarget) {
     let moment = plan["moment"].as_str().unwrap();
     assert!(moment.starts_with(&at[..19].replace('T', " ")) && moment.ends_with("+02:00)"), "{moment}");
     assert!(plan["reason"].as_str().unwrap().contains(&format!(" {} ", good.revision + 3)), "{plan}");
-    assert!(plan["advice"].to_string().contains("leases without keys"), "{plan}");
+    assert!(!plan["advice"].to_string().contains("leases without keys"), "the cluster has none: {plan}");
     // The command of the plan names the same second.
     let command = plan["members"][0]["command"].as_str().unwrap().strip_prefix("etcdsh ").unwrap().replace('\'', "");
     let restored = user.run(&format!("{command} --allow member_answers -o json"));
     assert!(
-        restored.stderr.contains("a user who was removed") && !restored.stderr.contains("advanced from revision"),
+        !restored.stderr.contains("a user who was removed") && !restored.stderr.contains("--bump-revision"),
         "{restored:?}"
     );
     let restored = restored.parse_json();

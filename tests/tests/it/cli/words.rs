@@ -57,7 +57,8 @@ fn dash_is_standard_input_or_output() {
     assert!(!run(&cluster, 1, "echo x | etcdsh snapshot status -").stderr.contains("standard-input"));
     run(&cluster, 1, "etcdsh snapshot save - > /dev/full");
     run(&cluster, 141, "exec 3> >(true); wait $!; etcdsh snapshot save - >&3");
-    read(&format!("{} && gzip -t FILE", find_command(&run(&cluster, 0, "etcdsh snapshot save x.db.gz"))));
+    let zstd = etcdsh_tests::find_tool("zstd");
+    read(&format!("{} && {zstd:?} -t FILE", find_command(&run(&cluster, 0, "etcdsh snapshot save x.db.gz"))));
     read("echo pw | etcdsh user add ann --new-password-file - && etcdsh user grant ann root");
     read("echo pw | etcdsh get a --user ann --password-file -");
     run(&cluster, 1, "echo other | etcdsh get a --user ann --password-file -");

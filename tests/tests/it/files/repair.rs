@@ -282,11 +282,15 @@ fn methods_are_tried_in_order() {
     assert_eq!(member.repair_and_compare("truncated")["method"], "wal");
     std::fs::remove_file(&database).unwrap();
     break_first_write(&directory);
-    let report = member.repair(json!({ "backup": member.locate("middle.db") })).unwrap();
-    assert_eq!(report["method"], "backup");
-    assert!(
-        read_rows(Path::new(report["path"].as_str().unwrap()), "key") == read_rows(&member.locate("last.db"), "key")
-    );
+    etcdsh_tests::run_command(member.cluster.command(etcdsh_tests::find_tool("zstd")).arg("middle.db"), "").unwrap();
+    for backup in ["middle.db", "middle.db.zst"] {
+        let report = member.repair(json!({ "backup": member.locate(backup) })).unwrap();
+        assert_eq!(report["method"], "backup");
+        assert!(
+            read_rows(Path::new(report["path"].as_str().unwrap()), "key")
+                == read_rows(&member.locate("last.db"), "key")
+        );
+    }
     let error = member.repair(json!({ "in_place": true, "allow": ["writes_missing"] })).unwrap_err();
     assert_eq!(error.code(), "record_damaged");
 

@@ -3,6 +3,8 @@
 mod commands;
 mod data_dirs;
 mod endpoints;
+mod leases;
+mod patroni;
 mod plan;
 mod safety;
 mod snapshot_restore;

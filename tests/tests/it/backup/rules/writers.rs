@@ -122,6 +122,7 @@ fn changed_users_cause_one_base_snapshot_and_a_cleared_alarm_another() {
     process.wait_for(BASE_SAVED, 2);
     assert_eq!(count_alarms(), 0);
 
+    member.run_etcdctl("lease grant 3600");
     member.run_etcdctl("user add first --no-password");
     process.wait_for(BASE_SAVED, 3);
     member.run_etcdctl("user add second --no-password");
@@ -130,7 +131,13 @@ fn changed_users_cause_one_base_snapshot_and_a_cleared_alarm_another() {
     member.put("/k", "v");
     assert_eq!(process.stop().matches(BASE_SAVED).count(), 3);
     let plan = host.run_json(&format!("snapshot restore plan {}", host.location));
-    assert!(plan["advice"].to_string().contains("(first)"), "{plan}");
+    let restored = host.run(&format!("snapshot restore {} --data-dir restored", host.location));
+    for text in [plan["advice"].to_string(), restored.stderr] {
+        assert!(
+            ["(first)", "a user who was removed", "leases without keys"].iter().all(|it| text.contains(it)),
+            "{text}"
+        );
+    }
 }
 
 #[test]

@@ -1,0 +1,80 @@
+//! Backups of members that differ, and the snapshots that changes of members save.
+
+use std::path::Path;
+
+use etcdsh_core::profile::Profile;
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{TestCluster, get_column, shared_runner};
+use serde_json::{Value as Json, json};
+
+use super::fixtures::*;
+use crate::changes::procedure_faults::wait_until_healthy;
+
+fn start_three() -> TestCluster {
+    TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap()
+}
+
+/// A changed value lets a transaction succeed on one follower alone, which then has the newest revision.
+#[test]
+fn backup_has_the_data_of_the_majority_and_deletes_nothing_while_members_differ() {
+    let cluster = start_three();
+    let name = cluster.list_followers().remove(0);
+    let member = cluster.member(&name);
+    cluster.run_etcdctl_on(&name, &["put", "/k", "RIGHT"]);
+    // The snapshot also commits the value to the member's file.
+    cluster.call("backup run", json!({ "folder": "backups", "member": name })).unwrap();
+    cluster.kill(&[&name]);
+    let path = member.data_dir().join("member/snap/db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    while let Some(at) = bytes.windows(5).position(|part| part == b"RIGHT") {
+        bytes[at..at + 5].copy_from_slice(b"WRONG");
+    }
+    std::fs::write(path, bytes).unwrap();
+    shared_runner().block_on(member.restart(LONG_WAIT)).unwrap();
+    wait_until_healthy(&cluster, 3);
+    cluster.run_etcdctl_with_input(&["txn"], "value(\"/k\") = \"WRONG\"\n\nput /only x\n\n\n").unwrap();
+    cluster.run_etcdctl_on(&name, &["put", "/later", "v"]);
+
+    let report = cluster.call("backup run", json!({ "folder": "backups", "keep_last": 1 })).unwrap();
+    assert_eq!(json!([report["verdict"], report["removed"]]), json!(["warning", []]));
+    let saved = Path::new(report["saved"]["path"].as_str().unwrap());
+    assert_eq!(cluster.caller.call_on_file(saved, "get", json!({ "key": "/k" })).unwrap()["value"], "RIGHT");
+    let metadata: Json = serde_json::from_slice(&std::fs::read(saved.with_extension("json")).unwrap()).unwrap();
+    assert_eq!(get_column(&metadata["members"], "name"), ["infra1", "infra2", "infra3"]);
+    assert_eq!(cluster.call("backup accept", json!({ "folder": "backups" })).unwrap_err().code(), "data_differs");
+}
+
+#[test]
+fn automatic_snapshot_is_encrypted_after_its_change_and_a_requested_one_is_not() {
+    let cluster = start_three();
+    let key = AgeKeyPair::generate(&cluster, "key.txt");
+    let profile = Profile { encrypt_to: vec![key.recipient], ..cluster.profile() };
+    let call = |name, args| cluster.call_with_profile(&profile, name, args).unwrap();
+    let list_saved = || list_files(cluster.dirs.state.join("snapshots"));
+    cluster.run_etcdctl(&["put", "/k", "secret"]);
+
+    let name = cluster.list_followers().remove(0);
+    let report = call("member replace", json!({ "member": name, "allow": ["member_healthy"] }));
+    let [file] = <[_; 1]>::try_from(list_saved()).unwrap().map(|path| path.display().to_string());
+    assert!(file.ends_with(".db.age") && report.to_string().contains(&file), "{file}: {report}");
+    let shown = call("change show", json!({ "id": call("change list", json!({}))[0]["id"] }));
+    assert!(shown.to_string().contains(&file), "{shown}");
+    assert_eq!(BackupHost::without_profile(&file).with_identity(&key.file).read_keys("")["/k"].0, "secret");
+
+    call("delete", json!({ "key": "/k", "snapshot_first": true }));
+    assert_eq!(list_saved().iter().filter(|path| path.extension().unwrap() == "db").count(), 1);
+}
+
+/// Some releases of etcd 3.5 do not store the name of a member that joined later.
+#[test]
+fn restore_takes_the_names_of_members_from_the_metadata() {
+    let member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    let path = Path::new(&host.save_backup("")).with_extension("json");
+    let mut metadata: Json = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    metadata["members"][0]["name"] = json!("listed");
+    std::fs::write(path, metadata.to_string()).unwrap();
+    let plan =
+        BackupHost::without_profile(&host.location).run_json(&format!("snapshot restore plan {}", host.location));
+    assert_eq!(get_column(&plan["members"], "name"), ["listed"]);
+}
