@@ -354,6 +354,17 @@ mod tests {
     }
 
     #[test]
+    fn every_change_says_whether_it_has_changed_anything() {
+        for entry in CATALOGUE.iter().filter(|entry| entry.has_dry_run()) {
+            for name in ["changed", "ok"] {
+                assert!(entry.shape.columns().iter().any(|column| column.name == name), "{}: {name}", entry.spec.name);
+            }
+            let needs_yes = entry.spec.effect == OperationEffect::Destroys;
+            assert!(!needs_yes || entry.has_param(crate::confirmation::YES), "{}", entry.spec.name);
+        }
+    }
+
+    #[test]
     fn value_names_belong_to_parameters() {
         for entry in CATALOGUE {
             for (name, _) in entry.spec.value_names {

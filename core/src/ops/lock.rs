@@ -43,6 +43,12 @@ record! {
         waited: ElapsedTime,
         /// What the closure has returned.
         result: Option<Value>,
+        /// True if the lock was acquired; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
+        /// True; a run or a dry run that fails is an error.
+        #[role(Detail)]
+        ok: bool,
     }
 }
 
@@ -83,7 +89,7 @@ impl Operation for LockOperation {
                 .then(|| ctx.call_closure(command, &held))
                 .transpose()?
                 .filter(|result| *result != Value::Null);
-            Ok(LockReport { key: held.key, revision: held.revision, waited, result })
+            Ok(LockReport { key: held.key, revision: held.revision, waited, result, changed: !dry_run, ok: true })
         };
         if dry_run || ctx.replay().is_some() {
             let is_called = if dry_run { ctx.predicts_result } else { ctx.simulated_runs.is_some() };

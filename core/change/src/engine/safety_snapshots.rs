@@ -37,7 +37,6 @@ impl Executor<'_> {
                 Ok(file) => {
                     let to = encrypted_path(&path).to_string_lossy().into_owned();
                     rename_snapshot(report, &from, &to, &file);
-                    self.ctx.inform(format!("the snapshot is encrypted as {to}"));
                 }
                 Err(error) => self.ctx.warn(format!("{from} stays unencrypted: {}", error.to_single_line())),
             }

@@ -34,6 +34,8 @@ args! {
         allow: Vec<DeletionRefusalCode>,
         /// Show what would be deleted, without deleting it.
         dry_run: bool,
+        /// Do not ask, although the profile has confirm = true.
+        yes: bool,
     }
 }
 
@@ -53,7 +55,7 @@ record! {
         #[role(Detail)]
         changed: bool,
         /// False in the plan of a dry run that is refused.
-        #[role(Detail)]
+        #[role(Verdict)]
         ok: bool,
     }
 }
@@ -117,13 +119,17 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
             ctx.run_cancellable(deleter.plan_backup(ctx, &file_name(&args.path.clone().unwrap_or_default()))).await?
         }
     };
-    let report = build_report(&plan, &args);
-    let count = to_i64(report.removed.len());
+    let count = to_i64(plan.backups.len() + plan.invalid.len());
     let is_expected = args.expect.map_or(history.is_none() || args.dry_run, |expected| expected == count);
     if plan.refusal.is_none() && !is_expected {
         plan.refusal = Some(UnexpectedBackupCount { count }.into());
     }
+    let report = build_report(&plan, &args, &location);
     if !args.dry_run {
+        if let Some(confirmation) = ctx.confirmation.filter(|_| plan.refusal.is_none() && report.changed) {
+            let planned = ResultScreen::new("This is the plan of backup delete:");
+            confirmation.obtain(&planned.with_lines(list_deletions(&plan, &report.removed, "delete")))?;
+        }
         return deleter.delete(ctx, plan).await.map(|()| report);
     }
     match plan.refusal {
@@ -132,22 +138,34 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
     }
 }
 
-fn build_report(plan: &DeletionPlan, args: &Args) -> BackupDeleteReport {
+fn build_report(plan: &DeletionPlan, args: &Args, location: &BackupLocation) -> BackupDeleteReport {
     let removed: Vec<_> =
         plan.backups.iter().map(build_row).chain(plan.invalid.iter().map(build_invalid_row)).collect();
     let verb = if args.dry_run { "would delete" } else { "deleted" };
-    let mut lines: Vec<_> = removed.iter().map(|row| format!("{verb} {}", escape_word(&row.path))).collect();
+    let what = format!("{} in {}", format_count(removed.len(), "backup"), location.to_argument());
+    let answer = match (args.dry_run, &plan.refusal) {
+        (false, _) => format!("Deleted {what}."),
+        (true, None) => format!("Dry run: {what} would be deleted."),
+        (true, Some(_)) => format!("Dry run: the deletion of {what} would be refused."),
+    };
+    let mut lines = [vec![answer], list_deletions(plan, &removed, verb)].concat();
+    if args.dry_run && args.history.is_some() && args.expect.is_none() && plan.refusal.is_none() {
+        lines.push(format!("to delete this history, replace `--dry-run` with `--expect {}`", removed.len()));
+    }
+    let changed = !args.dry_run && removed.len() + plan.log_files > 0;
+    BackupDeleteReport { summary: lines.join("\n"), removed, log_files: to_i64(plan.log_files), changed, ok: true }
+}
+
+fn list_deletions(plan: &DeletionPlan, removed: &[BackupRow], verb: &str) -> Vec<String> {
+    let mut lines: Vec<_> =
+        removed.iter().map(|row| format!("{verb} {}", escape_word(&file_name(Path::new(&row.path))))).collect();
     if plan.log_files > 0 {
         lines.push(format!("{verb} the change log; files: {}", plan.log_files));
     }
     lines.extend(
         plan.kept.iter().map(|path| format!("the renamed backup {} stays", escape_word(&path.to_string_lossy()))),
     );
-    if args.dry_run && args.history.is_some() && args.expect.is_none() && plan.refusal.is_none() {
-        lines.push(format!("to delete this history, replace `--dry-run` with `--expect {}`", removed.len()));
-    }
-    let changed = !args.dry_run && removed.len() + plan.log_files > 0;
-    BackupDeleteReport { summary: lines.join("\n"), removed, log_files: to_i64(plan.log_files), changed, ok: true }
+    lines
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -78,6 +78,12 @@ record! {
         /// The duration.
         #[role(Detail)]
         took: ElapsedTime,
+        /// True if it has stored a revision or a base snapshot; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
+        /// True; a run or a dry run that fails is an error.
+        #[role(Detail)]
+        ok: bool,
     }
 }
 
@@ -143,6 +149,8 @@ impl Operation for BackupFollow {
             revisions: outcome.revisions,
             bases: outcome.bases,
             gaps: outcome.gaps,
+            changed: !args.dry_run && outcome.revisions + outcome.bases > 0,
+            ok: true,
             expired,
             took: start.elapsed().into(),
         })

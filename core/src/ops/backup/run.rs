@@ -203,6 +203,13 @@ impl Operation for BackupRun {
         }
         Ok(report)
     }
+
+    fn build_screen(report: &BackupReport, cluster: &str) -> Option<ResultScreen> {
+        let mut screen = ResultScreen::from_summary(&report.summary);
+        let caution = if report.verdict == BackupVerdict::Done { "" } else { ", with a warning" };
+        screen.answer = format!("Backup of {cluster}{caution}: {}", screen.answer);
+        Some(screen)
+    }
 }
 
 fn build_report(saved: &[BackupFile], outcomes: &[RetentionOutcome], start: Instant) -> BackupReport {

@@ -60,6 +60,9 @@ record! {
         value: Option<String>,
         /// The members and their hosts.
         members: Vec<InitMemberRow>,
+        /// True if the profile was written; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
     }
 }
 
@@ -156,7 +159,7 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
     let summary =
         lines.chain(target.suggest_default(caller).filter(|_| !draft.hosts.is_empty())).collect::<Vec<_>>().join("\n");
     let value = args.dry_run.then(|| draft.to_text());
-    Ok(ProfileInitReport { summary, ok, name: target.name, file: target.file, value, members })
+    Ok(ProfileInitReport { summary, ok, name: target.name, file: target.file, value, members, changed: !args.dry_run })
 }
 
 /// Examines the nodes in `--ssh`, or else this host if that is allowed.

@@ -15,7 +15,7 @@ use etcdsh_storage::restore::NewCluster;
 
 use super::round::{PlannedRound, RoundInput};
 use crate::ops::prelude::*;
-use crate::ops::snapshot::restore::leases::{LeaseReview, ReplacedCluster};
+use crate::ops::snapshot::restore::leases::{LeaseReview, ReplacedCluster, describe_prefixes};
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
 
 /// The snapshot of a new cluster, as far as it is known before the members are stopped.
@@ -70,7 +70,7 @@ pub(super) async fn check_leases(round: &PlannedRound<'_>, allow: &[RefusalCode]
     if let Some(warning) = review.check_leaders(allow.contains(&RefusalCode::LeaderDiffers))? {
         ctx.warn(warning);
     }
-    Ok(review.describe_prefixes())
+    Ok(describe_prefixes(&review.prefixes))
 }
 
 async fn plan_from_backup(ctx: &CallContext<'_>, backup: &BackupCopy) -> Result<PlannedSnapshot> {

@@ -118,15 +118,15 @@ impl LeaseReview {
         }
         Ok(Some(format!("{problem}. To be safe, {}", suggest_patroni_steps())))
     }
+}
 
-    /// Names the prefixes, for a result that has no column for them.
-    pub(crate) fn describe_prefixes(&self) -> Option<String> {
-        let describe = |row: &LeasedPrefix| format!("{} ({})", escape_word(&row.prefix), row.keys);
-        let named: Vec<_> = self.prefixes.iter().take(5).map(describe).collect();
-        let more = if self.prefixes.len() > named.len() { ", …" } else { "" };
-        (!named.is_empty())
-            .then(|| format!("leased keys that the restore brings back or changes: {}{more}", named.join(", ")))
-    }
+/// Names the first prefixes in one line.
+pub(crate) fn describe_prefixes(prefixes: &[LeasedPrefix]) -> Option<String> {
+    let describe = |row: &LeasedPrefix| format!("{} ({})", escape_word(&row.prefix), row.keys);
+    let named: Vec<_> = prefixes.iter().take(5).map(describe).collect();
+    let more = if prefixes.len() > named.len() { ", …" } else { "" };
+    (!named.is_empty())
+        .then(|| format!("leased keys that the restore brings back or changes: {}{more}", named.join(", ")))
 }
 
 impl ReplacedCluster<'_> {

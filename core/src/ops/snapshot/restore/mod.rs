@@ -201,7 +201,12 @@ impl Operation for SnapshotRestore {
         let answer = format!("Restored revision {snapshot_revision}{moment} into {data_dir}.");
         let members = format_count(report.members.len(), "member");
         let identity = format!("It starts as {name} in cluster {cluster_id} of {members}, at revision {revision}.");
-        Some(ResultScreen::new(answer).with_lines([identity]).with_lines(report.advice.clone()))
+        Some(
+            ResultScreen::new(answer)
+                .with_lines([identity])
+                .with_lines(leases::describe_prefixes(&report.leased_keys))
+                .with_lines(report.advice.clone()),
+        )
     }
 }
 

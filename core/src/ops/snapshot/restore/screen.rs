@@ -2,6 +2,7 @@
 
 use etcdsh_change::actions::restore_cluster::ClusterCheck;
 
+use super::leases::describe_prefixes;
 use super::plan::{Args, RestorePlan};
 use crate::ops::prelude::*;
 
@@ -41,7 +42,7 @@ pub(super) fn show_restore(ctx: &CallContext<'_>, mut report: RestorePlan, mode:
     if let Some((name, path)) = archives.next().filter(|_| !is_named) {
         screen = screen.with_lines([format!("The old data is archived, that of {} in {path}", escape_word(name))]);
     }
-    ctx.show(screen.with_lines(report.advice.clone()));
+    ctx.show(screen.with_lines(describe_prefixes(&report.leased_keys)).with_lines(report.advice.clone()));
     report
 }
 
