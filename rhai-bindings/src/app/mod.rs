@@ -63,9 +63,9 @@ struct CommandRunner {
 /// A parsed command line.
 enum ParsedCommand {
     /// An operation.
-    Operation(CliCall),
+    Operation(Box<CliCall>),
     /// A command of `etcdsh` itself, or the shell.
-    Program(CliArgs),
+    Program(Box<CliArgs>),
 }
 
 /// Reason why a command line cannot be run.
@@ -124,7 +124,9 @@ fn exit_with_syntax_error(error: &clap::Error) -> i32 {
 fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> {
     let matches = parse_words(words).map_err(CommandLineError::Syntax)?;
     let Some(mut call) = CliCall::from_matches(&matches).map_err(CommandLineError::Argument)? else {
-        return CliArgs::from_arg_matches(&matches).map(ParsedCommand::Program).map_err(CommandLineError::Syntax);
+        return CliArgs::from_arg_matches(&matches)
+            .map(|cli| ParsedCommand::Program(Box::new(cli)))
+            .map_err(CommandLineError::Syntax);
     };
     check_dry_run(words).map_err(CommandLineError::Argument)?;
     if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
@@ -149,7 +151,7 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
         call.args.insert("at", at.clone());
     }
     call.is_multi_cluster = selects_multiple_clusters(&call.connection);
-    Ok(ParsedCommand::Operation(call))
+    Ok(ParsedCommand::Operation(Box::new(call)))
 }
 
 /// Returns a session for completion, which writes nothing.
@@ -179,16 +181,16 @@ fn run_command(
     etcdsh_core::frontend::logging::start_logging(read_env)?;
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
-    let shell = terminal && matches!(&command, ParsedCommand::Program(CliArgs { command: None, .. }));
+    let shell = terminal && matches!(&command, ParsedCommand::Program(cli) if cli.command.is_none());
     let interrupt = Arc::new(InterruptState::default());
     let received = signals::handle_signals(Arc::clone(&interrupt), shell, exit_process);
     let received = received.map_err(|error| format!("cannot install the signal handlers: {error}"))?;
     let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell, recording: None };
     match command {
         ParsedCommand::Operation(call) => {
-            app.with_recording(&call.connection.clone(), |app| Ok(app.run_operation(call)))
+            app.with_recording(&call.connection.clone(), |app| Ok(app.run_operation(*call)))
         }
-        ParsedCommand::Program(cli) => app.run_program(cli, shell),
+        ParsedCommand::Program(cli) => app.run_program(*cli, shell),
     }
 }
 

@@ -119,7 +119,7 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
             ctx.run_cancellable(deleter.plan_backup(ctx, &file_name(&args.path.clone().unwrap_or_default()))).await?
         }
     };
-    let count = to_i64(plan.backups.len() + plan.invalid.len());
+    let count = to_i64(plan.backups.len() + usize::from(plan.invalid.is_some()));
     let is_expected = args.expect.map_or(history.is_none() || args.dry_run, |expected| expected == count);
     if plan.refusal.is_none() && !is_expected {
         plan.refusal = Some(UnexpectedBackupCount { count }.into());
