@@ -163,7 +163,8 @@ impl BackupDeleter<'_> {
             .backups
             .iter()
             .any(|it| it.metadata.verified && Some(it.metadata.cluster_id) == invalid.cluster_id);
-        if has_valid && !invalid.is_archived { None } else { self.refuse_loss(&invalid.path) }
+        let lacks_metadata = !invalid.has_both_files && invalid.path.extension().is_none_or(|end| end != "json");
+        if has_valid && !invalid.is_archived && !lacks_metadata { None } else { self.refuse_loss(&invalid.path) }
     }
 
     async fn refuse_history(

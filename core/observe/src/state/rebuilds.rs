@@ -136,6 +136,12 @@ pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -
     update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
 }
 
+/// Records that the operator accepts a running cluster, even if a restore or a rebuild had replaced it.
+pub fn record_accepted(dirs: &CallerDirs, view: &ClusterView) -> Result<()> {
+    let is_replaced = read_lineage(dirs, vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
+    if is_replaced { record_return(dirs, view, true) } else { Ok(()) }
+}
+
 /// Records that the operator keeps the data of a cluster, and gives up what only the backups up to now have.
 pub fn record_kept(dirs: &CallerDirs, cluster: ClusterId) -> Result<()> {
     update_record(dirs, cluster, |record| record.kept_at = Some(UtcTimestamp::now().0))

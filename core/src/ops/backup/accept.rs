@@ -5,7 +5,10 @@ use etcdsh_backup::identity::EventReader;
 use etcdsh_backup::{BackupLocation, BackupRepository};
 use etcdsh_observe::revision_samples::{find_last_sample, record_revision};
 use etcdsh_observe::snapshot::describe_differing;
+use etcdsh_observe::state::rebuilds::record_accepted;
 
+use super::list::BackupRow;
+use super::run::{self, BackupRun};
 use crate::ops::prelude::*;
 
 args! {
@@ -45,7 +48,7 @@ impl Operation for BackupAccept {
         summary: "Accept that the cluster went back on purpose, and keep its earlier backups.",
         details: "A restore by another tool looks like a loss of data. This command gives up the histories that the running \
                   cluster does not continue, so that `backup run`, `doctor` and `cluster recover` no longer report them. \
-                  A later loss is reported again.\n\n\
+                  If the current data have no backup, it saves one first, so that a later loss is reported again.\n\n\
                   Nothing is deleted, and the earlier backups can still be restored by their names. If the cluster has \
                   lost data by accident, restore it instead.",
         search: &["acknowledge", "revision_lost", "etcdutl"],
@@ -61,7 +64,7 @@ impl Operation for BackupAccept {
 
     async fn run(ctx: &CallContext<'_>, Args { folder, dry_run }: Args) -> Result<BackupAcceptReport> {
         ctx.require_cluster()?;
-        let location = BackupLocation::choose(ctx, folder)?;
+        let location = BackupLocation::choose(ctx, folder.clone())?;
         let repository = BackupRepository::open(ctx, &location)?;
         let catalog = ctx.run_cancellable(repository.read_catalog()).await?;
         let seen_before = UtcTimestamp::now();
@@ -85,19 +88,44 @@ impl Operation for BackupAccept {
             lines.push(format!("{verb} revision {seen}, which this host has seen"));
         }
         let changed = !dry_run && !lines.is_empty();
+        if changed && !plan.has_backup {
+            let help = format!("nothing was accepted; run `backup run {}` first", location.to_argument());
+            let saved = save_backup(ctx, folder).await.map_err(|error| error.with_help(&help))?;
+            lines.extend(saved.map(|row| format!("saved the current data to {}", row.path)));
+        }
         if changed {
+            record_accepted(ctx.caller_dirs(), &view)?;
             repository.write_markers(&plan.markers).await?;
             record_revision(ctx.caller_dirs(), &view);
         }
         if lines.is_empty() {
             lines.push("there is no loss to accept".to_owned());
         }
-        if !plan.has_backup {
+        if !changed && !plan.has_backup {
             lines.push(format!("the current data have no backup yet: run `backup run {}`", location.to_argument()));
         }
         let histories = plan.markers.iter().map(|marker| marker.history.to_string()).collect();
         Ok(BackupAcceptReport { summary: lines.join("\n"), histories, changed, ok: true })
     }
+}
+
+/// Without a backup of the accepted data, nothing would show their loss. The run's warnings are about the loss that is being accepted.
+async fn save_backup(ctx: &CallContext<'_>, folder: Option<PathBuf>) -> Result<Option<BackupRow>> {
+    let args = run::Args {
+        folder,
+        member: None,
+        keep_last: None,
+        keep_hourly: None,
+        keep_daily: None,
+        keep_weekly: None,
+        keep_monthly: None,
+        dry_run: false,
+        also: Vec::new(),
+        compress: false,
+        encrypt_to: Vec::new(),
+        allow_plaintext: false,
+    };
+    Ok(Box::pin(BackupRun::run(&ctx.for_part().with_events(&|_| {}), args)).await?.saved)
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

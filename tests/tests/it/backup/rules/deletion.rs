@@ -32,7 +32,11 @@ fn newest_intact_backup_and_needed_base_snapshot_stay() {
     assert_eq!(json!([plan["ok"], plan["changed"], plan["removed"][0]["path"]]), json!([true, false, old]));
     assert_eq!(list_files(&host.location), before);
 
-    for path in [old, corrupt] {
+    let undescribed = host.save_backup("");
+    std::fs::remove_file(PathBuf::from(&undescribed).with_extension("json")).unwrap();
+    host.expect_error(&format!("backup delete {undescribed}"), "writes_missing");
+
+    for path in [old, corrupt, undescribed + " --allow writes_missing"] {
         assert_eq!(host.run_json(&format!("backup delete {path}"))["changed"], true);
     }
     assert_eq!(host.list_snapshots(), [intact, base]);
@@ -107,6 +111,21 @@ fn accepted_restore_is_no_loss_on_any_host_until_the_next_one() {
 
     member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
     assert_eq!(host.run("backup run").status.code(), Some(3));
+    assert_eq!(other.find_finding("revision_lost").unwrap()["evidence"]["revision_before"], state.revision);
+}
+
+#[test]
+fn wipe_right_after_an_acceptance_is_a_loss() {
+    let mut member = SingleMember::start();
+    let [host, other] = [(); 2].map(|()| BackupHost::for_dir(&member));
+    ["1", "2", "3"].into_iter().for_each(|value| drop(member.put("/k", value)));
+    host.save_backup("");
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    let state = member.put("/k", "wanted");
+    host.run_json("backup accept");
+
+    member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    assert_eq!(other.run("backup run").status.code(), Some(3));
     assert_eq!(other.find_finding("revision_lost").unwrap()["evidence"]["revision_before"], state.revision);
 }
 
