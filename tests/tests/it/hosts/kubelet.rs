@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -142,6 +143,8 @@ struct PodProcess {
     ended: Option<Instant>,
     /// The manifest that the kubelet has last started.
     known: Option<String>,
+    /// When the manifest was last moved or changed.
+    placed: Option<(i64, i64)>,
 }
 
 impl PodProcess {
@@ -150,9 +153,15 @@ impl PodProcess {
         let over = self.process.as_mut().is_some_and(|child: &mut Child| child.try_wait().unwrap().is_some());
         let is_cut_off = place.with_file_name("cut_off").exists();
         if std::fs::remove_file(place.with_file_name("kubelet_restarted")).is_ok() {
-            self.known = None;
+            (self.known, self.ended) = (None, None);
         }
-        // A real kubelet's back-off grows to five minutes, and ends when the manifest is removed.
+        // A real kubelet's back-off grows to five minutes, and ends when the manifest is removed or the kubelet restarts.
+        // It watches the directory, so it also notices a removal between two checks.
+        let file = std::fs::metadata(place.with_file_name("manifests").join(place.file_name().unwrap()));
+        let placed = file.ok().map(|file| (file.ctime(), file.ctime_nsec()));
+        if self.placed != placed && !over {
+            (self.placed, self.ended) = (placed, None);
+        }
         let back_off = if place.with_file_name("backs_off").exists() { Duration::from_secs(300) } else { BACK_OFF };
         match (manifest, &mut self.process) {
             (None, None) => self.ended = None,
