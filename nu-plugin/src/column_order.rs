@@ -6,7 +6,7 @@
 //! visible. Names, types and values are unchanged.
 
 use etcdsh_core::args::{Column, ColumnRole, Kind};
-use etcdsh_core::output::result_level::ResultLevel;
+use etcdsh_core::result_level::ResultLevel;
 use nu_protocol::{Config, Record, Value};
 
 /// Minimum width of a string that counts as long.

@@ -42,8 +42,8 @@ cargo xtask test [--full] [--part NAME | ARGS]
                                      the parts are checks, backup, changes, hosts, recover, other, timed and kubeadm
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;
-                                     subjects: calls, reads, files, writes, scaling, backups, compression, follow, changes,
-                                     recovery (default: all);
+                                     subjects (default: all):
+                                     calls, reads, files, writes, scaling, backups, compression, follow, changes, recovery;
                                      with --quick, use tiny data; with --check, a missed target is an error;
                                      with --write, update docs/reference/benchmarks.md
 cargo xtask dependencies [--advisories]

@@ -25,6 +25,7 @@ pub mod progress;
 pub mod random;
 pub mod reading;
 pub mod report;
+pub mod result_level;
 pub mod screen;
 pub mod stream;
 #[doc(hidden)]

@@ -292,6 +292,10 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
         Some(report.build_screen())
     }
+
+    fn finish_report(report: ChangeReport) -> ChangeReport {
+        report.join_summary()
+    }
 }
 
 /// The errors for something that an earlier change can create.

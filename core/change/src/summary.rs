@@ -45,7 +45,7 @@ impl ChangeReport {
             }
             None => {
                 let reason = self.steps.last().map(|step| step.detail.clone());
-                end_sentence(format!("There is nothing to do on {cluster}"), reason.as_slice())
+                end_sentence(format!("On {cluster}, there is nothing to do"), reason.as_slice())
             }
         };
         let lines: Vec<_> = [answer].into_iter().chain(self.list_kept_files()).chain(advice).collect();
@@ -198,6 +198,15 @@ impl ChangeReport {
             screen = screen.with_items(self.list_planned());
         }
         screen.with_part(ScreenPart::Verbatim(self.diff.clone().unwrap_or_default()))
+    }
+
+    /// Joins the lines of the summary, which scripts log as one. The start settings of a member keep their lines.
+    #[must_use]
+    pub fn join_summary(self) -> Self {
+        if self.summary.contains("\nETCD_") {
+            return self;
+        }
+        ChangeReport { summary: self.summary.replace(".\n", "\n").replace('\n', ". "), ..self }
     }
 
     /// Returns the screen above the question whether to go on. The report is that of a dry run.

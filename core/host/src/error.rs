@@ -72,7 +72,7 @@ pub enum HostError {
     #[info(code = "data_missing", member)]
     #[help(
         "etcd may exit within seconds, so run `snapshot save FILE` now; later writes are not in it. If that fails, as on etcd 3.4, copy \
-         the deleted `db` that `ls -l /proc/PID/fd` shows on its host. Then bring back any other member with `cluster recover`. When all \
+         the deleted `db` from /proc/PID/fd on its host. Then bring back any other member with `cluster recover`. When all \
          are running, stop etcd on {member} alone, and run `cluster recover --backup FILE`"
     )]
     DatabaseDeleted { member: String },

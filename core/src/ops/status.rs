@@ -94,7 +94,8 @@ impl Operation for StatusOperation {
     type Report = Vec<StatusRow>;
 
     async fn run(ctx: &CallContext<'_>, _args: StatusArgs) -> Result<Vec<StatusRow>> {
-        let observed = observe_servers(ctx, ObserveDepth::Status).await;
+        let observed =
+            observe_servers(ctx, ObserveDepth::Status).await.inspect_err(|_| ctx.show(describe_silence(ctx)));
         let view = observed.map_err(|error| add_known_rows(ctx, error, |view, m| build_status_row(view, m, None)))?;
         let mut facts = ClusterFacts::from_view(&view);
         add_quotas(ctx, &mut facts).await;
@@ -260,10 +261,11 @@ impl HealthOperation {
     }
 }
 
-/// Returns the screen for the members that an earlier call has seen. The error follows it.
+/// Returns the screen for a cluster that an earlier call has seen. The error follows it, with the cause for each endpoint.
 fn describe_silence(ctx: &CallContext<'_>) -> ResultScreen {
     let answer = format!("No member of {} responds to this host: its reads and writes fail.", ctx.name_source());
-    ResultScreen::new(answer).with_part(ScreenPart::Columns(&["name", "verdict", "endpoint", "member_id"]))
+    ResultScreen::new(answer)
+        .with_lines(["If all are down, run `cluster recover --dry-run` before you start any.".to_owned()])
 }
 
 /// Returns the rows once all are healthy. A script must not go on after a timeout, so that is an error, which has the rows too.

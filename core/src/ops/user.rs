@@ -463,7 +463,7 @@ pub(crate) mod tests {
             let args = UserGrantArgs { name: name.to_owned(), role: role.to_owned() };
             approve(&view, UserGrant::plan(&view, args)).map_err(|error| error.code())
         };
-        assert_eq!(grant("ann", "reader").unwrap(), "grant_user_role: requested");
+        assert_eq!(grant("ann", "reader").unwrap(), "grant_user_role: the role is reader");
         // etcd does not store the role root until it is added explicitly.
         assert!(grant("ann", "root").unwrap().contains("full access"));
         assert_eq!([grant("bob", "reader"), grant("ann", "writer")], [Err("user_not_found"), Err("role_not_found")]);
@@ -476,7 +476,7 @@ pub(crate) mod tests {
             let args = UserRevokeArgs { name: name.to_owned(), role: role.to_owned(), if_exists: false };
             approve(&view, UserRevoke::plan(&view, args)).map_err(|error| error.code())
         };
-        assert_eq!(revoke(true, "root", "ann", "reader").unwrap(), "revoke_user_role: requested");
+        assert_eq!(revoke(true, "root", "ann", "reader").unwrap(), "revoke_user_role: the role was reader");
         assert_eq!(revoke(true, "root", "root", "root"), Err("own_access"));
         assert_eq!(revoke(false, "", "root", "root"), Err("last_root"));
     }

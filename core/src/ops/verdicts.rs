@@ -29,8 +29,8 @@ pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumRe
     if view.members.iter().any(|member| describe_wrong_cluster(view, member).is_some()) {
         return format!("{name} responds, but not as the cluster that the profile describes.");
     }
-    if let Some(alarm) = view.alarms.first().filter(|_| view.find_leader().is_some()) {
-        return format!("{name} has a {} alarm: writes fail.", alarm.kind.word().to_uppercase());
+    if let Some(alarm) = describe_alarm(name, view) {
+        return alarm;
     }
     if healthy_voters == 0 {
         return describe_lost_quorum(name, view);
@@ -51,6 +51,11 @@ pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumRe
         0 => format!("{name} is healthy: {margin}."),
         count => format!("{name} has a quorum, but this host does not reach {count} of its members."),
     }
+}
+
+fn describe_alarm(name: &str, view: &ClusterView) -> Option<String> {
+    let alarm = view.alarms.first().filter(|_| view.find_leader().is_some())?;
+    Some(format!("{name} has a {} alarm: writes fail.", alarm.kind.word().to_uppercase()))
 }
 
 fn describe_lost_quorum(name: &str, view: &ClusterView) -> String {
@@ -207,6 +212,7 @@ pub(super) fn explain_findings(
     if outage.is_none() {
         screen.answer = match count_problems(&rows) {
             _ if lacks_quorum => format!("No member of {name} responds to this host."),
+            _ if let Some(alarm) = facts.and_then(|facts| describe_alarm(name, &facts.view)) => alarm,
             Some(problems) => format!("{name} has {problems}."),
             None => format!("{name} is healthy: no problems found in {}.", format_count(members, "member")),
         };

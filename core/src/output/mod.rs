@@ -3,4 +3,3 @@
 pub mod display;
 pub mod monitoring;
 pub mod multi_cluster;
-pub mod result_level;

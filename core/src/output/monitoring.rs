@@ -7,13 +7,13 @@ use std::fmt::Write;
 
 use etcdsh_base::args::{Column, ColumnRole};
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
+use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::units::{UtcTimestamp, escape_word};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::unreachable_cluster::NO_RESPONSE_CODES;
 
 use crate::output::multi_cluster::{ClusterResult, ClusterState, split_clusters};
-use crate::output::result_level::ResultLevel;
 
 /// The name of a cluster whose settings name neither a profile nor an endpoint.
 pub const UNNAMED_CLUSTER: &str = "default";

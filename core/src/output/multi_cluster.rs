@@ -8,11 +8,10 @@ use std::sync::{Mutex, PoisonError};
 
 use etcdsh_base::args::{Column, ColumnRole, Kind};
 use etcdsh_base::report::{ReportShape, Row};
+use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::data_source::ClusterFailure;
 use etcdsh_observe::call::operation::CatalogueEntry;
-
-use crate::output::result_level::ResultLevel;
 
 etcdsh_base::choice! {
     /// The state of one of multiple clusters.

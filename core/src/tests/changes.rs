@@ -206,7 +206,7 @@ fn invalid_arguments_of_changes() {
     invalid_argument (member): the argument member is missing, and there is no healthy follower to choose
       help: run `health` to see which voters serve linearizable reads
     invalid_argument (member): the argument member refers to infra1, which is already a voter
-      help: run `member list` to find the learners
+      help: run `member list` to find the learners, or pass `--if-missing` to accept a voter
     invalid_argument (peer_urls): the argument peer_urls is empty
       help: use URLs such as https://host:2380, with scheme and port
     invalid_argument (name): the argument name cannot be "infra 4"

@@ -18,8 +18,8 @@ use etcdsh_core::output::display::{ScreenStyle, TextLayout, reveal_details};
 use etcdsh_core::output::monitoring::has_news;
 use etcdsh_core::output::multi_cluster::has_failure;
 use etcdsh_core::output::multi_cluster::overview::build_overview;
-use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::report::{OperationOutput, ReportShape};
+use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::screen::ResultScreen;
 use etcdsh_core::value::Value;
 

@@ -9,8 +9,8 @@ use etcdsh_core::error::{Error, Result};
 use etcdsh_core::file::NewFile;
 use etcdsh_core::output::display::TextLayout;
 use etcdsh_core::output::monitoring::{MonitorReport, NagiosState, UNNAMED_CLUSTER, has_news};
-use etcdsh_core::output::result_level::ResultLevel;
 use etcdsh_core::reading::ClusterReading;
+use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_core::value::Value;
 

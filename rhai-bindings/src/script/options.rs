@@ -17,7 +17,7 @@ const REST_SUFFIX: &str = "...";
 
 /// Returns the options of `etcdsh run`, which users often write after the script by mistake.
 pub fn list_run_options() -> impl Iterator<Item = String> {
-    let own = ["allow", "at", "events", "print-result", "quiet", "set"].map(str::to_owned);
+    let own = ["allow", "at", "events", "print-result", "quiet", "set", "yes"].map(str::to_owned);
     list_source_params().map(|param| param.name.replace('_', "-")).chain(own)
 }
 

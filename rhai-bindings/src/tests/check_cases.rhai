@@ -58,7 +58,7 @@ print(table(etcd.health(), ["name", "verdct"])); //~ unknown_field did you mean 
 print(etcd.status().sort_by("-db_sise")); //~ unknown_field did you mean db_size?
 print(etcd.status().select(["name"])[0].db_size); //~ unknown_field available fields: name
 etcd.rolling_restart(|member| run(["ssh", member.nmae])); //~ unknown_field did you mean name?
-print(etcd.health); //~ unknown_field etcd.health()
+print(etcd.health); //~ unknown_field etcd.health(#{ … })
 
 let newest = ();
 for b in etcd.backup_list("a") { if newest == () { newest = b; } }

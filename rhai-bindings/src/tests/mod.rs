@@ -297,7 +297,7 @@ fn operations_need_their_capability() {
 #[case("exit(300)", "the exit code must be between 0 and 255")]
 #[case("exit(\"a\")", "the exit code must be between 0 and 255, not \"a\"")]
 #[case("18446744073709551615", "18446744073709551615 does not fit")]
-#[case("etcd.health", "etcd.health() -> array")]
+#[case("etcd.health", "etcd.health(#{ … }) -> array")]
 #[case("[#{ a: 1 }].a", ".a of each item")]
 #[case("etcd.test_count(3).some(|row| true)", ".to_array().some(…)")]
 #[case("sleep(-1)", "= code: invalid_argument")]

@@ -158,9 +158,9 @@ pub(crate) async fn execute_plan(
 /// It was not confirmed.
 pub fn confirm_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView) -> Result<()> {
     let Some(confirmation) = ctx.confirmation else { return Ok(()) };
-    let deletes_keys = plan.difference.as_ref().is_some_and(|difference| difference.deleted.count > 0);
+    let loses_values = plan.difference.as_ref().is_some_and(|it| it.deleted.count + it.changed.count > 0);
     let mut pending = plan.actions().filter(|action| find_reason_to_skip(view, action).is_none());
-    if !pending.any(|action| confirmation.is_destructive || deletes_keys || action.is_destructive()) {
+    if !pending.any(|action| confirmation.is_destructive || loses_values || action.is_destructive()) {
         return Ok(());
     }
     let report = ChangeReport { refusals: Vec::new(), ..report_dry_run(plan.clone(), view, &[]) };
@@ -394,7 +394,7 @@ impl<'r> Executor<'r> {
             of: report.plan.len(),
             by_closure: self.closures.has_closure(),
             profile: self.cluster.profile().name.clone(),
-            report: to_value(&report.with_summary(&self.ctx.name_source())).ok(),
+            report: to_value(&report.with_summary(&self.ctx.name_source()).join_summary()).ok(),
             source: error,
         })
         .with_native(native)

@@ -45,7 +45,7 @@ pub(super) fn suggest_for_unknown(
     }
     if member.has_deleted_database {
         return Some(format!(
-            "only the process of {name} still has its database. To keep it, copy the deleted `db` that `ls -l /proc/PID/fd` shows on its \
+            "only the process of {name} still has its database. To keep it, copy the deleted `db` from /proc/PID/fd on its \
              host. Then kill the process, and run `cluster recover`, with the copy as `--backup`"
         ));
     }

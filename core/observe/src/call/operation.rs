@@ -36,6 +36,11 @@ pub trait Operation: 'static {
     fn build_screen(_report: &Self::Report, _cluster: &str) -> Option<ResultScreen> {
         None
     }
+
+    /// Removes from the report what only its screen has needed.
+    fn finish_report(report: Self::Report) -> Self::Report {
+        report
+    }
 }
 
 etcdsh_base::args! {
@@ -123,7 +128,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
                 if let Some(screen) = O::build_screen(&report, &ctx.name_source()) {
                     ctx.show(screen);
                 }
-                report.into_output()
+                O::finish_report(report).into_output()
             })
         },
     }

@@ -75,6 +75,10 @@ impl Operation for EditOperation {
     fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
         Some(report.build_screen())
     }
+
+    fn finish_report(report: ChangeReport) -> ChangeReport {
+        report.join_summary()
+    }
 }
 
 /// Lets the user edit a value in a private directory, which also gets the editor's own files, and writes the result.

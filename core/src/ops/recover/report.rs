@@ -72,7 +72,7 @@ impl RecoveryRun {
             None if last.plan.is_empty() && !problems.is_empty() => {
                 (format!("The recovery of {cluster} has changed nothing: {healthy}."), last)
             }
-            None if last.plan.is_empty() => (format!("There is nothing to do on {cluster}: {healthy}."), last),
+            None if last.plan.is_empty() => (format!("On {cluster}, there is nothing to do: {healthy}."), last),
             None => (last.clone().with_summary(&cluster).summary, last),
         };
         // A round that has failed has no report.

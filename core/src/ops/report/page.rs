@@ -1,5 +1,6 @@
 //! The HTML of a report. The templates escape all markup in the texts that they get.
 
+use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_text, escape_word, format_minutes};
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::releases::ReleaseSeverity;
@@ -16,7 +17,6 @@ use crate::ops::change::ChangeRunRow;
 use crate::ops::snapshot::restore::plan::{RestoreCluster, SnapshotRestorePlan};
 use crate::ops::status::{HealthRow, StatusRow};
 use crate::ops::usage::UsageRow;
-use crate::output::result_level::ResultLevel;
 
 const STYLE: &str = include_str!("page.css");
 /// Prevents the browser from loading or running anything, whatever the page contains.

@@ -1,8 +1,8 @@
 //! Formats records: a summary, a line for each field, and then the nested tables.
 
-use crate::output::result_level::ResultLevel;
 use etcdsh_base::args::Kind;
 use etcdsh_base::report::{Column, ColumnRole};
+use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::units::escape_text;
 use etcdsh_base::value::{Record, Value};
 use nu_ansi_term::Style;

@@ -4,6 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use etcdsh_base::args::{Column, ColumnRole};
 use etcdsh_base::event::OperationEvent;
+use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart};
 use etcdsh_base::units::{escape_text, escape_word};
 use etcdsh_base::value::Value;
@@ -11,7 +12,6 @@ use etcdsh_base::value::Value;
 use super::table::{INDENT, level_style, pad_text};
 use super::text::{count_columns, wrap_text};
 use super::{TextLayout, format_result};
-use crate::output::result_level::ResultLevel;
 
 /// Indentation of the further lines of a message.
 const HANGING: usize = 2;

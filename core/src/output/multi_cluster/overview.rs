@@ -3,6 +3,7 @@
 
 use etcdsh_base::args::{Column, ColumnRole, Kind};
 use etcdsh_base::report::{ReportShape, Row};
+use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::value::{Record, Value, to_value};
 use etcdsh_observe::call::operation::CatalogueEntry;
 
@@ -10,7 +11,6 @@ use super::{
     CLUSTER, ClusterColumns, ClusterResult, ClusterState, find_cell, find_inner_columns, has_verdict, list_rows,
     split_clusters, summarize_clusters,
 };
-use crate::output::result_level::ResultLevel;
 
 etcdsh_base::choice! {
     /// The severity of a finding, the most severe first.

@@ -123,12 +123,12 @@ fn page_of_everyday_screens_is_current() {
         ("user grant ann app", 1),
         ("user delete ann", 1),
         ("eval 'etcd.put(\"/b\", \"1\")'", 2),
-        ("snapshot save saved.db", 3),
-        ("snapshot verify saved.db", 1),
-        ("compact --keep 0", 2),
     ] {
         screens.record(line, most_lines);
     }
+    screens.record_in_any_order("snapshot save saved.db", 3);
+    screens.record("snapshot verify saved.db", 1);
+    screens.record("compact --keep 0", 2);
     screens.record_in_any_order("defrag", 6);
     screens.record_in_any_order("restore cluster saved.db --allow cluster_serves --dry-run", 10);
     screens.record_in_any_order("restore cluster saved.db --allow cluster_serves", 16);

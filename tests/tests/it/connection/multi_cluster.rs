@@ -153,7 +153,10 @@ fn check_defrag(home: &TestHome) {
     let (code, output) = run(home, "defrag --profiles prod-[1-3] --members infra1 -o json");
     let expected = json!({ "prod-1": "fine", "prod-2": "unreachable", "prod-3": "skipped" });
     assert_eq!((code, list_states(&parse_rows(&output)), count_runs()), (1, expected, 1));
-    assert!(output.stderr.contains(": prod-1: defragment") && output.stderr.contains("cluster prod-2"), "{output:?}");
+    assert!(
+        output.stdout.contains("Defragmented infra1 on prod-1") && output.stderr.contains("cluster prod-2"),
+        "{output:?}"
+    );
     let script = "try { etcd.defrag(); } catch (e) { print(e.code); }";
     home.write_file("defrag.rhai", script);
     assert_eq!(run(home, "run --profiles prod-[2-3] defrag.rhai").1.stdout, "not_allowed\n");

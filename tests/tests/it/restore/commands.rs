@@ -15,9 +15,9 @@ impl Drop for PastedProcess {
     }
 }
 
-fn find_printed<'o>(output: &'o ProgramOutput, column: &str) -> Option<&'o str> {
+fn find_printed<'o>(output: &'o ProgramOutput, title: &str) -> Option<&'o str> {
     assert!(output.status.success(), "{output:?}");
-    output.stdout.lines().find_map(|line| line.trim().strip_prefix(column)?.strip_prefix(": "))
+    output.stdout.lines().skip_while(|line| !line.starts_with(title)).nth(1).map(str::trim)
 }
 
 #[test]
@@ -38,15 +38,15 @@ fn printed_commands_restore_and_start_a_member() {
     let plan = format!("etcdsh snapshot restore plan {file} --identity 'my key.txt'");
 
     let shown = run(&format!("{plan} --allow member_answers"));
-    assert_eq!(find_printed(&shown, "start_command"), None);
-    let restored = run(find_printed(&shown, "command").unwrap());
+    assert_eq!(find_printed(&shown, "1. Start "), None);
+    let restored = run(find_printed(&shown, "1. For ").unwrap());
     assert!(restored.status.success() && cluster.home().join("infra1.etcd/member").is_dir(), "{restored:?}");
 
     let url = cluster.member("infra1").client_url().to_owned();
     cluster.kill(&["infra1"]);
     let made = run(&format!("{plan} --data-dirs restored"));
-    assert_eq!(find_printed(&made, "command"), None, "{made:?}");
-    let start = find_printed(&made, "start_command").unwrap_or_else(|| panic!("{made:?}"));
+    assert_eq!(find_printed(&made, "1. For "), None, "{made:?}");
+    let start = find_printed(&made, "1. Start ").unwrap_or_else(|| panic!("{made:?}"));
     let _etcd = PastedProcess(paste(start).stderr(Stdio::null()).spawn().unwrap());
     let get = format!("etcdctl --endpoints {url} get kept --print-value-only");
     assert_eq!(wait_until("the restored member serves", || run_command(&mut paste(&get), "")).trim(), "1");

@@ -133,7 +133,7 @@ impl PlannedRestore {
             self.check_old_members_stopped().await?;
         }
         if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
-            ctx.warn(format!("{member} has revision {revision}, which is newer than the snapshot"));
+            ctx.warn(format!("the restore discards later writes; {member} has revision {revision}"));
         }
         Ok(())
     }

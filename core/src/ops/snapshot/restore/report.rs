@@ -156,7 +156,7 @@ impl PlannedRestore {
         if let Some((revision, member)) = self.find_newer_member() {
             let new = self.new.find_member(&member);
             let remedy = match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
-                None => "`cluster recover` keeps it".to_owned(),
+                None => "to keep it, run `cluster recover` instead".to_owned(),
                 Some((archive, host_name)) => {
                     // The cluster ID is in the WAL.
                     let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };

@@ -67,7 +67,7 @@ fn summarize(report: &RestorePlan, cluster: &str, mode: RestoreMode) -> String {
             format!("Created the data directories of {names} from {state}, with {new}.")
         }
         (RestoreMode::OnHosts, false) => format!(
-            "Dry run: {cluster} would be restored to {state}.\n1. copy the data to the hosts of {names}\n\
+            "Dry run: {cluster} would be restored to {state}, without later writes.\n1. copy the data to the hosts of {names}\n\
              2. stop all members, and archive their data\n3. start them as a new cluster at revision {}, and compare them",
             report.revision
         ),
@@ -80,7 +80,10 @@ fn summarize(report: &RestorePlan, cluster: &str, mode: RestoreMode) -> String {
                 }
                 _ => String::new(),
             };
-            format!("Restored {cluster} to {state} in {}{checked}.\nIt has {new}.", report.took.to_words())
+            format!(
+                "Restored {cluster} to {state} in {}{checked}.\nIt has {new}.\nRestart the clients that cache its data.",
+                report.took.to_words()
+            )
         }
     }
 }

@@ -168,11 +168,11 @@ fn three_commands_restore_the_state_before_a_bad_delete_from_an_empty_home() {
     let plan = format!("etcdsh snapshot restore plan {location} --revision {revision} --identity key.txt");
     let restored = operator.paste(&format!("{plan} --data-dirs restored"));
 
-    let find_printed = |output: &ProgramOutput, label| {
-        let line = output.stdout.lines().find_map(|line| line.trim().strip_prefix(label));
-        line.unwrap_or_else(|| panic!("no {label}: {output:?}")).to_owned()
+    let find_printed = |output: &ProgramOutput, label: &str| {
+        let line = output.stdout.lines().skip_while(|line| !line.starts_with(label)).nth(1);
+        line.unwrap_or_else(|| panic!("no {label}: {output:?}")).trim().to_owned()
     };
-    let (start, url) = (find_printed(&restored, "start_command: "), &member.config.client_url);
+    let (start, url) = (find_printed(&restored, "1. Start "), &member.config.client_url);
     assert!(start.contains(&format!("--listen-client-urls {url}")), "{start}");
     let etcd = BackgroundProcess::spawn(&mut operator.shell_command(&format!("exec {start}")));
     let state = wait_until("the restored member serves", || {
@@ -184,7 +184,7 @@ fn three_commands_restore_the_state_before_a_bad_delete_from_an_empty_home() {
 
     // The other commands that were printed on the way.
     assert!(operator.paste(suggested).stderr.contains("--identity"));
-    operator.paste(&find_printed(&operator.paste(&plan), "command: "));
+    operator.paste(&find_printed(&operator.paste(&plan), "1. For "));
 }
 
 #[test]

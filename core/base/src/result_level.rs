@@ -1,8 +1,8 @@
 //! Severity of results: which words and columns say that something is wrong. Front ends colour them, and the exit code
 //! of `etcdsh` follows from them.
 
-use etcdsh_base::args::{Column, ColumnRole, Kind};
-use etcdsh_base::value::{Record, Value};
+use crate::args::{Column, ColumnRole, Kind};
+use crate::value::{Record, Value};
 
 /// Severity of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +81,7 @@ impl ResultLevel {
         }
     }
 
-    pub(crate) fn of_record(columns: &[Column], record: &Record) -> Option<Self> {
+    pub fn of_record(columns: &[Column], record: &Record) -> Option<Self> {
         let verdicts = columns.iter().filter(|column| column.role == ColumnRole::Verdict);
         verdicts.filter_map(|column| ResultLevel::of_cell(column, record.get(column.name)?)).max()
     }
