@@ -29,8 +29,9 @@ use crate::settings::{
     set_in_config_file, set_in_env_file, split_script, variable_for_flag, with_flag_in_config_file,
 };
 use crate::{
-    DataOwner, HostDriver, HostError, HostProcessState, HostWork, MemberSite, SHOWN_LOG_LINES, START_IGNORED,
-    StagedData, StartConfiguration, StartProgress, wait_until_stable,
+    DataOwner, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, MemberLocation, MemberSite,
+    ProcessControl, SHOWN_LOG_LINES, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress,
+    wait_until_stable,
 };
 
 /// The file in the data directory that gets the output of `start`.
@@ -69,12 +70,14 @@ pub(crate) struct CommandDriver {
     pub(crate) member_names: Vec<String>,
 }
 
-#[async_trait(?Send)]
-impl HostDriver for CommandDriver {
+impl MemberLocation for CommandDriver {
     fn site(&self) -> &MemberSite {
         &self.site
     }
+}
 
+#[async_trait(?Send)]
+impl ProcessControl for CommandDriver {
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
         let is_running = self.ask_state(ctx).await? == Some(true) || self.find_process(ctx).await?.is_some();
         Ok(if is_running { HostProcessState::Running } else { HostProcessState::Stopped })
@@ -139,12 +142,6 @@ impl HostDriver for CommandDriver {
         }
     }
 
-    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
-        self.check_stopped(ctx).await?;
-        self.remove_join_guard(ctx).await?;
-        if new.is_some() { self.site.dirs.archive_data(ctx, new).await } else { self.replace_by_guard(ctx).await }
-    }
-
     async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
         match (self.ask_state(ctx).await?, self.find_process(ctx).await?) {
             (Some(false), Some(process)) => Err(self
@@ -154,13 +151,6 @@ impl HostDriver for CommandDriver {
                     "correct `state` in the profile so that it exits with code 0 while etcd is running, or stop the process manually",
                 )),
             (state, process) => Ok(state == Some(true) || process.is_some()),
-        }
-    }
-
-    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
-        match self.site.dirs.read_owner(ctx).await? {
-            DataOwner::Unknown(_) if self.has_join_guard(ctx).await? => Ok(DataOwner::None),
-            owner => Ok(owner),
         }
     }
 
@@ -198,6 +188,41 @@ impl HostDriver for CommandDriver {
         let last_line = end_of_log(&lines, 1).pop().map(|line| format!(": {line}")).unwrap_or_default();
         Ok(code.filter(|code| *code != 0).map(|code| format!("the start command exited with code {code}{last_line}")))
     }
+}
+
+#[async_trait(?Send)]
+impl DiskAccess for CommandDriver {
+    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
+        match self.site.dirs.read_owner(ctx).await? {
+            DataOwner::Unknown(_) if self.has_join_guard(ctx).await? => Ok(DataOwner::None),
+            owner => Ok(owner),
+        }
+    }
+
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        self.check_stopped(ctx).await?;
+        self.remove_join_guard(ctx).await?;
+        if new.is_some() { self.site.dirs.archive_data(ctx, new).await } else { self.replace_by_guard(ctx).await }
+    }
+}
+
+#[async_trait(?Send)]
+impl EtcdRunner for CommandDriver {
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let mut paths = self.list_running_programs(ctx).await?;
+        let script = self.read_start_script(ctx).await.unwrap_or_default();
+        let named = split_words(&script).into_iter().filter(|word| word.starts_with('/') && word.ends_with("/etcd"));
+        paths.extend(named.map(str::to_owned));
+        Ok(paths)
+    }
+}
+
+#[async_trait(?Send)]
+impl SafetyGuards for CommandDriver {
+    /// Each start reads its files anew.
+    async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
 
     async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let site = &self.site;
@@ -224,6 +249,11 @@ impl HostDriver for CommandDriver {
             Some((format!("etcd is started with the name {name}, so it would act as that member"), CORRECT_NAME))
         });
         problem.map_or(Ok(()), |(why, help)| Err(self.site.ignored_error(why, help)))
+    }
+
+    /// What could start etcd is unknown, so `stop` and `archive_data` look for its process.
+    async fn check_stays_stopped(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
     }
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
@@ -282,12 +312,13 @@ impl HostDriver for CommandDriver {
         Ok(())
     }
 
-    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
-        let mut paths = self.list_running_programs(ctx).await?;
-        let script = self.read_start_script(ctx).await.unwrap_or_default();
-        let named = split_words(&script).into_iter().filter(|word| word.starts_with('/') && word.ends_with("/etcd"));
-        paths.extend(named.map(str::to_owned));
-        Ok(paths)
+    /// One command swaps the old data for the new.
+    async fn set_restore_guard(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn remove_restore_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
     }
 }
 

@@ -12,7 +12,10 @@ use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, read_local_owner};
 use crate::machine::{EtcdProcess, HostMachine};
 use crate::sandbox::{MemberHandle, MemberRow, ProcessState, Sandbox};
 use crate::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
-use crate::{DataOwner, HostDriver, HostProcessState, MemberSite, StartConfiguration};
+use crate::{
+    DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, MemberLocation, MemberSite, ProcessControl,
+    SafetyGuards, StartConfiguration,
+};
 
 /// The member need not exist yet: one with a new name can join.
 #[derive(Debug)]
@@ -46,12 +49,26 @@ impl SandboxDriver {
     }
 }
 
-#[async_trait(?Send)]
-impl HostDriver for SandboxDriver {
+impl MemberLocation for SandboxDriver {
     fn site(&self) -> &MemberSite {
         &self.site
     }
 
+    fn is_known(&self) -> bool {
+        self.peer_urls().is_some()
+    }
+
+    fn is_sandbox(&self) -> bool {
+        true
+    }
+
+    fn peer_urls(&self) -> Option<Vec<String>> {
+        Some(vec![self.find_member().ok()??.peer_url().to_owned()])
+    }
+}
+
+#[async_trait(?Send)]
+impl ProcessControl for SandboxDriver {
     async fn process_state(&self, _: &CallerContext<'_>) -> Result<HostProcessState> {
         Ok(match self.member_row()?.map(|row| row.state) {
             // A paused process still has its files and ports open.
@@ -72,36 +89,10 @@ impl HostDriver for SandboxDriver {
         self.cancellable_sandbox(ctx).start_member(&self.site.member, with, &[], timeout).await
     }
 
-    async fn archive_data(&self, ctx: &CallerContext<'_>, _: Option<&StagedData>) -> Result<Option<ArchivedData>> {
-        if self.find_member()?.is_none() {
-            return Ok(None);
-        }
-        let archive = self.cancellable_sandbox(ctx).member(&self.site.member)?.archive_data().await?;
-        Ok(archive.map(|path| ArchivedData { data: path.to_string_lossy().into_owned(), wal: None }))
-    }
-
-    /// Copies the whole data directory: a sandbox archives it as a whole, not only its `member` directory.
-    async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
-        let MemberDirs { machine, data, .. } = &self.site.dirs;
-        StagedData::copy_all(ctx, machine, &source.to_string_lossy(), &[(source.to_owned(), ".", data)]).await
-    }
-
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
         self.stop(ctx, timeout).await?;
         let flag = format!("--{flag}={DEFRAGMENT_THRESHOLD}");
         self.cancellable_sandbox(ctx).start_member(&self.site.member, None, &[flag], timeout).await
-    }
-
-    fn is_known(&self) -> bool {
-        self.peer_urls().is_some()
-    }
-
-    fn is_sandbox(&self) -> bool {
-        true
-    }
-
-    fn peer_urls(&self) -> Option<Vec<String>> {
-        Some(vec![self.find_member().ok()??.peer_url().to_owned()])
     }
 
     async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
@@ -113,14 +104,38 @@ impl HostDriver for SandboxDriver {
         Ok(self.member_row()?.and_then(|row| row.pid).map(|pid| pid.to_string()))
     }
 
-    async fn read_owner(&self, _: &CallerContext<'_>) -> Result<DataOwner> {
-        Ok(self.find_member()?.map_or(DataOwner::None, |member| read_local_owner(&member.data_dir(), None)))
-    }
-
     async fn read_settings(&self, _: &CallerContext<'_>) -> Result<EtcdSettings> {
         Ok(EtcdSettings::new(&["--name", &self.site.member], &[]))
     }
 
+    async fn read_log(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
+        Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
+    }
+}
+
+#[async_trait(?Send)]
+impl DiskAccess for SandboxDriver {
+    async fn read_owner(&self, _: &CallerContext<'_>) -> Result<DataOwner> {
+        Ok(self.find_member()?.map_or(DataOwner::None, |member| read_local_owner(&member.data_dir(), None)))
+    }
+
+    /// Copies the whole data directory: a sandbox archives it as a whole, not only its `member` directory.
+    async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
+        let MemberDirs { machine, data, .. } = &self.site.dirs;
+        StagedData::copy_all(ctx, machine, &source.to_string_lossy(), &[(source.to_owned(), ".", data)]).await
+    }
+
+    async fn archive_data(&self, ctx: &CallerContext<'_>, _: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        if self.find_member()?.is_none() {
+            return Ok(None);
+        }
+        let archive = self.cancellable_sandbox(ctx).member(&self.site.member)?.archive_data().await?;
+        Ok(archive.map(|path| ArchivedData { data: path.to_string_lossy().into_owned(), wal: None }))
+    }
+}
+
+#[async_trait(?Send)]
+impl EtcdRunner for SandboxDriver {
     async fn etcd_version(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
         Ok(self.member_row()?.map(|row| row.version))
     }
@@ -128,8 +143,48 @@ impl HostDriver for SandboxDriver {
     async fn list_programs(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
         Ok(self.find_member()?.iter().map(|member| member.etcd_path().to_string_lossy().into_owned()).collect())
     }
+}
 
-    async fn read_log(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
-        Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
+/// etcdsh has set up the files itself, and nothing else starts a stopped member.
+#[async_trait(?Send)]
+impl SafetyGuards for SandboxDriver {
+    async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.site().check_settings(self.resolve_dirs(ctx).await?, &self.read_settings(ctx).await?)
+    }
+
+    async fn check_start_config(&self, _: &CallerContext<'_>, _with: Option<&StartConfiguration>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn check_stays_stopped(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn find_setting_problem(&self, _: &CallerContext<'_>, _flag: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    async fn precheck_commands(&self, _: &CallerContext<'_>, _work: HostWork) -> Result<()> {
+        Ok(())
+    }
+
+    async fn set_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn remove_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn set_restore_guard(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn remove_restore_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
     }
 }

@@ -27,8 +27,8 @@ use crate::settings::{
     set_in_config_file,
 };
 use crate::{
-    HostDriver, HostError, HostProcessState, HostWork, MemberSite, START_IGNORED, StagedData, StartConfiguration,
-    StartProgress, wait_until_stable,
+    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, MemberLocation, MemberSite, ProcessControl,
+    START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress, wait_until_stable,
 };
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
@@ -76,11 +76,40 @@ impl PodState {
 }
 
 #[async_trait(?Send)]
-impl HostDriver for StaticPodDriver {
+impl MemberLocation for StaticPodDriver {
     fn site(&self) -> &MemberSite {
         &self.site
     }
 
+    fn known_dirs(&self) -> &MemberDirs {
+        self.dirs.get().unwrap_or(&self.site.dirs)
+    }
+
+    /// The profile may have the host path or the container path of each directory.
+    async fn resolve_dirs(&self, ctx: &CallerContext<'_>) -> Result<&MemberDirs> {
+        if let Some(dirs) = self.dirs.get() {
+            return Ok(dirs);
+        }
+        let (inside, mounts) = self.read_container(ctx, &self.read_manifest(ctx).await?).await;
+        let locate = |profile: &String, flag: &str| {
+            let is_inside = inside.find_dir(flag) == Some(profile);
+            is_inside.then(|| mounts.host_path(profile)).flatten().unwrap_or_else(|| profile.clone())
+        };
+        let MemberDirs { machine, data, wal, .. } = &self.site.dirs;
+        let data = locate(data, "data-dir");
+        // A volume may be mounted at the default WAL directory.
+        let by_default = || {
+            let wal = container_wal_dir(&inside).filter(|_| inside.find_dir("wal-dir").is_none())?;
+            mounts.host_path(&wal).filter(|wal| *wal != format!("{data}/member/wal"))
+        };
+        let wal = wal.as_ref().map(|wal| locate(wal, "wal-dir")).or_else(by_default);
+        let inside = inside.find_dir("data-dir").map(str::to_owned);
+        Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside }))
+    }
+}
+
+#[async_trait(?Send)]
+impl ProcessControl for StaticPodDriver {
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
         Ok(self.read_pod_state(ctx).await?.process_state())
     }
@@ -156,6 +185,19 @@ impl HostDriver for StaticPodDriver {
         })
     }
 
+    /// The flag stays in the manifest: the kubelet would restart the pod once more if it was removed.
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        let add_flag = |old: &str| {
+            let missing =
+                (!parse_settings(old).is_on(flag)).then(|| (flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
+            // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
+            set_flags(&extend_startup_probe(old), missing.into_iter().collect())
+        };
+        self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
+        self.start(ctx, None, timeout).await
+    }
+
     /// The probe cannot be set back without another restart of the pod, so it is extended only if that is needed.
     async fn allow_time_to_join(&self, ctx: &CallerContext<'_>, db_size: Option<u64>) -> Result<()> {
         if db_size.is_some_and(|size| size <= SMALL_DATABASE) {
@@ -176,68 +218,14 @@ impl HostDriver for StaticPodDriver {
         Ok(())
     }
 
-    /// The flag stays in the manifest: the kubelet would restart the pod once more if it was removed.
-    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
-        self.stop(ctx, timeout).await?;
-        let add_flag = |old: &str| {
-            let missing =
-                (!parse_settings(old).is_on(flag)).then(|| (flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
-            // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
-            set_flags(&extend_startup_probe(old), missing.into_iter().collect())
-        };
-        self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
-        self.start(ctx, None, timeout).await
-    }
-
-    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
-        self.check_stopped(ctx).await?;
-        if new.is_none() {
-            // The manifest may be moved back manually while the data directory is empty.
-            self.write_variables(ctx, &join_only_variable()).await?;
-        }
-        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
-    }
-
-    fn known_dirs(&self) -> &MemberDirs {
-        self.dirs.get().unwrap_or(&self.site.dirs)
-    }
-
-    /// The profile may have the host path or the container path of each directory.
-    async fn resolve_dirs(&self, ctx: &CallerContext<'_>) -> Result<&MemberDirs> {
-        if let Some(dirs) = self.dirs.get() {
-            return Ok(dirs);
-        }
-        let (inside, mounts) = self.read_container(ctx, &self.read_manifest(ctx).await?).await;
-        let locate = |profile: &String, flag: &str| {
-            let is_inside = inside.find_dir(flag) == Some(profile);
-            is_inside.then(|| mounts.host_path(profile)).flatten().unwrap_or_else(|| profile.clone())
-        };
-        let MemberDirs { machine, data, wal, .. } = &self.site.dirs;
-        let data = locate(data, "data-dir");
-        // A volume may be mounted at the default WAL directory.
-        let by_default = || {
-            let wal = container_wal_dir(&inside).filter(|_| inside.find_dir("wal-dir").is_none())?;
-            mounts.host_path(&wal).filter(|wal| *wal != format!("{data}/member/wal"))
-        };
-        let wal = wal.as_ref().map(|wal| locate(wal, "wal-dir")).or_else(by_default);
-        let inside = inside.find_dir("data-dir").map(str::to_owned);
-        Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside }))
-    }
-
     async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
         Ok(self.read_host_settings(ctx, &self.read_manifest(ctx).await?).await)
     }
 
-    /// Reads the version from the tag of the image.
-    /// The binary in an image is linked statically, so it runs on the host too.
     async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         // The kubelet would create the directory for root, too.
         let manifest = self.read_manifest(ctx).await?;
         Ok((manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser")).then(|| "0".to_owned()))
-    }
-
-    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        Ok(image_version(&self.read_manifest(ctx).await?).map(str::to_owned))
     }
 
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
@@ -249,6 +237,33 @@ impl HostDriver for StaticPodDriver {
     async fn find_parked_manifest(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let (is_placed, _) = self.find_manifests(ctx).await?;
         Ok((!is_placed).then(|| self.parked_path()))
+    }
+}
+
+#[async_trait(?Send)]
+impl DiskAccess for StaticPodDriver {
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        self.check_stopped(ctx).await?;
+        if new.is_none() {
+            // The manifest may be moved back manually while the data directory is empty.
+            self.write_variables(ctx, &join_only_variable()).await?;
+        }
+        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
+    }
+}
+
+#[async_trait(?Send)]
+impl EtcdRunner for StaticPodDriver {
+    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(image_version(&self.read_manifest(ctx).await?).map(str::to_owned))
+    }
+}
+
+#[async_trait(?Send)]
+impl SafetyGuards for StaticPodDriver {
+    /// The kubelet reads the manifest by itself.
+    async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
     }
 
     async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
@@ -338,6 +353,24 @@ impl HostDriver for StaticPodDriver {
             let message = format!("the change will fail if the kubelet cannot reach an API server: {error}");
             ctx.send_event(&OperationEvent::Warning { message });
         }
+        Ok(())
+    }
+
+    /// The manifest stays parked while there is no data, and `archive_data` makes it join.
+    async fn set_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn remove_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// The manifest stays parked, also after a reboot.
+    async fn set_restore_guard(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn remove_restore_guard(&self, _: &CallerContext<'_>) -> Result<()> {
         Ok(())
     }
 }

@@ -22,8 +22,8 @@ use crate::settings::{
     set_in_env_file, split_assignments, split_script, variable_for_flag, with_flag_in_config_file,
 };
 use crate::{
-    HostDriver, HostError, HostProcessState, HostWork, MemberSite, START_IGNORED, StartConfiguration, StartProgress,
-    wait_until_stable,
+    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, MemberLocation, MemberSite, ProcessControl,
+    START_IGNORED, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
 };
 
 /// The time that a process may take to end after its unit has stopped.
@@ -52,12 +52,14 @@ pub(crate) struct SystemdDriver {
     pub(crate) drop_ins: Option<String>,
 }
 
-#[async_trait(?Send)]
-impl HostDriver for SystemdDriver {
+impl MemberLocation for SystemdDriver {
     fn site(&self) -> &MemberSite {
         &self.site
     }
+}
 
+#[async_trait(?Send)]
+impl ProcessControl for SystemdDriver {
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
         Ok(match self.read_unit_state(ctx).await?.process_state() {
             // etcd may have been started without the unit.
@@ -181,21 +183,6 @@ impl HostDriver for SystemdDriver {
         Ok(self.read_setup(ctx).await?.1)
     }
 
-    /// Runs `etcd --version`, but only if the unit starts etcd itself. A script named etcd might start a member instead of printing the
-    /// version.
-    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
-        // A script that starts etcd would ignore the flags.
-        let is_binary = self.etcd_version(ctx).await?.is_some();
-        let state = self.read_unit_state(ctx).await?;
-        Ok(state
-            .command_line()
-            .first()
-            .filter(|_| is_binary)
-            .map(|program| (*program).to_owned())
-            .into_iter()
-            .collect())
-    }
-
     async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let state = self.read_unit_state(ctx).await?;
         let line = state.command_line();
@@ -207,18 +194,6 @@ impl HostDriver for SystemdDriver {
             "" => line.first().is_some_and(|program| program.ends_with("/etcd")).then(|| "0".to_owned()),
             user => Some(user.to_owned()),
         })
-    }
-
-    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        let state = self.read_unit_state(ctx).await?;
-        let Some(program) = state.command_line().first().copied().filter(|program| program.ends_with("/etcd")) else {
-            return Ok(None);
-        };
-        if !self.read_start_script(ctx, &[program]).await?.is_empty() {
-            return Ok(None);
-        }
-        let done = self.site.machine.run_query(ctx, &[program, "--version"]).await?;
-        Ok(parse_version(&done.stdout_text()))
     }
 
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
@@ -241,10 +216,49 @@ impl HostDriver for SystemdDriver {
         let reason = format!("the systemd unit failed ({result}, status {status}){}", last_line.unwrap_or_default());
         Ok((!["", "success"].contains(&result)).then_some(reason))
     }
+}
 
+impl DiskAccess for SystemdDriver {}
+
+#[async_trait(?Send)]
+impl EtcdRunner for SystemdDriver {
+    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        let state = self.read_unit_state(ctx).await?;
+        let Some(program) = state.command_line().first().copied().filter(|program| program.ends_with("/etcd")) else {
+            return Ok(None);
+        };
+        if !self.read_start_script(ctx, &[program]).await?.is_empty() {
+            return Ok(None);
+        }
+        let done = self.site.machine.run_query(ctx, &[program, "--version"]).await?;
+        Ok(parse_version(&done.stdout_text()))
+    }
+
+    /// Runs `etcd --version`, but only if the unit starts etcd itself. A script named etcd might start a member instead of printing the
+    /// version.
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        // A script that starts etcd would ignore the flags.
+        let is_binary = self.etcd_version(ctx).await?.is_some();
+        let state = self.read_unit_state(ctx).await?;
+        Ok(state
+            .command_line()
+            .first()
+            .filter(|_| is_binary)
+            .map(|program| (*program).to_owned())
+            .into_iter()
+            .collect())
+    }
+}
+
+#[async_trait(?Send)]
+impl SafetyGuards for SystemdDriver {
     async fn check_unit_loaded(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let is_changed = self.read_unit_state(ctx).await?.get("NeedDaemonReload") == "yes";
         if is_changed { Err(HostError::UnitChanged { by: self.site.about.clone() }.into()) } else { Ok(()) }
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.site().check_settings(self.resolve_dirs(ctx).await?, &self.read_settings(ctx).await?)
     }
 
     async fn check_start_config(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {

@@ -1,0 +1,209 @@
+//! What a host driver provides, as one trait for each job.
+
+use std::fmt::Debug;
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::member::StartConfiguration;
+
+use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
+use crate::machine::EtcdProcess;
+use crate::settings::EtcdSettings;
+use crate::{DATA_KEPT, DataOwner, HostProcessState, HostWork, MemberSite, find_owner_of_missing_dir};
+
+/// The way in which one member is run.
+pub trait HostDriver: ProcessControl + DiskAccess + EtcdRunner + SafetyGuards {}
+
+impl<T: ProcessControl + DiskAccess + EtcdRunner + SafetyGuards> HostDriver for T {}
+
+/// Where a member and its directories are.
+#[async_trait(?Send)]
+pub trait MemberLocation: Debug + Send + Sync {
+    fn site(&self) -> &MemberSite;
+
+    /// Returns whether the host has this member. Only a sandbox can get a new one.
+    fn is_known(&self) -> bool {
+        true
+    }
+
+    /// Returns whether etcdsh has set up the files of the member itself, so that nothing has to be checked or tried
+    /// there.
+    fn is_sandbox(&self) -> bool {
+        false
+    }
+
+    /// Returns the member's peer URLs, if they are configured. They are needed once it is no longer in the member list.
+    fn peer_urls(&self) -> Option<Vec<String>> {
+        self.site().peer_urls.clone()
+    }
+
+    /// Returns the member's directories as far as they are known without asking the host.
+    fn known_dirs(&self) -> &MemberDirs {
+        &self.site().dirs
+    }
+
+    /// Returns the member's directories as paths on its host.
+    async fn resolve_dirs(&self, _: &CallerContext<'_>) -> Result<&MemberDirs> {
+        Ok(self.known_dirs())
+    }
+}
+
+/// Stops, starts and observes a member's process. The defaults work on any Linux host: they find the process by its data directory.
+#[async_trait(?Send)]
+pub trait ProcessControl: MemberLocation {
+    async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState>;
+
+    /// Stops the process and waits until it has ended. Does nothing if it does not run.
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()>;
+
+    /// Starts the process, and returns when it runs; it may not be ready yet. A process that is already running is an
+    /// error only with a start configuration, which it would ignore.
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
+
+    /// Restarts the process with the same settings, or starts it if it does not run.
+    async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        self.stop(ctx, timeout).await?;
+        self.start(ctx, None, timeout).await
+    }
+
+    /// Restarts the process with this flag of `defragment_flag`.
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()>;
+
+    /// Keeps the process manager from killing a new member while it receives a database of this size. The member is still stopped.
+    async fn allow_time_to_join(&self, _: &CallerContext<'_>, _db_size: Option<u64>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
+        self.resolve_dirs(ctx).await?.find_process(ctx).await
+    }
+
+    /// Returns the process ID of the member, or none if it does not run.
+    async fn process_id(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(self.find_process(ctx).await?.map(|process| process.pid))
+    }
+
+    /// Returns whether the process runs or may start. A process that the driver cannot stop is an error.
+    async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
+        Ok(self.process_state(ctx).await? != HostProcessState::Stopped)
+    }
+
+    /// Checks that the process is stopped, before its data is touched.
+    async fn check_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        if self.is_running(ctx).await? { Err(self.site().running_error(DATA_KEPT)) } else { Ok(()) }
+    }
+
+    /// Returns the settings that etcd would start with, as far as they are known. Directories are paths on the host.
+    async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
+    }
+
+    /// Returns the user that etcd runs as, in the syntax of `chown`, if that is certain.
+    async fn find_process_owner(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the end of the member's log.
+    async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let Some(file) = &self.site().log else { return Ok(Vec::new()) };
+        self.site().machine.read_last_lines(ctx, file).await
+    }
+
+    /// Describes how the process exited if the log has no error: a process that was killed, or could not be started,
+    /// logs none.
+    async fn explain_exit(&self, _: &CallerContext<'_>, _last_line: Option<String>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns the path of the member's manifest if it is parked. A kubelet without an API server keeps the pod running
+    /// for now.
+    async fn find_parked_manifest(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+}
+
+/// Reads and replaces a member's data.
+#[async_trait(?Send)]
+pub trait DiskAccess: ProcessControl {
+    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
+        self.resolve_dirs(ctx).await?.read_owner(ctx).await
+    }
+
+    /// Copies a data directory from this host next to the member's own, which may be in use meanwhile. No partial copy
+    /// is left. The copy may share its files with the source, which must only be deleted afterwards.
+    async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
+        let dirs = self.resolve_dirs(ctx).await?;
+        if let Some(owner) = find_owner_of_missing_dir(self, ctx).await? {
+            dirs.create_data_dir(&owner).await?;
+        }
+        dirs.stage_data(ctx, source).await
+    }
+
+    /// Archives the data directory and WAL directory under new names, and returns these, or none if there was no data.
+    /// New data gets the old names in the same command, so that the member is never left without data.
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        self.check_stopped(ctx).await?;
+        self.resolve_dirs(ctx).await?.archive_data(ctx, new).await
+    }
+}
+
+/// Finds an etcd that can run on a copy of a member's data.
+#[async_trait(?Send)]
+pub trait EtcdRunner: ProcessControl {
+    /// Returns the member's etcd version, if the host can tell without starting the member.
+    async fn etcd_version(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Lists the paths on the host that may be the member's etcd binary.
+    async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        self.list_running_programs(ctx).await
+    }
+
+    /// Lists the binary of the member's process, if it has one.
+    async fn list_running_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let Some(pid) = self.process_id(ctx).await? else { return Ok(Vec::new()) };
+        let done = self.site().machine.run_query(ctx, &["readlink", "-e", "--", &format!("/proc/{pid}/exe")]).await?;
+        Ok(done.stdout_text().lines().map(str::to_owned).collect())
+    }
+}
+
+/// The checks before anything is stopped, and what keeps an etcd without data from bootstrapping a new cluster. None has a
+/// default: a driver that does not need one says why.
+#[async_trait(?Send)]
+pub trait SafetyGuards: MemberLocation {
+    /// Checks that the process manager has loaded the member's files as they are now.
+    async fn check_unit_loaded(&self, ctx: &CallerContext<'_>) -> Result<()>;
+
+    /// Checks that the profile has the same data directory and WAL directory as the process. The process and its data
+    /// are found by them.
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()>;
+
+    /// Checks that etcd would use a start configuration, which need not be known yet.
+    async fn check_start_config(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()>;
+
+    /// Checks that nothing would start the process again after a stop.
+    async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()>;
+
+    /// Returns why one more flag would not reach etcd; none if it does, or if etcd has it already.
+    async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>>;
+
+    /// Tries the commands that the driver needs for some work, with the same user, prefix and options. Commands on
+    /// files run in a scratch directory.
+    async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()>;
+
+    /// Makes sure that a start without data can only join a cluster.
+    async fn set_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()>;
+
+    /// Removes that guard, once the member has joined.
+    async fn remove_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()>;
+
+    /// Makes sure that the member does not start between its old data and the restored data.
+    async fn set_restore_guard(&self) -> Result<()>;
+
+    /// Removes that guard, once the restored data is in place.
+    async fn remove_restore_guard(&self, ctx: &CallerContext<'_>) -> Result<()>;
+}
