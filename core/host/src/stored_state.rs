@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::codes;
@@ -167,60 +167,60 @@ impl<'m> PartialCopy<'m> {
     async fn new(ctx: &CallerContext<'_>, machine: &'m HostMachine, from: String, path: PathBuf) -> Result<Self> {
         let size = machine.read_output(ctx, &["stat", "-L", "-c", "%s", "--", &from]).await?;
         let length = size.trim().parse().unwrap_or(0);
-        let create = || {
-            let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-            file.set_len(length)?;
-            Ok(file)
-        };
-        let file = create().map_err(|source| FileWriteError::from_io("create", &path, source))?;
+        let file = create_sparse_file(&path, length)?;
         Ok(PartialCopy { machine, from, path, file, length, copied: BTreeSet::new() })
     }
 
-    /// Reads the copy as a database. A missing page reads as zeros and causes an error; it is copied then, and the read is repeated.
+    /// Reads the file as a database. A missing page reads as zeros and causes an error; it is copied then, and the read is repeated.
+    /// A block may end inside a page, and those zeros would pass as data. So the reader gets another file, with only whole pages.
     async fn read_database<T>(
         &mut self,
         ctx: &CallerContext<'_>,
         read: impl Fn(&BoltFile) -> storage_error::Result<T>,
     ) -> Result<T> {
         self.load_blocks(ctx, 0..BLOCK_SIZE).await?;
+        let head = BoltFile::open(&self.path).map_err(|problem| self.corruption_error(&problem))?;
+        let size = u64::from(head.active_meta().page_size);
+        let path = self.path.with_extension("pages");
+        let pages = create_sparse_file(&path, self.length)?;
+        let mut wanted = 0..2 * size;
+        let mut present = BTreeSet::new();
         loop {
-            let image = BoltFile::open(&self.path).map_err(|problem| self.corruption_error(&problem))?;
-            let problem = match read(&image) {
+            let bytes = self.read_range(ctx, wanted.clone()).await?;
+            pages.write_all_at(&bytes, wanted.start).map_err(|source| self.io_error(source))?;
+            let problem = match BoltFile::open(&path).and_then(|image| read(&image)) {
                 Ok(found) => return Ok(found),
                 Err(problem) => problem,
             };
-            let size = u64::from(image.active_meta().page_size);
-            let Some(start) = problem.file_location().page.and_then(|page| page.checked_mul(size)) else {
+            let start = problem.file_location().page.and_then(|page| page.checked_mul(size));
+            let Some(start) = start.filter(|start| *start < self.length && present.insert(*start)) else {
                 return Err(self.corruption_error(&problem).into());
             };
-            let is_new = self.load_blocks(ctx, start..start.saturating_add(size)).await?;
-            let mut overflow = [0; 4];
-            self.file.read_exact_at(&mut overflow, start + OVERFLOW_AT).map_err(|source| self.io_error(source))?;
-            let more = u64::from(u32::from_le_bytes(overflow)).saturating_mul(size).min(LONGEST_PAGE);
-            if !self.load_blocks(ctx, start..start.saturating_add(size + more)).await? && !is_new {
-                return Err(self.corruption_error(&problem).into());
-            }
+            let overflow = self.read_range(ctx, start + OVERFLOW_AT..start + OVERFLOW_AT + 4).await?;
+            let overflow = u32::from_le_bytes(overflow.try_into().unwrap_or_default());
+            wanted = start..start + size + u64::from(overflow).saturating_mul(size).min(LONGEST_PAGE);
         }
+    }
+
+    /// Returns the bytes that the file has in a range.
+    async fn read_range(&mut self, ctx: &CallerContext<'_>, range: Range<u64>) -> Result<Vec<u8>> {
+        self.load_blocks(ctx, range.clone()).await?;
+        let mut bytes = vec![0; usize::try_from(range.end.min(self.length).saturating_sub(range.start)).unwrap_or(0)];
+        self.file.read_exact_at(&mut bytes, range.start).map_err(|source| self.io_error(source))?;
+        Ok(bytes)
     }
 
     /// Copies a WAL file up to the zeros after its last record.
     async fn load_until_zeros(&mut self, ctx: &CallerContext<'_>) -> Result<()> {
-        let (mut at, mut bytes) = (0, Vec::new());
-        while at < self.length {
-            let end = self.length.min(at + MAX_BYTES);
-            self.load_blocks(ctx, at..end).await?;
-            bytes.resize(usize::try_from(end - at).unwrap_or(0), 0);
-            self.file.read_exact_at(&mut bytes, at).map_err(|source| self.io_error(source))?;
-            if bytes.iter().all(|byte| *byte == 0) {
-                break;
-            }
-            at = end;
+        let mut at = 0;
+        while self.read_range(ctx, at..at + MAX_BYTES).await?.iter().any(|byte| *byte != 0) {
+            at += MAX_BYTES;
         }
         Ok(())
     }
 
-    /// Copies the missing blocks in a range. Returns whether there were any.
-    async fn load_blocks(&mut self, ctx: &CallerContext<'_>, range: Range<u64>) -> Result<bool> {
+    /// Copies the missing blocks in a range.
+    async fn load_blocks(&mut self, ctx: &CallerContext<'_>, range: Range<u64>) -> Result<()> {
         let blocks = range.start / BLOCK_SIZE..range.end.min(self.length).div_ceil(BLOCK_SIZE);
         let missing: Vec<u64> = blocks.filter(|block| !self.copied.contains(block)).collect();
         let (from, size) = (format!("if={}", self.from), format!("bs={BLOCK_SIZE}"));
@@ -231,7 +231,7 @@ impl<'m> PartialCopy<'m> {
             self.file.write_all_at(&part, first * BLOCK_SIZE).map_err(|source| self.io_error(source))?;
             self.copied.extend(run);
         }
-        Ok(!missing.is_empty())
+        Ok(())
     }
 
     fn io_error(&self, source: std::io::Error) -> FileWriteError {
@@ -250,17 +250,23 @@ impl<'m> PartialCopy<'m> {
     }
 }
 
+fn create_sparse_file(path: &Path, length: u64) -> Result<File, FileWriteError> {
+    let file = File::options().read(true).write(true).create_new(true).open(path);
+    file.and_then(|file| file.set_len(length).map(|()| file))
+        .map_err(|source| FileWriteError::from_io("create", path, source))
+}
+
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 mod tests {
     use etcdsh_base::caller_dirs::CallerDirs;
-    use etcdsh_storage::fixtures::small_snapshot;
+    use etcdsh_storage::fixtures::{ModelStore, small_snapshot, write_temp_database};
     use tokio_util::sync::CancellationToken;
 
     use super::*;
 
     /// Reads the newest revision, and returns it with the number of copied blocks.
-    async fn read(path: &std::path::Path) -> Result<(i64, usize)> {
+    async fn read(path: &Path) -> Result<(i64, usize)> {
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let cancel = CancellationToken::new();
@@ -280,6 +286,17 @@ mod tests {
         let (revision, copied) = read(&made.path).await.unwrap();
         assert_eq!(revision, stats.revision_range(&records).newest_revision());
         assert!(copied <= 6 && blocks > 12, "{copied} of {blocks}");
+    }
+
+    #[tokio::test]
+    async fn page_that_spans_several_blocks_is_read_whole() {
+        for (count, size) in (1..=4).flat_map(|count| [50_000, 140_000, 300_000].map(|size| (count, size))) {
+            let mut store = ModelStore::default();
+            for main in 2..count + 2 {
+                store.change_key(mvcc::MvccRevision { main, sub: 0 }, b"big", Some(vec![b'v'; size]), 0);
+            }
+            assert_eq!(read(&write_temp_database(&store.to_file()).path).await.unwrap().0, count + 1, "{size}");
+        }
     }
 
     #[tokio::test]
