@@ -53,12 +53,6 @@ impl BackupCatalog {
     }
 }
 
-pub struct AcceptancePlan {
-    pub markers: Vec<AcceptanceMarker>,
-    /// True if the location has a backup that the cluster continues.
-    pub has_backup: bool,
-}
-
 /// Finds the histories of a cluster that it does not continue. Only its data tell that, so this reads a snapshot.
 ///
 /// # Errors
@@ -68,7 +62,7 @@ pub async fn plan_acceptance(
     catalog: &BackupCatalog,
     view: &ClusterView,
     reader: EventReader,
-) -> Result<AcceptancePlan> {
+) -> Result<Vec<AcceptanceMarker>> {
     let planned = BackupMetadata::for_planned_backup(view.cluster_id, chrono::Utc::now());
     let now = planned.timestamp();
     let (work, file) = create_work_file(ctx, false)?;
@@ -90,8 +84,7 @@ pub async fn plan_acceptance(
             markers.push(AcceptanceMarker { history: history.id, time });
         }
     }
-    let has_backup = catalog.find_newest_of(own.history_id).is_some() && !given_up.contains(&own.history_id);
-    Ok(AcceptancePlan { markers, has_backup })
+    Ok(markers)
 }
 
 /// Lists the markers that a copy lacks, with the IDs that the histories have there.

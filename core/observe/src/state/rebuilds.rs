@@ -52,7 +52,7 @@ fn read_record(dirs: &CallerDirs, cluster: ClusterId) -> RebuildRecord {
 }
 
 /// Reads the records of some clusters, and of all that have followed them.
-pub(super) fn read_lineage(dirs: &CallerDirs, mut left: Vec<ClusterId>) -> ClusterLineage {
+pub fn read_lineage(dirs: &CallerDirs, mut left: Vec<ClusterId>) -> ClusterLineage {
     let mut lineage = ClusterLineage::default();
     while let Some(cluster) = left.pop() {
         if lineage.descendants.contains_key(&cluster) {
@@ -134,12 +134,6 @@ pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -
     let given_up = read_record(dirs, cluster).successors.iter().map(|it| it.cluster).collect();
     add_successor(dirs, given_up, &Successor { cluster, members, revision: None, is_unfinished_return: !is_finished })?;
     update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
-}
-
-/// Records that the operator accepts a running cluster, even if a restore or a rebuild had replaced it.
-pub fn record_accepted(dirs: &CallerDirs, view: &ClusterView) -> Result<()> {
-    let is_replaced = read_lineage(dirs, vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
-    if is_replaced { record_return(dirs, view, true) } else { Ok(()) }
 }
 
 /// Records that the operator keeps the data of a cluster, and gives up what only the backups up to now have.

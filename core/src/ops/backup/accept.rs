@@ -5,7 +5,7 @@ use etcdsh_backup::identity::EventReader;
 use etcdsh_backup::{BackupLocation, BackupRepository};
 use etcdsh_observe::revision_samples::{find_last_sample, record_revision};
 use etcdsh_observe::snapshot::describe_differing;
-use etcdsh_observe::state::rebuilds::record_accepted;
+use etcdsh_observe::state::rebuilds::{read_lineage, record_return};
 
 use super::list::BackupRow;
 use super::run::{self, BackupRun};
@@ -19,6 +19,10 @@ args! {
     ) {
         /// Show which histories would be given up, without recording it.
         dry_run: bool,
+        /// Public keys to encrypt the new backup to, or files with such keys; by default `encrypt_to` of the profile.
+        encrypt_to: Vec<String>,
+        /// Save it unencrypted, although the location has encrypted backups.
+        allow_plaintext: bool,
     }
 }
 
@@ -48,7 +52,7 @@ impl Operation for BackupAccept {
         summary: "Accept that the cluster went back on purpose, and keep its earlier backups.",
         details: "A restore by another tool looks like a loss of data. This command gives up the histories that the running \
                   cluster does not continue, so that `backup run`, `doctor` and `cluster recover` no longer report them. \
-                  If the current data have no backup, it saves one first, so that a later loss is reported again.\n\n\
+                  It saves a backup of the current data first, so that a later loss is reported again.\n\n\
                   Nothing is deleted, and the earlier backups can still be restored by their names. If the cluster has \
                   lost data by accident, restore it instead.",
         search: &["acknowledge", "revision_lost", "etcdutl"],
@@ -62,9 +66,10 @@ impl Operation for BackupAccept {
     type Args = Args;
     type Report = BackupAcceptReport;
 
-    async fn run(ctx: &CallContext<'_>, Args { folder, dry_run }: Args) -> Result<BackupAcceptReport> {
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<BackupAcceptReport> {
+        let dry_run = args.dry_run;
         ctx.require_cluster()?;
-        let location = BackupLocation::choose(ctx, folder.clone())?;
+        let location = BackupLocation::choose(ctx, args.folder.clone())?;
         let repository = BackupRepository::open(ctx, &location)?;
         let catalog = ctx.run_cancellable(repository.read_catalog()).await?;
         let seen_before = UtcTimestamp::now();
@@ -73,10 +78,10 @@ impl Operation for BackupAccept {
             return Err(DataUndecided { difference }.into());
         }
         let reader = if dry_run { EventReader::Check } else { EventReader::Backup };
-        let plan = ctx.run_cancellable(Box::pin(plan_acceptance(ctx, &catalog, &view, reader))).await?;
+        let markers = ctx.run_cancellable(Box::pin(plan_acceptance(ctx, &catalog, &view, reader))).await?;
         let verb = if dry_run { "would give up" } else { "gave up" };
         let mut lines = Vec::new();
-        for marker in &plan.markers {
+        for marker in &markers {
             let end = catalog.find_newest_of(marker.history).map(|end| format!(", up to revision {}", end.revision));
             lines.push(format!("{verb} history {}{}; its backups are kept", marker.history, end.unwrap_or_default()));
         }
@@ -87,30 +92,35 @@ impl Operation for BackupAccept {
         {
             lines.push(format!("{verb} revision {seen}, which this host has seen"));
         }
-        let changed = !dry_run && !lines.is_empty();
-        if changed && !plan.has_backup {
-            let help = format!("nothing was accepted; run `backup run {}` first", location.to_argument());
-            let saved = save_backup(ctx, folder).await.map_err(|error| error.with_help(&help))?;
-            lines.extend(saved.map(|row| format!("saved the current data to {}", row.path)));
+        let successor = read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id);
+        if let Some((successor, _)) = &successor {
+            lines.push(format!("{verb} cluster {}, which had replaced this one", successor.cluster));
         }
+        let changed = !dry_run && !lines.is_empty();
         if changed {
-            record_accepted(ctx.caller_dirs(), &view)?;
-            repository.write_markers(&plan.markers).await?;
+            let saved = save_backup(ctx, args).await.map_err(|error| error.with_help("nothing was accepted"))?;
+            lines.extend(saved.map(|row| format!("saved the current data to {}", row.path)));
+            if successor.is_some() {
+                record_return(ctx.caller_dirs(), &view, true)?;
+            }
+            repository.write_markers(&markers).await?;
             record_revision(ctx.caller_dirs(), &view);
         }
         if lines.is_empty() {
             lines.push("there is no loss to accept".to_owned());
+        } else if dry_run {
+            lines.push("would save a backup of the current data".to_owned());
         }
-        if !changed && !plan.has_backup {
-            lines.push(format!("the current data have no backup yet: run `backup run {}`", location.to_argument()));
-        }
-        let histories = plan.markers.iter().map(|marker| marker.history.to_string()).collect();
+        let histories = markers.iter().map(|marker| marker.history.to_string()).collect();
         Ok(BackupAcceptReport { summary: lines.join("\n"), histories, changed, ok: true })
     }
 }
 
 /// Without a backup of the accepted data, nothing would show their loss. The run's warnings are about the loss that is being accepted.
-async fn save_backup(ctx: &CallContext<'_>, folder: Option<PathBuf>) -> Result<Option<BackupRow>> {
+async fn save_backup(
+    ctx: &CallContext<'_>,
+    Args { folder, encrypt_to, allow_plaintext, .. }: Args,
+) -> Result<Option<BackupRow>> {
     let args = run::Args {
         folder,
         member: None,
@@ -122,8 +132,8 @@ async fn save_backup(ctx: &CallContext<'_>, folder: Option<PathBuf>) -> Result<O
         dry_run: false,
         also: Vec::new(),
         compress: false,
-        encrypt_to: Vec::new(),
-        allow_plaintext: false,
+        encrypt_to,
+        allow_plaintext,
     };
     Ok(Box::pin(BackupRun::run(&ctx.for_part().with_events(&|_| {}), args)).await?.saved)
 }

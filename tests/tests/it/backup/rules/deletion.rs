@@ -121,6 +121,8 @@ fn wipe_right_after_an_acceptance_is_a_loss() {
     ["1", "2", "3"].into_iter().for_each(|value| drop(member.put("/k", value)));
     host.save_backup("");
     member.restart_after(|data| std::fs::remove_dir_all(data).unwrap());
+    // A timer saves the empty cluster, which the wanted data continue.
+    assert_eq!(host.run("backup run").status.code(), Some(3));
     let state = member.put("/k", "wanted");
     host.run_json("backup accept");
 
