@@ -233,6 +233,17 @@ impl TestCluster {
         run_command(self.etcdctl_for_profile(&self.profile()).args(args), input)
     }
 
+    /// Removes a member. A server refuses that for some seconds after its start, and the removed one may exit before it responds.
+    pub fn remove_with_etcdctl(&self, id: &str) {
+        let mut is_repeated = false;
+        crate::wait_until("the member is removed", || {
+            match self.run_etcdctl_with_input(&["member", "remove", id], "") {
+                Err(error) if std::mem::replace(&mut is_repeated, true) && error.contains("member not found") => Ok(()),
+                removed => removed.map(drop),
+            }
+        });
+    }
+
     /// Puts a hundred keys in one transaction.
     pub fn put_hundred(&self, value: &str) {
         let puts: String = (0..100).map(|number| format!("put hundred/{number} {value}\n")).collect();

@@ -148,8 +148,8 @@ fn alarm_of_removed_member_is_reported() {
     let Some(cluster) = TestCluster::start_three("3.5") else { return };
     let old = list_member_ids(&cluster)["infra2"].clone();
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
-    // etcdctl leaves the alarm. A server refuses removals for some seconds after its start.
-    wait_until("the member is removed", || cluster.run_etcdctl_with_input(&["member", "remove", &old], ""));
+    // etcdctl leaves the alarm.
+    cluster.remove_with_etcdctl(&old);
     assert_eq!(cluster.call("quorum", json!({})).unwrap()["verdict"], "degraded");
     let rows = cluster.call("health", json!({})).unwrap();
     assert_eq!(get_column(&rows, "verdict"), [&json!("degraded"); 2], "{rows}");

@@ -81,7 +81,7 @@ fn faults_of_the_member_list_are_found() {
     let old = list_member_ids(&cluster)["infra2"].clone();
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
     // A server refuses removals for some seconds after its start.
-    wait_until("the member is removed", || cluster.run_etcdctl_with_input(&["member", "remove", &old], ""));
+    cluster.remove_with_etcdctl(&old);
     let rows = examine_quickly(&cluster);
     assert_eq!((severity_of(&rows, "orphan_alarm"), severity_of(&rows, "no_tolerance")), ("error", "warning"));
     let health = cluster.call("health", json!({})).unwrap();

@@ -116,7 +116,7 @@ fn member_that_was_removed_unseen_is_no_reason_to_refuse() {
     let profile = cluster.profile();
     let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
     cluster.kill(&["infra3"]);
-    wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
+    cluster.remove_with_etcdctl(id.as_str().unwrap());
     NAMES[..2].iter().for_each(|name| drop(cluster.run_etcdctl_on(name, &["put", "/key/1", "v"])));
     cluster.kill(&NAMES[..2]);
     forget_last_host(&cluster);
@@ -436,7 +436,7 @@ fn removed_source_without_a_wal_does_not_bring_back_its_member_list() {
     let (profile, id) = (cluster.profile(), cluster.call("member list", json!({})).unwrap()[2]["member_id"].take());
     cluster.kill(&["infra3"]);
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member/wal")).unwrap();
-    wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
+    cluster.remove_with_etcdctl(id.as_str().unwrap());
     cluster.run_etcdctl_on("infra1", &["put", "/key/2", "v"]);
     wait_until_stored(&cluster, &["infra1", "infra2"], "/key/2");
     cluster.kill(&["infra1", "infra2"]);

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
-    CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json, wait_until,
+    CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json,
 };
 use rstest::rstest;
 use serde_json::json;
@@ -244,7 +244,7 @@ fn no_cluster_is_built_while_a_host_that_is_no_member_cannot_be_read(#[values(1,
     let broken = break_cluster("3.5", &[Nothing, Nothing, Killed]);
     let (cluster, profile) = (&broken.cluster, broken.cluster.profile());
     let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
-    wait_until("infra3 is removed", || cluster.run_etcdctl_with_input(&["member", "remove", id.as_str().unwrap()], ""));
+    cluster.remove_with_etcdctl(id.as_str().unwrap());
     make_unreadable(cluster, &["infra3"]);
     // The last member must know of the removal.
     cluster.run_etcdctl_on("infra2", &["put", "/after", "v"]);
