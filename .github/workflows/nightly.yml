@@ -35,7 +35,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       # The root cgroup of the job's container can pass its controllers on only while it has no processes.
-      - if: matrix.part == 'kubeadm'
+      - if: matrix.part == 'kubeadm' || matrix.part == 'hosts'
         run: |
           cd /sys/fs/cgroup
           mkdir job

@@ -10,6 +10,7 @@ mod cluster;
 mod crash;
 pub mod denying_proxy;
 pub mod dns;
+pub mod docker;
 pub mod failures;
 pub mod fake_etcd;
 mod home;

@@ -8,6 +8,7 @@
 //! packaged-etcd/etcd                    the etcd of this distribution, for `try`; the tests must not find it
 //! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
 //! kubeadm-1.34/, kubeadm-1.34.missing   the same for the Kubernetes nodes
+//! docker-20.10/, docker-20.10.missing   the same for the Docker host
 //! patroni-4.1.6/                        Patroni, and what the host lacks of PostgreSQL
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny

@@ -25,7 +25,7 @@ pub(crate) enum SetupScope {
     /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the root
     /// file system of the test hosts.
     Test,
-    /// The same, Patroni, and the releases of Nushell that have to be built.
+    /// The same, Patroni, Docker, and the releases of Nushell that have to be built.
     Full,
 }
 
@@ -41,6 +41,7 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     drop(cache);
     if scope == SetupScope::Full {
         patroni::install(settings)?;
+        machines::install_docker(settings)?;
     }
     let directory = settings.cache.display();
     print_progress("setup", &format!("done in {}: {directory}", format_elapsed(started)));

@@ -24,6 +24,7 @@ const TIMED: &str = "timed";
 const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
 /// The part with real Kubernetes nodes, and its module. It has a setup of its own, and each of its tests needs two cores.
 const KUBEADM: &str = "kubeadm";
+const DOCKER_TESTS: &str = "hosts::docker::";
 const PATRONI_TEST: &str = "restore::patroni::postgres_keeps_every_committed_row";
 
 /// The time without the end of any test after which the remaining ones count as hanging.
@@ -72,6 +73,11 @@ impl<'a> TestOptions<'a> {
         name.is_some_and(|name| PATRONI_TEST.contains(name))
     }
 
+    fn names_docker(&self) -> bool {
+        let name = self.args.first().and_then(|name| name.to_str());
+        name.is_some_and(|name| DOCKER_TESTS.contains(name) || name.contains("docker::"))
+    }
+
     fn includes_kubeadm(&self) -> bool {
         self.names_kubeadm() || (self.is_full && self.part.is_none() && self.args.is_empty())
     }
@@ -106,6 +112,9 @@ pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
     }
     if options.names_patroni() {
         setup::patroni::install(settings)?;
+    }
+    if options.names_docker() {
+        setup::machines::install_docker(settings)?;
     }
     let mut run = TestRun { settings, options, output: String::new() };
     let result = run.run_stages();

@@ -51,6 +51,7 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("stop_member", "stop {}", "stopped {}"),
     ("stop_members", "stop all members", ""),
     ("update_peer_urls", "update the peer URLs of {}", "updated the peer URLs of {}"),
+    ("write_join_wal", "write a join WAL for {}", ""),
 ];
 
 pub(crate) fn find_words(action: &str) -> Option<(&'static str, &'static str)> {

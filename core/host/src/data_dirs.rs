@@ -1,6 +1,8 @@
 //! The data directory and WAL directory of a member: whose data they hold, which process uses them, and how they are
 //! archived and replaced.
 
+mod guard_file;
+
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -67,6 +69,10 @@ impl MemberDirs {
             Ok(names) => names.unwrap_or_default(),
             Err(failed) => return Ok(DataOwner::Unknown(failed.to_string())),
         };
+        if (files.is_empty() || self.wal.is_some()) && self.has_guard(ctx).await? {
+            let unfinished = "an interrupted change has left a WAL without a database";
+            return Ok(if files.is_empty() { DataOwner::None } else { DataOwner::Unknown(unfinished.to_owned()) });
+        }
         if let Some(first) = find_first_wal(files.iter().map(String::as_str)) {
             let (path, size) = (format!("{wal}/{first}"), WAL_HEAD_BYTES.to_string());
             let words = ["head", "-c", &size, "--", &path];
@@ -112,17 +118,18 @@ impl MemberDirs {
 
     /// Archives the data under new names, and returns these. Only `member` in the data directory is renamed, which has
     /// all of etcd's data. The data directory itself stays, with its owner and mode: it may be a mount point, and etcd
-    /// may not own its parent.
+    /// may not own its parent. A guard file stays, unless there is new data.
     pub(crate) async fn archive_data(
         &self,
         ctx: &CallerContext<'_>,
         new: Option<&StagedData>,
     ) -> Result<Option<ArchivedData>> {
         let stamp = current_timestamp();
+        let has_guard = self.has_guard(ctx).await?;
         let mut moved = Vec::new();
         // The database is moved first: without its WAL it would look like that of a new member. But a new database must
         // never be beside the old WAL, and the new WAL comes last, because it says whose data this is.
-        let mut paths = [Some(self.member_dir()), self.wal.clone()];
+        let mut paths = [(!has_guard).then(|| self.member_dir()), self.wal.clone()];
         if new.zip(self.wal.as_ref()).is_some_and(|(new, wal)| new.staged_path(wal).is_some()) {
             paths.reverse();
         }
@@ -145,6 +152,9 @@ impl MemberDirs {
             }
             self.machine.sync_paths(&[split_path(&path).0]).await?;
             moved.push(archive);
+        }
+        if has_guard && let Some(new) = new {
+            self.install_over_guard(new).await?;
         }
         moved.sort_by_key(|archive| !archive.starts_with(&self.member_dir()));
         let mut moved = moved.into_iter();
@@ -242,13 +252,6 @@ impl MemberDirs {
             Some(wal) => vec![(new_data.clone(), "./snap", &*member), (new_data.join("wal"), ".", wal)],
         };
         StagedData::copy_all(ctx, &self.machine, &self.data, &wanted).await
-    }
-
-    /// Writes a file that is to take the place of the directory `member`.
-    pub(crate) async fn stage_file(&self, text: &str) -> Result<StagedData> {
-        let part = choose_staged_path(&self.member_dir());
-        self.machine.write_text(&part, text).await?;
-        Ok(StagedData { machine: self.machine.clone(), parts: vec![(part, self.member_dir())] })
     }
 
     /// Finds the etcd process that uses this data directory. The path may differ in a container, and the same path in

@@ -12,7 +12,7 @@ use etcdsh_base::member::StartConfiguration;
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
 use crate::machine::EtcdProcess;
 use crate::settings::EtcdSettings;
-use crate::{DATA_KEPT, DataOwner, HostProcessState, HostWork, MemberSite, find_owner_of_missing_dir};
+use crate::{DATA_KEPT, DataOwner, HostProcessState, HostWork, JoinMethod, MemberSite, find_owner_of_missing_dir};
 
 /// The way in which one member is run.
 pub trait HostDriver: ProcessControl + DiskAccess + EtcdRunner + SafetyGuards {}
@@ -62,6 +62,14 @@ pub trait ProcessControl: MemberLocation {
     /// Starts the process, and returns when it runs; it may not be ready yet. A process that is already running is an
     /// error only with a start configuration, which it would ignore.
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
+
+    /// Returns whether `start` can pass a start configuration. If not, a new member gets a join WAL through [`DiskAccess`].
+    fn join_method(&self) -> JoinMethod;
+
+    /// Returns whether `stop` finds the member by its name, so that it can stop no other one.
+    fn stops_by_name(&self) -> bool {
+        false
+    }
 
     /// Restarts the process with the same settings, or starts it if it does not run.
     async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {

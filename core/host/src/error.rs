@@ -87,6 +87,10 @@ pub enum HostError {
     #[info(code = "host_start_configuration", member)]
     #[help(help.clone())]
     StartConfigIgnored { member: String, by: String, why: String, help: String },
+    #[error("{member} was not started: it has no readable WAL, so it could bootstrap a new cluster")]
+    #[info(code = "data_missing", member)]
+    #[help("run `cluster recover`, which gives it new data")]
+    StartWithoutWal { member: String },
     #[error("{by} sets --force-new-cluster: {member} would become a one-member cluster at every start")]
     #[info(code = "host_start_configuration", member)]
     #[help("remove --force-new-cluster or ETCD_FORCE_NEW_CLUSTER; the setting is meant for a single start only")]

@@ -39,6 +39,7 @@ pub use data_dirs::read_wal_owner;
 pub use disk_copy::{CopiedPart, DiskCopy};
 pub use driver::{DiskAccess, EtcdRunner, HostDriver, MemberLocation, ProcessControl, SafetyGuards};
 pub use error::HostError;
+pub use etcdsh_client::profile::JoinMethod;
 pub use inspect::{DiskFacts, MachineFacts};
 pub use process::{DataAccess, ExitCause, StartObstacle};
 pub use settings::{StartSetting, defragment_flag, parse_command_line};
@@ -203,7 +204,11 @@ impl MemberDriver {
     pub async fn inspect_member(&self, ctx: &CallerContext<'_>) -> Result<HostView> {
         let (process, data) = (self.process_state(ctx).await?, self.read_owner(ctx).await?);
         let has_owner = matches!(data, DataOwner::Member { .. });
-        let configured_name = if has_owner { None } else { self.configured_name(ctx).await? };
+        let mut configured_name = if has_owner { None } else { self.configured_name(ctx).await? };
+        // In a crash loop, there is rarely a process whose name could be read.
+        if !has_owner && self.stops_by_name() {
+            configured_name.get_or_insert_with(|| self.member_name().to_owned());
+        }
         Ok(HostView { name: self.member_name().to_owned(), process, data, configured_name })
     }
 

@@ -23,6 +23,9 @@ const fn release(major: u32, minor: u32, patch: u32) -> Version {
 /// Newest minor version that the tables cover.
 pub const NEWEST_KNOWN_VERSION: Version = release(3, 7, 0);
 
+/// Minor versions that `hosts/join_wal.rs` of the tests shows to join with a join WAL. etcd does not document that.
+pub const TESTED_WITH_JOIN_WAL: [Version; 4] = [release(3, 4, 0), release(3, 5, 0), release(3, 6, 0), release(3, 7, 0)];
+
 /// End of support of a minor version.
 #[derive(Debug)]
 pub struct SupportEnd {

@@ -1,7 +1,7 @@
 //! Observation of the members' hosts.
 
 use etcdsh_base::error::Result;
-use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
+use etcdsh_host::{DataOwner, HostProcessState, HostView, JoinMethod, MemberDriver};
 use futures_util::future::join_all;
 
 use crate::call::context::CallContext;
@@ -43,7 +43,7 @@ pub(crate) async fn observe_host(ctx: &CallContext<'_>, host: &MemberDriver, is_
         return describe_unresponsive_host(host);
     }
     match host.inspect_member(ctx).await {
-        Ok(view) => HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() },
+        Ok(view) => describe_host(host, view),
         Err(error) => describe_unknown_host(host, error.to_single_line()),
     }
 }
@@ -56,5 +56,10 @@ fn describe_unknown_host(host: &MemberDriver, why: String) -> HostObservation {
     let name = host.member_name().to_owned();
     let view =
         HostView { name, process: HostProcessState::Unknown, data: DataOwner::Unknown(why), configured_name: None };
-    HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver() }
+    describe_host(host, view)
+}
+
+fn describe_host(host: &MemberDriver, view: HostView) -> HostObservation {
+    let joins_by_wal = host.join_method() == JoinMethod::Wal;
+    HostObservation { view, peer_urls: host.peer_urls(), about: host.describe_driver(), joins_by_wal }
 }

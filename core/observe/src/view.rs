@@ -592,6 +592,9 @@ pub struct HostObservation {
     pub peer_urls: Option<Vec<String>>,
     /// The description of the host, for messages.
     pub about: String,
+    /// True if the host cannot pass start settings, so that a new member gets a join WAL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joins_by_wal: bool,
 }
 
 impl HostObservation {
@@ -612,6 +615,16 @@ impl HostAccess {
     /// Returns whether the state of a member's process is known, if a driver reports it.
     pub fn knows_process(&self, name: &str) -> bool {
         self.find_host(name).is_none_or(|host| host.view.process != HostProcessState::Unknown)
+    }
+
+    pub fn joins_by_wal(&self, name: &str) -> bool {
+        self.find_host(name).is_some_and(|host| host.joins_by_wal)
+    }
+
+    /// Returns whether a host can only start a member with its WAL, and is not seen to have that.
+    pub fn lacks_join_wal(&self, name: &str, id: MemberId) -> bool {
+        let is_own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);
+        self.find_host(name).is_some_and(|host| host.joins_by_wal && !is_own(&host.view.data))
     }
 
     /// Returns whether a member can be started and stopped.

@@ -127,6 +127,36 @@ fn remaining_steps_follow_from_member_list_and_data() {
     ");
 }
 
+#[test]
+fn only_a_learner_that_the_plan_adds_gets_a_join_wal() {
+    use HostProcessState::{Running, Stopped};
+    let join = "add_member write_join_wal ";
+    let no_wal = || DataOwner::Unknown("it has no WAL".to_owned());
+    let cases = [
+        (None, host(2, Stopped, DataOwner::None), join.to_owned()),
+        (Some(TestMemberState::Unstarted), host(2, Stopped, data_of(7)), String::new()),
+        (Some(TestMemberState::Unstarted), host(2, Stopped, DataOwner::None), format!("remove_member {join}")),
+        (
+            Some(TestMemberState::Unstarted),
+            host(2, Running, DataOwner::None),
+            format!("stop_member remove_member {join}"),
+        ),
+        (
+            Some(TestMemberState::Unstarted),
+            host(2, Stopped, data_of(2)),
+            format!("remove_member set_data_aside {join}"),
+        ),
+        (Some(TestMemberState::Down), host(2, Stopped, no_wal()), format!("remove_member set_data_aside {join}")),
+    ];
+    for (state, host, steps) in cases {
+        let learner = state.map(|state| readded_member(7, state, true));
+        let view = with_second_member(learner, HostObservation { joins_by_wal: true, ..host });
+        let plan = MemberReplace::plan(&view, Args { name: Some("infra2".to_owned()), ..args("2") }).unwrap();
+        assert_eq!(step_words(&plan), format!("save_snapshot {steps}start_member promote_member {FINISH}"));
+        approve_plan(plan, &view, &[]).unwrap();
+    }
+}
+
 /// The case of etcd issues 10254, 20269 and 21178: a member that has joined and lost its data never starts again under its ID.
 #[test]
 fn new_member_without_data_is_removed_and_added_again() {

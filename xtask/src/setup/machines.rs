@@ -12,10 +12,22 @@ use crate::process;
 use crate::settings::TaskSettings;
 
 const PACKAGES: &str = "systemd,systemd-sysv,systemd-container,dbus,openssh-server,sudo,procps";
+const DOCKER_PACKAGES: &str = "systemd,systemd-sysv,dbus,openssh-server,procps,iproute2,docker.io,docker-compose";
 
-/// Builds the root file system, or records for the tests why test hosts cannot run here.
 pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
-    let (destination, reason_file) = (cache.root.join("debian-12"), cache.root.join("debian-12.missing"));
+    install_system(settings, cache, "debian-12", PACKAGES)
+}
+
+pub(crate) fn install_docker(settings: &TaskSettings) -> Result<()> {
+    let cache = LockedCache::open(&settings.cache)?;
+    install_system(settings, &cache, "docker-20.10", DOCKER_PACKAGES)?;
+    cache.delete_staging_dirs()
+}
+
+/// Builds a root file system, or records for the tests why test hosts cannot run here.
+fn install_system(settings: &TaskSettings, cache: &LockedCache, name: &str, packages: &str) -> Result<()> {
+    let destination = cache.root.join(name);
+    let reason_file = destination.with_added_extension("missing");
     if !can_boot(settings) {
         let reason = "the test hosts require Debian or Ubuntu, root and loop devices";
         print_progress("test hosts", &format!("NOT TESTED: {reason}"));
@@ -25,8 +37,8 @@ pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()
     if destination.exists() {
         return Ok(());
     }
-    print_progress("test hosts", "building Debian 12 with systemd, sshd and sudo");
-    build_debian(settings, cache, "bookworm", PACKAGES, &destination)
+    print_progress("test hosts", &format!("building Debian 12 with {packages}"));
+    build_debian(settings, cache, "bookworm", packages, &destination)
 }
 
 /// Builds the smallest system of a release, with further packages, which are separated by commas.

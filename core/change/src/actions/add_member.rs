@@ -8,6 +8,8 @@ use etcdsh_base::member::{Member, find_local_only};
 use etcdsh_base::units::escape_word;
 use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
+use etcdsh_host::JoinMethod;
+use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, MemberView, quorum_of};
 use serde::{Deserialize, Serialize};
@@ -126,6 +128,7 @@ impl Action for AddMember {
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        step.just_added.set(step.added.get());
         step.wait_until_shown(|view| step.added.get().is_some_and(|id| view.get(id).is_some())).await
     }
 
@@ -140,12 +143,20 @@ impl Action for AddMember {
             |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
         let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
         let mut text = format!("Start the new member with these settings:\n{lines}");
+        let name = etcdsh_base::units::quote_argument(&self.name);
         // An earlier call may have added it as a voter.
         let listed = run.added.get().and_then(|id| Some(run.last_view.borrow().get(id)?.member.is_learner));
         if listed.unwrap_or(self.learner) {
-            let name = etcdsh_base::units::quote_argument(&self.name);
             text.push_str(&format!(
                 "\nThe member joins as a learner, which does not vote. Once it runs, run `member promote {name}`."
+            ));
+        }
+        if let Ok(Some(host)) = find_driver(run.ctx, &self.name)
+            && host.join_method() == JoinMethod::Wal
+            && let Some(id) = run.added.get()
+        {
+            text.push_str(&format!(
+                "\nTo let it join as a voter without changing its settings, run `member replace {id} --name {name} --allow not_a_voter`."
             ));
         }
         Some(text)

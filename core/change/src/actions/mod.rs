@@ -25,6 +25,7 @@ pub mod start_member;
 pub(crate) mod start_without_quorum;
 pub(crate) mod stop_member;
 pub(crate) mod update_peer_urls;
+pub(crate) mod write_join_wal;
 pub mod write_keys;
 
 use std::sync::Arc;
@@ -106,6 +107,7 @@ list_actions! {
     move_leader::MoveLeader = "move_leader",
     stop_member::StopMember = "stop_member",
     archive_data::ArchiveData = "set_data_aside",
+    write_join_wal::WriteJoinWal = "write_join_wal",
     start_member::StartMember = "start_member",
     restart_member::RestartMember = "restart_member",
     defragment::DefragmentMember = "defragment",

@@ -16,6 +16,7 @@ use etcdsh_observe::view::{ClusterView, MemberView};
 use etcdsh_storage::restore::WAL_SIZE;
 use serde::{Deserialize, Serialize};
 
+use crate::actions::write_join_wal::LearnerMayHaveRun;
 use crate::actions::{Action, ActionTraits, RemoveMember};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::hosts::{ClosureCall, HostClosures, check_data_present, find_foreign_data, require_driver};
@@ -131,12 +132,15 @@ impl Action for StartMember {
         if let Some(effect) = step.call_closure(self)? {
             return Ok(effect);
         }
+        if id.is_some_and(|id| view.hosting.lacks_join_wal(name, id)) {
+            return Err(LearnerMayHaveRun { member: name.clone() }.into());
+        }
         // A member that has its data reads nothing else. A member that may have none needs the start settings, or it would create its own
         // cluster.
         let is_stopped = view.process_state(name) != Some(HostProcessState::Running);
         let start = start.filter(|_| is_stopped && !matches!(view.host_data(name), Some(DataOwner::Member { .. })));
         let host = require_driver(step.ctx, name)?;
-        if start.is_some() {
+        if start.is_some() || is_stopped && view.hosting.joins_by_wal(name) {
             let leader = view.find_leader().and_then(MemberView::known_status);
             host.allow_time_to_join(step.ctx, leader.map(|status| status.db_size.unsigned_abs())).await?;
         }

@@ -61,6 +61,8 @@ pub struct Executor<'r> {
     pub(crate) restore: Option<&'r ClusterRestore>,
     /// The ID that the server assigned to an added member.
     pub(crate) added: Cell<Option<MemberId>>,
+    /// The same ID if this run has sent the request, until the member gets its join WAL.
+    pub(crate) just_added: Cell<Option<MemberId>>,
     /// The cluster as it was when the last step was confirmed.
     pub(crate) last_view: RefCell<ClusterView>,
     /// Set once this run or the interrupted one has applied a step. The cluster then needs time to settle.
@@ -115,6 +117,7 @@ pub(crate) async fn execute_plan(
         closures,
         restore,
         added: Cell::new(None),
+        just_added: Cell::new(None),
         last_view: RefCell::new(before.clone()),
         has_applied_step: Cell::new(ctx.resume_state().is_some()),
     };

@@ -217,7 +217,7 @@ impl ModelCluster {
                 _ => (HostProcessState::Running, host.disk.map_or(DataOwner::None, owner)),
             };
             let view = HostView { name: name_host(at), process, data, configured_name: None };
-            HostObservation { view, peer_urls: None, about: String::new() }
+            HostObservation { view, peer_urls: None, about: String::new(), joins_by_wal: false }
         };
         ClusterView {
             cluster_id: ClusterId(self.id),

@@ -56,7 +56,12 @@ fn process_state_takes_precedence_and_evidence_needs_a_quorum() {
         data: DataOwner::None,
         configured_name: None,
     };
-    view.hosting = HostAccess::Drivers(vec![HostObservation { view: host, peer_urls: None, about: String::new() }]);
+    view.hosting = HostAccess::Drivers(vec![HostObservation {
+        view: host,
+        peer_urls: None,
+        about: String::new(),
+        joins_by_wal: false,
+    }]);
     assert_eq!(
         [1, 2].map(|at| view.assess_member(&view.members[at])),
         [MemberVerdict::NotReached, MemberVerdict::Down]

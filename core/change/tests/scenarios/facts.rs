@@ -128,7 +128,12 @@ impl FactBuilder<'_, '_> {
         };
         let view = HostView { name: name.to_owned(), process: state, data, configured_name: None };
         HostFacts {
-            observed: HostObservation { view, peer_urls, about: "the unit".to_owned() },
+            observed: HostObservation {
+                view,
+                peer_urls,
+                about: "the unit".to_owned(),
+                joins_by_wal: line.has("joins_by_wal"),
+            },
             configured_urls,
             reading,
         }

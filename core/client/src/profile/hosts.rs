@@ -24,6 +24,16 @@ crate::choice! {
     }
 }
 
+crate::choice! {
+    /// How a new member learns which cluster it joins.
+    pub enum JoinMethod {
+        /// etcd is started with start settings.
+        Settings = "settings",
+        /// etcd keeps its settings, and gets a WAL with its member ID and the cluster ID.
+        Wal = "wal",
+    }
+}
+
 /// Default fileCheckFrequency of a kubelet.
 const FILE_CHECK: Duration = Duration::from_secs(20);
 
@@ -56,6 +66,10 @@ crate::args! {
         stop: Option<String>,
         /// Command that exits with code 0 while etcd is running or being restarted, and with code 1 to 3 otherwise.
         state: Option<String>,
+        /// Command that prints the end of etcd's log, if that is not in a file.
+        log_command: Option<String>,
+        /// How a new member joins: settings, the default, or wal if the start command cannot pass start settings to etcd.
+        join: Option<JoinMethod>,
         /// Config file that the start command passes to etcd; start settings are written to it.
         config_file: Option<String>,
         /// Log file of etcd, if the log is not in the journal, the kubelet's log directory or the output of start.
@@ -122,6 +136,8 @@ pub struct MemberCommands {
     pub start: CommandLine,
     pub stop: CommandLine,
     pub state: Option<CommandLine>,
+    pub log: Option<CommandLine>,
+    pub join: JoinMethod,
     /// Start settings are written to one of these files. Without them, they are variables of `start`.
     pub env_file: Option<String>,
     pub config_file: Option<String>,
@@ -292,6 +308,8 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
                 start: read_command("start", start)?,
                 stop: read_command("stop", stop)?,
                 state: state.map(|state| read_command("state", Some(state))).transpose()?,
+                log: settings.log_command.map(|log| read_command("log_command", Some(log))).transpose()?,
+                join: settings.join.unwrap_or(JoinMethod::Settings),
                 env_file: check_remote_path("env_file", env_file)?,
                 config_file: check_remote_path("config_file", config_file)?,
             })

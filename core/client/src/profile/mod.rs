@@ -18,7 +18,7 @@ pub use backups::{
 pub use discovery::discover_endpoints;
 pub use edit::{EditedConfig, HostDraft, ProfileDraft, SettingList, create_private_file};
 pub use hosts::{
-    CommandLine, DriverKind, HostSettings, HostsConfig, MemberCommands, MemberHost, ProcessManager,
+    CommandLine, DriverKind, HostSettings, HostsConfig, JoinMethod, MemberCommands, MemberHost, ProcessManager,
     check_ssh_destination,
 };
 pub use layers::{

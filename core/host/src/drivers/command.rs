@@ -29,7 +29,7 @@ use crate::settings::{
     set_in_config_file, set_in_env_file, split_script, variable_for_flag, with_flag_in_config_file,
 };
 use crate::{
-    DataOwner, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, MemberLocation, MemberSite,
+    DataOwner, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, SHOWN_LOG_LINES, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress,
     wait_until_stable,
 };
@@ -46,14 +46,12 @@ const LAUNCH_SCRIPT: &str = r#"rm -f -- "$0" && set -C && : >"$0" && cd / && tra
 const LOCATE_SCRIPT: &str = r#"path=$(command -v "$0") && test -f "$path" && test -x "$path" && echo "$path" || true"#;
 /// The time in which etcd must appear after `start` has ended, or end after `stop` has failed.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The content of the file that keeps etcd from starting.
-const GUARD_TEXT: &str = "etcdsh is replacing this member. This file keeps etcd from bootstrapping a new cluster in the meantime.\n\
-                          Run `etcdsh change resume` to continue the replacement and remove this file.\n";
 /// Programs that start another one without the variables of their caller.
 const LAUNCHERS: [&str; 6] = ["sudo", "ssh", "systemctl", "supervisorctl", "sv", "rc-service"];
 const PASS_SETTINGS: &str = "make the start command pass the ETCD_… environment variables on to etcd, and remove the \
                              corresponding flags, because etcd rejects a flag whose variable is also set; or set \
                              `env_file` or `config_file` in the profile to the file that contains etcd's settings. \
+                             If the settings cannot be changed, as in a container, set `join = \"wal\"`. \
                              docs/guides/hosts.md has a complete example script";
 const CORRECT_NAME: &str =
     "correct --name or ETCD_NAME on that host, or `hosts` in the profile if that host runs a different member";
@@ -78,6 +76,15 @@ impl MemberLocation for CommandDriver {
 
 #[async_trait(?Send)]
 impl ProcessControl for CommandDriver {
+    fn join_method(&self) -> JoinMethod {
+        self.commands.join
+    }
+
+    /// A script that takes start settings may ignore the name, but a container has to be named.
+    fn stops_by_name(&self) -> bool {
+        self.commands.join == JoinMethod::Wal && self.commands.stop.has_field("name")
+    }
+
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
         let is_running = self.ask_state(ctx).await? == Some(true) || self.find_process(ctx).await?.is_some();
         Ok(if is_running { HostProcessState::Running } else { HostProcessState::Stopped })
@@ -116,6 +123,10 @@ impl ProcessControl for CommandDriver {
                 self.check_start_config(ctx, Some(with)).await?;
                 self.start_without_data(ctx, &with.to_variables(), timeout).await
             }
+            None if self.commands.join == JoinMethod::Wal => match self.read_owner(ctx).await? {
+                DataOwner::Member { .. } => self.run_start(ctx, &[], &[], timeout, |_| None).await,
+                _ => Err(HostError::StartWithoutWal { member: self.site.member.clone() }.into()),
+            },
             None if self.read_owner(ctx).await? == DataOwner::None => {
                 self.start_without_data(ctx, &join_only_variable(), timeout).await
             }
@@ -177,6 +188,12 @@ impl ProcessControl for CommandDriver {
     }
 
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        if let Some(command) = &self.commands.log {
+            let words = self.fill(command, "log", &[]);
+            // etcd logs to standard error, and so does `docker logs`.
+            let words = prefix_words(&["env", "sh", "-c", r#""$@" 2>&1"#, "sh"], &words);
+            return Ok(self.site.machine.read_output(ctx, &words).await?.lines().map(str::to_owned).collect());
+        }
         match &self.site.log {
             Some(file) => self.site.machine.read_last_lines(ctx, file).await,
             None => Ok(self.read_start_output(ctx).await?.0),
@@ -192,16 +209,8 @@ impl ProcessControl for CommandDriver {
 
 #[async_trait(?Send)]
 impl DiskAccess for CommandDriver {
-    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
-        match self.site.dirs.read_owner(ctx).await? {
-            DataOwner::Unknown(_) if self.has_join_guard(ctx).await? => Ok(DataOwner::None),
-            owner => Ok(owner),
-        }
-    }
-
     async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
-        self.remove_join_guard(ctx).await?;
         if new.is_some() { self.site.dirs.archive_data(ctx, new).await } else { self.replace_by_guard(ctx).await }
     }
 }
@@ -242,8 +251,12 @@ impl SafetyGuards for CommandDriver {
     async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
         self.check_profile_dirs(ctx).await?;
         let (settings, script) = (self.read_settings(ctx).await?, self.read_start_script(ctx).await?);
-        let problem = settings.find_start_problem(&self.site.member);
-        let problem = problem.or_else(|| Some((find_script_problem(&script, &self.commands)?, PASS_SETTINGS)));
+        let problem = match self.commands.join {
+            JoinMethod::Settings => settings
+                .find_start_problem(&self.site.member)
+                .or_else(|| Some((find_script_problem(&script, &self.commands)?, PASS_SETTINGS))),
+            JoinMethod::Wal => None,
+        };
         let problem = problem.or_else(|| {
             let name = find_other_name(&script, &self.site.member, &self.member_names)?;
             Some((format!("etcd is started with the name {name}, so it would act as that member"), CORRECT_NAME))
@@ -265,6 +278,9 @@ impl SafetyGuards for CommandDriver {
                 "etcd reads only its config file {file}, which is not `config_file` in the profile"
             )));
         }
+        if self.commands.join == JoinMethod::Wal {
+            return Ok(Some("according to `join` in the profile, the start command cannot pass settings".to_owned()));
+        }
         let script = self.read_start_script(ctx).await?;
         Ok(find_launcher(&script).filter(|_| !self.commands.start.has_field("start")))
     }
@@ -284,7 +300,9 @@ impl SafetyGuards for CommandDriver {
         let launch = async |scratch: &str| self.launch(&format!("{scratch}/a"), &[], &["true".to_owned()]).await;
         machine.run_in_scratch(ctx, &self.site.dirs.data, launch).await?;
         let edited = match work {
-            HostWork::Replace => config_file.as_ref().or(env_file.as_ref()),
+            HostWork::Replace if self.commands.join == JoinMethod::Settings => {
+                config_file.as_ref().or(env_file.as_ref())
+            }
             HostWork::RestartWithSetting => config_file.as_ref(),
             _ => None,
         };
@@ -306,10 +324,7 @@ impl SafetyGuards for CommandDriver {
     }
 
     async fn remove_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        if self.has_join_guard(ctx).await? {
-            self.site.machine.run_action(&["rm", "-f", "--", &self.site.dirs.member_dir()]).await?;
-        }
-        Ok(())
+        self.site.dirs.remove_guard(ctx).await
     }
 
     /// One command swaps the old data for the new.
@@ -357,22 +372,9 @@ impl CommandDriver {
         }))
     }
 
-    /// Archives the data, and moves the file that keeps etcd from starting into its place in the same command.
     async fn replace_by_guard(&self, ctx: &CallerContext<'_>) -> Result<Option<ArchivedData>> {
         self.create_data_dir(ctx).await?;
-        let guard = self.site.dirs.stage_file(GUARD_TEXT).await?;
-        let archive = async {
-            let archived = self.site.dirs.archive_data(ctx, Some(&guard)).await?;
-            guard.move_into_place().await?;
-            Ok(archived)
-        };
-        let archived = archive.await;
-        guard.delete_staged().await;
-        archived
-    }
-
-    async fn has_join_guard(&self, ctx: &CallerContext<'_>) -> Result<bool> {
-        self.site.machine.is_true(ctx, &["test", "-f", &self.site.dirs.member_dir()]).await
+        self.site.dirs.replace_by_guard(ctx).await
     }
 
     /// Returns whether each start has a setting. The variables of a running process are ignored: they may be from an
@@ -494,6 +496,7 @@ impl CommandDriver {
         let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", field));
         self.create_data_dir(ctx).await?;
         self.launch(&self.output_path(), environment, &words).await?;
+        let has_own_log = self.site.log.is_some() || self.commands.log.is_some();
         let mut ended = None;
         let read_progress = async || {
             if let Some(process) = self.find_process(ctx).await? {
@@ -511,7 +514,7 @@ impl CommandDriver {
                     StartProgress::Waiting("no process named etcd uses the data directory yet".to_owned())
                 }
                 // With a log of its own, the output is that of the command and not of etcd.
-                Some(code) if code != 0 && self.site.log.is_some() && !lines.is_empty() => {
+                Some(code) if code != 0 && has_own_log && !lines.is_empty() => {
                     let stderr = end_of_log(&lines, SHOWN_LOG_LINES).join("\n");
                     let done = CommandOutput { code, stdout: Vec::new(), stderr };
                     return Err(machine.command_error(&prefix_words(&[], &words), &done).into());
@@ -687,8 +690,15 @@ mod tests {
     #[case("/usr/bin/docker start etcd", Some("docker"))]
     fn usual_mistakes_of_a_script_are_found(#[case] script: &str, #[case] expected: Option<&str>) {
         let command = CommandLine::parse("start", "/bin/member", &[], "member").unwrap();
-        let commands =
-            MemberCommands { start: command.clone(), stop: command, state: None, env_file: None, config_file: None };
+        let commands = MemberCommands {
+            start: command.clone(),
+            stop: command,
+            state: None,
+            log: None,
+            join: JoinMethod::Settings,
+            env_file: None,
+            config_file: None,
+        };
         match (find_script_problem(script, &commands), expected) {
             (Some(problem), Some(expected)) => assert!(problem.contains(expected), "{problem}"),
             (problem, _) => assert_eq!(problem.as_deref(), expected),

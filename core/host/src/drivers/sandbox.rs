@@ -13,8 +13,8 @@ use crate::machine::{EtcdProcess, HostMachine};
 use crate::sandbox::{MemberHandle, MemberRow, ProcessState, Sandbox};
 use crate::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
 use crate::{
-    DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, MemberLocation, MemberSite, ProcessControl,
-    SafetyGuards, StartConfiguration,
+    DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
+    ProcessControl, SafetyGuards, StartConfiguration,
 };
 
 /// The member need not exist yet: one with a new name can join.
@@ -69,6 +69,10 @@ impl MemberLocation for SandboxDriver {
 
 #[async_trait(?Send)]
 impl ProcessControl for SandboxDriver {
+    fn join_method(&self) -> JoinMethod {
+        JoinMethod::Settings
+    }
+
     async fn process_state(&self, _: &CallerContext<'_>) -> Result<HostProcessState> {
         Ok(match self.member_row()?.map(|row| row.state) {
             // A paused process still has its files and ports open.

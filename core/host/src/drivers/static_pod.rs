@@ -27,8 +27,8 @@ use crate::settings::{
     set_in_config_file,
 };
 use crate::{
-    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, MemberLocation, MemberSite, ProcessControl,
-    START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress, wait_until_stable,
+    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
+    ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress, wait_until_stable,
 };
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
@@ -110,6 +110,10 @@ impl MemberLocation for StaticPodDriver {
 
 #[async_trait(?Send)]
 impl ProcessControl for StaticPodDriver {
+    fn join_method(&self) -> JoinMethod {
+        JoinMethod::Settings
+    }
+
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
         Ok(self.read_pod_state(ctx).await?.process_state())
     }

@@ -22,8 +22,8 @@ use crate::settings::{
     set_in_env_file, split_assignments, split_script, variable_for_flag, with_flag_in_config_file,
 };
 use crate::{
-    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, MemberLocation, MemberSite, ProcessControl,
-    START_IGNORED, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
+    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
+    ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
 };
 
 /// The time that a process may take to end after its unit has stopped.
@@ -60,6 +60,10 @@ impl MemberLocation for SystemdDriver {
 
 #[async_trait(?Send)]
 impl ProcessControl for SystemdDriver {
+    fn join_method(&self) -> JoinMethod {
+        JoinMethod::Settings
+    }
+
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
         Ok(match self.read_unit_state(ctx).await?.process_state() {
             // etcd may have been started without the unit.

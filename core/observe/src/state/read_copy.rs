@@ -85,6 +85,10 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     let (log, database) = join(read_log(files.wal.clone()), read_own_database(ctx, files)).await;
     let mut log = log?;
     let mut database = database?;
+    // A join WAL with which etcd has not started yet.
+    if files.database.is_none() && log.owner.is_some() && log.problem.is_none() && log.last_index() == 0 {
+        return Ok(None);
+    }
     if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
         && let Ok(store) = V2Store::parse(&snapshot.store)
     {

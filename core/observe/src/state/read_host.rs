@@ -99,7 +99,7 @@ pub(super) async fn read_host(
     }
     let lacks_wal =
         known.copy().is_some() && files.wal.is_none() || known.details.summary.as_ref().is_some_and(|it| !it.has_wal);
-    if lacks_wal && host.view.configured_name.is_none() {
+    if lacks_wal && !matches!(driver.configured_name(ctx).await, Ok(Some(_))) {
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
     if known.may_run() && known.disk.is_ok() && files.database.is_none() {

@@ -9,7 +9,7 @@ use etcdsh_base::wait::{MAX_PAUSE, sleep_cancellable};
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
 use etcdsh_change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
-    StartMember, StopMember,
+    StartMember, StopMember, WriteJoinWal,
 };
 use etcdsh_change::hosts::{NoHostDriver, observe_member_hosts};
 use etcdsh_change::recovery::refuse_last_copy;
@@ -302,6 +302,11 @@ impl<'v> MemberReplacement<'v> {
             let name = name.clone();
             add_step(StopMember { id, name }.into(), "a removed member is still running on the host of the new member");
         }
+        let mut new = self.new;
+        if let Some(lost) = new.take_if(|new| !new.is_serving() && view.hosting.lacks_join_wal(&name, new.member.id)) {
+            let reason = "the member that was added earlier lacks its WAL, and only a new one may get a join WAL";
+            add_step(RemoveMember { id: lost.member.id }.into(), reason);
+        }
         if self.has_foreign_data(view) {
             let id = match view.host_data(&name) {
                 Some(DataOwner::Member { member, .. }) => Some(*member),
@@ -312,15 +317,19 @@ impl<'v> MemberReplacement<'v> {
                 "a new member needs an empty data directory; the old one is archived",
             );
         }
-        if self.new.is_none() {
+        if new.is_none() {
             let action = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true }.into();
             add_step(action, "a learner does not vote, so it cannot break quorum while it catches up");
+            if view.hosting.joins_by_wal(&name) {
+                let write = WriteJoinWal { name: name.clone(), peer_urls: peer_urls.clone(), stored_version: None };
+                add_step(write.into(), WriteJoinWal::REASON);
+            }
         }
-        if self.new.is_none_or(|new| !new.is_serving()) {
+        if new.is_none_or(|new| !new.is_serving()) {
             let action = StartMember { name, peer_urls }.into();
             add_step(action, "the new member copies the data from the leader");
         }
-        if self.new.is_none_or(|new| new.member.is_learner) {
+        if new.is_none_or(|new| new.member.is_learner) {
             add_step(
                 PromoteMember { who: self.new_member() }.into(),
                 "make the new member a voter when it has caught up",

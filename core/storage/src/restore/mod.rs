@@ -10,6 +10,7 @@
 
 mod cluster;
 mod data_dir_builder;
+mod join;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +43,7 @@ use crate::version::Version;
 use data_dir_builder::{DataDirBuilder, io_error};
 
 pub use cluster::NewCluster;
+pub use join::create_join_dir;
 
 /// The term of all entries in the new WAL, the same as in etcdutl.
 const RESTORED_TERM: u64 = 1;
@@ -428,13 +430,19 @@ pub(crate) const FIRST_WAL_NAME: &str = "0000000000000000-0000000000000000.wal";
 /// The size that etcd allocates for a WAL file, in bytes.
 pub const WAL_SIZE: u64 = 64_000_000;
 
+/// Writes the records with which etcd begins its first WAL file.
+fn begin_wal(owner: WalMetadata) -> WalWriter {
+    let mut writer = WalWriter::default();
+    writer.push_record(&RecordContent::Checksum(0));
+    writer.push_record(&RecordContent::Metadata(owner));
+    writer.push_record(&RecordContent::Snapshot(WalSnapshotRecord::default()));
+    writer
+}
+
 /// Encodes the WAL records.
 fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
     let last = cluster.members.len() as u64;
-    let mut writer = WalWriter::default();
-    writer.push_record(&RecordContent::Checksum(0));
-    writer.push_record(&RecordContent::Metadata(WalMetadata { member: cluster.local, cluster: cluster.id }));
-    writer.push_record(&RecordContent::Snapshot(WalSnapshotRecord::default()));
+    let mut writer = begin_wal(WalMetadata { member: cluster.local, cluster: cluster.id });
     for (index, member) in (1..).zip(&cluster.members) {
         let change =
             ConfChange { kind: ConfChangeKind::Add, member: member.id, attributes: Some(member.clone()), request: 0 };

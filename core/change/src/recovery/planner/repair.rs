@@ -12,7 +12,7 @@ use super::{Members, Planner, RecoveryPlan, list_reasons};
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, MoveLeader, PromoteMember,
-    RemoveMember, SaveSnapshot, StartMember,
+    RemoveMember, SaveSnapshot, StartMember, WriteJoinWal,
 };
 use crate::recovery::refusal::RecoveryRefusal;
 
@@ -107,8 +107,13 @@ impl<'d> Planner<'d> {
 
     /// Returns true if the process of a member would do harm, or none of its work.
     fn must_stop(&self, member: &DiagnosedMember<'_>) -> bool {
-        member.may_run() && (member.state.needs_new_data() || self.has_bad_files(member))
+        let needs_wal = member.state == MemberState::Unstarted && self.joins_by_wal(member);
+        member.may_run() && (member.state.needs_new_data() || self.has_bad_files(member) || needs_wal)
             || member.state == MemberState::Frozen
+    }
+
+    fn joins_by_wal(&self, member: &DiagnosedMember<'_>) -> bool {
+        self.diagnosis.evidence.view.hosting.joins_by_wal(&member.name)
     }
 
     /// Lists the hosts that stay outside, and run a cluster that this one has replaced, or beside which no quorum may be started.
@@ -186,9 +191,11 @@ impl<'d> Planner<'d> {
                 "the members that are running have the same data",
             );
         }
-        // A member that has never run keeps its place in the list.
+        // A member that has never run keeps its place in the list, but only a new one may get a join WAL.
         let mut removed = replaced.clone();
-        removed.retain(|it| !it.is_unstarted() || it.owner.map(|owner| owner.member) == find_id(it));
+        removed.retain(|it| {
+            !it.is_unstarted() || it.owner.map(|owner| owner.member) == find_id(it) || self.joins_by_wal(it)
+        });
         removed.extend(self.diagnosis.members.iter().filter(|member| self.is_lost(member)));
         removed.sort_by_key(|member| self.is_failing(member));
         self.plan_removals(plan, &removed);
@@ -292,6 +299,12 @@ impl<'d> Planner<'d> {
         if is_added {
             let add = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
             plan.add_step(add, "a learner does not vote, so it cannot break quorum while it catches up");
+            if self.joins_by_wal(member) {
+                let versions = self.diagnosis.members.iter().filter_map(|it| it.copy?.database.as_ref().ok()?.version);
+                let write =
+                    WriteJoinWal { name: name.clone(), peer_urls: peer_urls.clone(), stored_version: versions.max() };
+                plan.add_step(write, WriteJoinWal::REASON);
+            }
         }
         if !member.state.can_run() {
             plan.add_step(StartMember { name, peer_urls }, "the new member copies the data from the leader");
