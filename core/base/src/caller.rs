@@ -1,5 +1,9 @@
 //! The part of a call's context that every layer needs: the caller's directories, Ctrl-C, and the receiver of events.
 
+use std::any::Any;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
 use tokio_util::sync::CancellationToken;
 
 use crate::caller_dirs::CallerDirs;
@@ -13,17 +17,29 @@ pub struct CallerContext<'a> {
     pub dirs: &'a CallerDirs,
     pub cancel: CancellationToken,
     pub events: &'a dyn Fn(&OperationEvent),
+    pub hosts: Arc<HostUse>,
+}
+
+/// What the host drivers of one call share.
+#[derive(Default)]
+pub struct HostUse {
+    /// True if they may create what they need to reach a disk. Checks and dry runs may not.
+    pub may_create: AtomicBool,
+    /// True once a disk was not read for that reason.
+    pub has_skipped_disk: AtomicBool,
+    /// Their own state, of a type that only they know.
+    pub state: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl<'a> CallerContext<'a> {
     pub fn new(dirs: &'a CallerDirs, events: &'a dyn Fn(&OperationEvent), cancel: &CancellationToken) -> Self {
-        CallerContext { dirs, cancel: cancel.clone(), events }
+        CallerContext { dirs, cancel: cancel.clone(), events, hosts: Arc::default() }
     }
 
     /// Returns a context that ignores Ctrl-C, for work that must not stop halfway.
     #[must_use]
     pub fn without_cancellation(&self) -> Self {
-        CallerContext { cancel: CancellationToken::new(), ..*self }
+        CallerContext { cancel: CancellationToken::new(), ..self.clone() }
     }
 
     /// Returns the caller's directories.

@@ -5,6 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use crate::error::{ErrorInfo, Result, SendState};
 
+/// The directory with a state directory for each StatefulSet. The state is stored by URLs and IDs, and one chart gives the same ones to
+/// its clusters in staging and in production.
+pub const SCOPED_STATES: &str = "statefulsets";
+
 /// Directories of a caller.
 #[derive(Debug, Clone)]
 pub struct CallerDirs {
@@ -140,7 +144,16 @@ impl CallerDirs {
 
     /// Returns the directory with the state of sandboxes.
     pub fn sandbox_dir(&self) -> PathBuf {
-        self.state.join("sandbox")
+        self.shared_state().join("sandbox")
+    }
+
+    /// Returns the caller's own state directory, also during a call with one of the [`SCOPED_STATES`].
+    pub fn shared_state(&self) -> &Path {
+        self.state
+            .parent()
+            .filter(|parent| parent.ends_with(SCOPED_STATES))
+            .and_then(Path::parent)
+            .unwrap_or(&self.state)
     }
 }
 

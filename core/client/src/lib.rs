@@ -9,6 +9,7 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+pub mod kubectl;
 pub mod location;
 pub mod profile;
 pub mod rpc;

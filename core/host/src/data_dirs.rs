@@ -51,6 +51,8 @@ pub struct MemberDirs {
     pub(crate) wal: Option<String>,
     /// The data directory's path inside the container, if it is another one.
     pub(crate) inside: Option<String>,
+    /// The directory for archives, if they are not safe beside the data.
+    pub(crate) archives: Option<String>,
 }
 
 impl MemberDirs {
@@ -138,19 +140,27 @@ impl MemberDirs {
             if self.wal.as_ref() == Some(&path) {
                 self.check_only_wal_files(&path, &found)?;
             }
-            let archive = format!("{path}.aside-{stamp}");
+            let (parent, name) = split_path(&path);
+            let archive =
+                format!("{}/{name}.aside-{stamp}", self.archives.as_deref().unwrap_or(parent).trim_end_matches('/'));
             // A command that timed out here may still run later on the host, when the directory belongs to a new
             // member. The inode makes sure that only the directory that was checked is moved.
             let inode = self.machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
             let part = new.filter(|_| path == self.member_dir()).and_then(|new| new.staged_path(&path));
-            let done = self.machine.run_action(&move_command(&path, inode.trim(), &archive, part)).await?;
+            let mut words = move_command(&path, inode.trim(), &archive, part);
+            // An access pod cannot see etcd's process, but its lock.
+            let database = format!("{path}/snap/db");
+            if self.machine.is_pod() && self.machine.is_true(ctx, &["test", "-f", &database]).await? {
+                words.splice(..0, ["flock", "--verbose", "--nonblock", &database]);
+            }
+            let done = self.machine.run_action(&words).await?;
             // `mv -n` reports no error if the target exists.
             if self.machine.list_dir(ctx, &archive).await??.is_none() {
                 return Err(
                     HostError::MoveFailed { path, place: self.machine.machine_name(), output: done.stderr }.into()
                 );
             }
-            self.machine.sync_paths(&[split_path(&path).0]).await?;
+            self.machine.sync_paths(&[parent].into_iter().chain(self.archives.as_deref()).collect::<Vec<_>>()).await?;
             moved.push(archive);
         }
         if has_guard && let Some(new) = new {
@@ -171,11 +181,11 @@ impl MemberDirs {
                 return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
             }
             if work == HostWork::Restore {
-                let owner = self.machine.read_output(ctx, &["stat", "-L", "-c", "%u:%g", "--", &self.data]).await?;
+                let owner = read_owner_ids(ctx, &self.machine, &self.data).await?;
                 self.machine
                     .pipe(&["tar", "-cSf", "-", "-T", "/dev/null"], &["tar", "-C", &new, "-xof", "-"], &|_| {})
                     .await?;
-                self.machine.run_action(&["chown", "-R", owner.trim(), "--", &new]).await?;
+                self.machine.run_action(&["chown", "-R", &owner, "--", &new]).await?;
                 self.machine.run_action(&["test", "!", "-e", &old]).await?;
             }
             Ok(())
@@ -369,6 +379,13 @@ async fn read_owner_ids(ctx: &CallerContext<'_>, machine: &HostMachine, director
             HostError::NotFound { what: format!("the data directory {directory}"), place: machine.machine_name() };
         return Err(etcdsh_base::Error::from(missing)
             .with_help("on a new host, first create the data directory, owned by the user that runs etcd"));
+    }
+    // The volume of a pod belongs to root, even if etcd runs as another user.
+    if machine.is_pod()
+        && let user = machine.read_output(ctx, &["id", "-u"]).await?
+        && user.trim() != "0"
+    {
+        return Ok(user.trim().to_owned());
     }
     Ok(stat.stdout_text().trim().to_owned())
 }

@@ -39,9 +39,7 @@ impl MemberDriver {
     /// Returns true if the profile names no WAL directory, and the default one does not exist.
     pub async fn lacks_default_wal_dir(&self, ctx: &CallerContext<'_>) -> Result<bool> {
         let dirs = self.resolve_dirs(ctx).await?;
-        Ok(!self.is_sandbox()
-            && dirs.wal.is_none()
-            && self.site().machine.list_dir(ctx, &dirs.wal_dir()).await??.is_none())
+        Ok(!self.is_sandbox() && dirs.wal.is_none() && dirs.machine.list_dir(ctx, &dirs.wal_dir()).await??.is_none())
     }
 
     /// Copies the member's files into a new directory.
@@ -49,7 +47,8 @@ impl MemberDriver {
     /// # Errors
     /// A file cannot be read, is too large, or has changed meanwhile.
     pub async fn copy_disk(&self, ctx: &CallerContext<'_>, part: CopiedPart, into: &Path) -> Result<DiskCopy> {
-        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let dirs = self.resolve_dirs(ctx).await?;
+        let machine = &dirs.machine;
         let (snap, wal, local_wal) = (format!("{}/snap", dirs.member_dir()), dirs.wal_dir(), into.join("wal"));
         let mut segments = list_numbered_files(ctx, machine, &wal, ".wal").await?;
         let (mut database, mut snapshot) = (None, None);

@@ -12,7 +12,9 @@ use etcdsh_base::member::StartConfiguration;
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
 use crate::machine::EtcdProcess;
 use crate::settings::EtcdSettings;
-use crate::{DATA_KEPT, DataOwner, HostProcessState, HostWork, JoinMethod, MemberSite, find_owner_of_missing_dir};
+use crate::{
+    DATA_KEPT, DataOwner, EtcdProgram, HostProcessState, HostWork, JoinMethod, MemberSite, find_owner_of_missing_dir,
+};
 
 /// The way in which one member is run.
 pub trait HostDriver: ProcessControl + DiskAccess + EtcdRunner + SafetyGuards {}
@@ -45,7 +47,7 @@ pub trait MemberLocation: Debug + Send + Sync {
         &self.site().dirs
     }
 
-    /// Returns the member's directories as paths on its host.
+    /// Returns the member's directories as paths on its host. Fails with `disk_not_read` if this call may not reach them.
     async fn resolve_dirs(&self, _: &CallerContext<'_>) -> Result<&MemberDirs> {
         Ok(self.known_dirs())
     }
@@ -120,6 +122,11 @@ pub trait ProcessControl: MemberLocation {
         self.site().machine.read_last_lines(ctx, file).await
     }
 
+    /// Describes a problem that the process manager reports.
+    async fn explain_status(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Describes how the process exited if the log has no error: a process that was killed, or could not be started,
     /// logs none.
     async fn explain_exit(&self, _: &CallerContext<'_>, _last_line: Option<String>) -> Result<Option<String>> {
@@ -166,6 +173,11 @@ pub trait EtcdRunner: ProcessControl {
         Ok(None)
     }
 
+    /// Returns the member's etcd if it is no file on its host.
+    async fn find_own_program(&self, _: &CallerContext<'_>) -> Result<Option<EtcdProgram>> {
+        Ok(None)
+    }
+
     /// Lists the paths on the host that may be the member's etcd binary.
     async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         self.list_running_programs(ctx).await
@@ -183,6 +195,9 @@ pub trait EtcdRunner: ProcessControl {
 /// default: a driver that does not need one says why.
 #[async_trait(?Send)]
 pub trait SafetyGuards: MemberLocation {
+    /// Checks that the platform lets etcdsh recover this member. It is called before a plan is made.
+    async fn check_recoverable(&self, ctx: &CallerContext<'_>) -> Result<()>;
+
     /// Checks that the process manager has loaded the member's files as they are now.
     async fn check_unit_loaded(&self, ctx: &CallerContext<'_>) -> Result<()>;
 

@@ -150,6 +150,35 @@ pub enum HostError {
     #[error("{path} on {place} could not be moved{}", format_reason(output))]
     #[help("move {path} manually, and do not delete anything")]
     MoveFailed { path: String, place: String, output: String },
+    #[error("{0}")]
+    #[info(code = _0.code())]
+    #[help(_0.help())]
+    Kubectl(etcdsh_client::kubectl::KubectlError),
+    #[error("there is no StatefulSet {set}")]
+    #[info(code = "host_not_found")]
+    #[help("`{list}` lists those of its namespace")]
+    NoStatefulSet { set: String, list: String },
+    #[error("the Kubernetes user may not {request} in the namespace {namespace}")]
+    #[info(code = "kubectl_failed")]
+    #[help("ask for the role edit in that namespace")]
+    NotPermitted { request: &'static str, namespace: String },
+    #[error("the pod {pod} {why}")]
+    #[help("see `kubectl describe pod {pod}`; do not force its deletion while its node may be running")]
+    PodUnavailable { pod: String, why: String },
+    #[error("the pod {pod} was deleted or released while etcdsh held it, so etcd may have started there")]
+    #[info(code = "pod_replaced")]
+    #[help("make sure that nothing else acts on the pods, such as a drain of their node")]
+    PodReplaced { pod: String },
+    #[error("cannot reach the volume of {pod} with the access image {image}: {why}")]
+    #[info(code = "access_failed")]
+    #[help(
+        "`access_image` under `hosts` in the profile names the image; it needs sh, flock and the GNU tools, and must not have etcd"
+    )]
+    NoAccess { pod: String, image: String, why: String },
+    #[error("the volume of {pod} was not read, because that takes another pod")]
+    #[info(code = "disk_not_read")]
+    #[help("only a replacement, a restore or a recovery creates that pod")]
+    DiskNotRead { pod: String },
     #[error("{left}; the operation may still take effect")]
     #[info(code = WaitTimedOut::CODE, retryable)]
     #[help("check the member with `health`")]

@@ -71,7 +71,8 @@ impl MemberDriver {
 
     /// Reads the free space and memory of the member's host.
     pub async fn read_machine_facts(&self, ctx: &CallerContext<'_>) -> Result<MachineFacts> {
-        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let dirs = self.resolve_dirs(ctx).await?;
+        let machine = &dirs.machine;
         let wal = dirs.wal_dir();
         let disks = ["df", "-kP", "--", dirs.data.as_str(), wal.as_str()];
         let disks = machine.run_query(ctx, &disks).await?.stdout_text();
@@ -108,6 +109,12 @@ impl MemberDriver {
     /// Explains why the member is unhealthy. If it responds, its last logged error may be long resolved, and is
     /// omitted.
     pub async fn explain_outage(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
+        let Some(status) = self.explain_status(ctx).await? else { return self.explain_log(ctx, is_responding).await };
+        let logged = self.explain_log(ctx, is_responding).await.unwrap_or_default();
+        Ok(Some([status].into_iter().chain(logged).collect::<Vec<_>>().join("; ")))
+    }
+
+    async fn explain_log(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
         let log = self.read_log(ctx).await?;
         if !is_responding
             && let Some((cause, quote)) = find_exit_cause(&log)
@@ -129,7 +136,8 @@ impl MemberDriver {
     /// Copies the files that the member reads at its start besides the database: the newest `.snap` file to `snap`, and the WAL from there
     /// on to `wal`.
     pub async fn copy_wal(&self, ctx: &CallerContext<'_>, into: &Path) -> Result<()> {
-        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let dirs = self.resolve_dirs(ctx).await?;
+        let machine = &dirs.machine;
         let wal = dirs.wal_dir();
         let snap = format!("{}/member/snap", dirs.data);
         let newest = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop();
@@ -158,7 +166,8 @@ impl MemberDriver {
         let (mut zeros, mut done) = (0, 0);
         for piece in 0_usize.. {
             let skip = format!("skip={piece}");
-            let bytes = self.site().machine.read_bytes(ctx, &["dd", &input, &size, &skip, "count=1"]).await?;
+            let bytes =
+                self.resolve_dirs(ctx).await?.machine.read_bytes(ctx, &["dd", &input, &size, &skip, "count=1"]).await?;
             file.write_all(&bytes).map_err(io_error(&["write"]))?;
             done += bytes.len() as u64;
             let what = format!("copying the WAL of {}", self.member_name());

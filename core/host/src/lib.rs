@@ -26,11 +26,13 @@ pub mod process_tree;
 pub mod releases;
 pub mod sandbox;
 mod settings;
+pub mod statefulset;
 mod stored_state;
 mod wal_tail;
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 pub use data_dirs::ArchivedData;
@@ -59,6 +61,7 @@ use crate::sandbox::{Sandbox, end_of_log};
 use data_dirs::MemberDirs;
 use machine::HostMachine;
 use settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
+use statefulset::session::SetSession;
 
 /// The number of log lines that an error shows.
 const SHOWN_LOG_LINES: usize = 20;
@@ -135,6 +138,9 @@ impl MemberDriver {
             Some(HostsConfig::Sandbox { name }) => {
                 return Ok(Some(MemberDriver(Arc::new(drivers::sandbox::SandboxDriver::new(dirs, name, member)?))));
             }
+            Some(HostsConfig::StatefulSet(set)) => {
+                return Ok(drivers::statefulset::PodDriver::new(dirs, set, member).map(|it| MemberDriver(Arc::new(it))));
+            }
             Some(HostsConfig::Members(members)) => (members.get(member), members.keys().cloned().collect()),
         };
         let Some(host) = host.cloned() else { return Ok(None) };
@@ -143,7 +149,13 @@ impl MemberDriver {
         let site = |runner: String| MemberSite {
             member: member.to_owned(),
             about: format!("{runner} on {}", machine.machine_name()),
-            dirs: MemberDirs { machine: machine.clone(), data: host.data_dir, wal: host.wal_dir, inside: None },
+            dirs: MemberDirs {
+                machine: machine.clone(),
+                data: host.data_dir,
+                wal: host.wal_dir,
+                inside: None,
+                archives: None,
+            },
             machine,
             log: host.log,
             peer_urls: host.peer_urls,
@@ -172,6 +184,7 @@ impl MemberDriver {
             Some(HostsConfig::Sandbox { name }) => {
                 Sandbox::open(dirs, name)?.members()?.iter().map(|member| member.name().to_owned()).collect()
             }
+            Some(HostsConfig::StatefulSet(set)) => set.members.keys().cloned().collect(),
             Some(HostsConfig::Members(members)) => members.keys().cloned().collect(),
         };
         names.iter().filter_map(|name| MemberDriver::find_in_profile(profile, dirs, name).transpose()).collect()
@@ -244,17 +257,34 @@ impl MemberDriver {
         }
         self.is_running(ctx).await?;
         self.check_can_archive(ctx).await?;
+        if self.is_disk_skipped(ctx).await {
+            return Ok(());
+        }
         let is_created = find_owner_of_missing_dir(&**self, ctx).await?.is_some();
         self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size, is_created).await
     }
 
+    /// Returns true if this call may not reach the member's disk. It can then change nothing there, and its plan is provisional.
+    pub async fn is_disk_skipped(&self, ctx: &CallerContext<'_>) -> bool {
+        let is_skipped = self.resolve_dirs(ctx).await.is_err_and(|error| error.code() == codes::DISK_NOT_READ);
+        ctx.hosts.has_skipped_disk.fetch_or(is_skipped, Ordering::Relaxed);
+        is_skipped
+    }
+
     async fn check_can_archive(&self, ctx: &CallerContext<'_>) -> Result<()> {
         self.check_stays_stopped(ctx).await?;
-        if self.is_sandbox() { Ok(()) } else { self.resolve_dirs(ctx).await?.check_movable(ctx).await }
+        if self.is_sandbox() || self.is_disk_skipped(ctx).await {
+            Ok(())
+        } else {
+            self.resolve_dirs(ctx).await?.check_movable(ctx).await
+        }
     }
 
     /// Checks that the member's disks have space for this many more bytes of a database and of a WAL.
     pub async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
+        if self.is_disk_skipped(ctx).await {
+            return Ok(());
+        }
         match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
             // A sandbox also runs where `stat` has other options, as on macOS.
             Err(error) if error.code() != codes::DISK_FULL && self.is_sandbox() => Ok(()),
@@ -270,10 +300,38 @@ impl MemberDriver {
     /// Tries the commands for some work, before anything is stopped.
     pub async fn precheck_work(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
         self.precheck_commands(ctx, work).await?;
-        if matches!(work, HostWork::Replace | HostWork::Restore) && !self.is_sandbox() {
+        if matches!(work, HostWork::Replace | HostWork::Restore)
+            && !self.is_sandbox()
+            && !self.is_disk_skipped(ctx).await
+        {
             self.resolve_dirs(ctx).await?.precheck_archive(ctx, work).await?;
         }
         Ok(())
+    }
+}
+
+/// Something that a killed run has left on the hosts.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct HostLeftover {
+    pub message: String,
+    pub remedy: String,
+}
+
+/// Lists what killed runs have left, whether or not its member is still in the cluster.
+///
+/// # Errors
+/// The hosts cannot be queried.
+pub async fn list_leftovers(ctx: &CallerContext<'_>, profile: &Profile) -> Result<Vec<HostLeftover>> {
+    let Some(set) = profile.find_statefulset() else { return Ok(Vec::new()) };
+    SetSession::of(ctx, set)?.list_leftovers().await
+}
+
+/// Deletes what the drivers have created for a call.
+pub async fn end_call(ctx: &CallerContext<'_>, has_succeeded: bool) {
+    if let Some(session) = SetSession::find(ctx)
+        && let Err(error) = session.end(has_succeeded).await
+    {
+        ctx.warn(format!("the access pods were not deleted; `doctor` lists them: {error}"));
     }
 }
 

@@ -1,8 +1,10 @@
-//! Programs, files and processes on a member's host, locally or over the system's ssh. Commands are lists of words,
+//! Programs, files and processes on a member's host, locally, over ssh or in a pod. Commands are lists of words,
 //! never shell lines. sshd passes every command to a shell, so each word is quoted for it.
 //!
 //! Login scripts and sudo may print anything. So a command runs between two marks of our own, and only its exit code
 //! and the standard output between the marks count. Its error output is for messages.
+
+mod pod_shell;
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -20,6 +22,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 use tokio::time;
+
+pub(crate) use pod_shell::PodShell;
 
 use crate::HostError;
 use crate::local_copy::copy_local_file;
@@ -57,11 +61,23 @@ const HEAD_BYTES: &str = "65536";
 /// The script that runs a command between two marks. `$0` is the mark, and `exec` keeps the shell from using a builtin.
 const MARKING_SCRIPT: &str = r#"echo "$0<"; echo "$0<" >&2; (exec "$@"); echo "$0>$?""#;
 
+/// The way in which commands get to a host.
+#[derive(Debug, Clone)]
+enum Transport {
+    Local,
+    /// With its destination.
+    Ssh(String),
+    /// The pod of a member has no shell. Commands on its volume run in an access pod, once there is one.
+    Pod {
+        member_pod: String,
+        access: Option<Arc<PodShell>>,
+    },
+}
+
 /// The host that a member runs on.
 #[derive(Debug, Clone)]
 pub(crate) struct HostMachine {
-    /// The ssh destination, or none for this host.
-    host: Option<String>,
+    transport: Transport,
     /// True if commands need sudo.
     pub(crate) sudo: bool,
     programs: Vec<PathBuf>,
@@ -108,7 +124,7 @@ impl CommandOutput {
 impl HostMachine {
     pub(crate) fn new(dirs: &CallerDirs, host: Option<&str>) -> Self {
         HostMachine {
-            host: host.map(str::to_owned),
+            transport: host.map_or(Transport::Local, |host| Transport::Ssh(host.to_owned())),
             sudo: false,
             programs: dirs.programs.clone(),
             sockets: dirs.state.join("ssh"),
@@ -119,6 +135,15 @@ impl HostMachine {
         }
     }
 
+    pub(crate) fn for_pod(dirs: &CallerDirs, member_pod: &str, access: Option<Arc<PodShell>>) -> Self {
+        HostMachine { transport: Transport::Pod { member_pod: member_pod.to_owned(), access }, ..Self::new(dirs, None) }
+    }
+
+    /// Returns true if commands see only the member's volume, and run as its user.
+    pub(crate) fn is_pod(&self) -> bool {
+        matches!(self.transport, Transport::Pod { .. })
+    }
+
     /// Returns the host with a time limit that is long enough for a command of this duration.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
         HostMachine { timeout: self.timeout.max(timeout.saturating_add(timeout / 2)), ..self.clone() }
@@ -126,7 +151,10 @@ impl HostMachine {
 
     /// Returns the host's name for messages.
     pub(crate) fn machine_name(&self) -> String {
-        self.host.clone().unwrap_or_else(|| "this host".to_owned())
+        match &self.transport {
+            Transport::Local => "this host".to_owned(),
+            Transport::Ssh(name) | Transport::Pod { member_pod: name, .. } => name.clone(),
+        }
     }
 
     /// Runs a command that only reads. Ctrl-C cancels it. Any exit code is accepted.
@@ -143,7 +171,7 @@ impl HostMachine {
     async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
         // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
         let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.timeout / 6).as_secs().to_string());
-        let is_limited = self.host.is_some() && words.first() != Some(&"systemctl");
+        let is_limited = !matches!(self.transport, Transport::Local) && words.first() != Some(&"systemctl");
         let limit: &[&str] = if is_limited { &["timeout", "-k", &kill, &act] } else { &[] };
         let limited = [limit, words].concat();
         let done = self.run(&limited, input).await?;
@@ -170,7 +198,7 @@ impl HostMachine {
     /// Pipes the output of a local program into one on the member's host, and reports the number of bytes. There is no
     /// time limit while data moves.
     pub(crate) async fn pipe(&self, from: &[&str], words: &[&str], moved: &dyn Fn(u64)) -> Result<(), HostError> {
-        let here = HostMachine { host: None, sudo: false, ..self.clone() };
+        let here = HostMachine { transport: Transport::Local, sudo: false, ..self.clone() };
         let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
         let mut sink = self.build_command(words)?.spawn().map_err(io_error(words))?;
         drop(source.stdin.take());
@@ -276,10 +304,14 @@ impl HostMachine {
 
     /// Returns whether programs are started by this process itself, with nothing in between that could print.
     pub(crate) fn is_direct(&self) -> bool {
-        self.host.is_none() && !self.sudo
+        matches!(self.transport, Transport::Local) && !self.sudo
     }
 
     async fn run(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
+        if let (Transport::Pod { access: Some(shell), .. }, []) = (&self.transport, input) {
+            let done = time::timeout(self.timeout, Box::pin(shell.run(words, &self.mark))).await;
+            return done.map_err(|_| self.timeout_error(words, self.timeout))?;
+        }
         let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
         let mut command = self.build_command(words)?;
         let mut child = command.spawn().map_err(io_error(words))?;
@@ -308,7 +340,10 @@ impl HostMachine {
             self.has_narrow_sudo.store(true, Ordering::Relaxed);
             return Box::pin(self.run(words, input)).await;
         }
-        if self.host.is_some() && is_old_ssh(&done) && !self.is_old_ssh.swap(true, Ordering::Relaxed) {
+        if matches!(self.transport, Transport::Ssh(_))
+            && is_old_ssh(&done)
+            && !self.is_old_ssh.swap(true, Ordering::Relaxed)
+        {
             return Box::pin(self.run(words, input)).await;
         }
         self.extract_output(words, done)
@@ -322,12 +357,13 @@ impl HostMachine {
         done.find_marked(&self.mark).ok_or_else(|| {
             let hide_mark = |text: &str| text.replace(&format!("{}<\n", self.mark), "");
             let stderr = hide_mark(&done.stderr);
-            match &self.host {
-                Some(host) if done.code == UNREACHABLE => {
+            match &self.transport {
+                Transport::Pod { access: Some(shell), .. } => shell.explain(&stderr),
+                Transport::Ssh(host) if done.code == UNREACHABLE => {
                     HostError::Unreachable { host: host.clone(), output: last_line(&stderr) }
                 }
                 // The login was accepted, but a forced command or an expired account has responded instead.
-                Some(host) if !done.stdout_text().contains(&self.mark) => {
+                Transport::Ssh(host) if !done.stdout_text().contains(&self.mark) => {
                     HostError::Unreachable { host: host.clone(), output: last_line(&(done.stdout_text() + &stderr)) }
                 }
                 _ => self.command_error(words, &CommandOutput { stderr, ..done }),
@@ -349,14 +385,18 @@ impl HostMachine {
         } else {
             [self.sudo_prefix(), marks, words].concat()
         };
-        let mut command = match &self.host {
-            None => {
+        let mut command = match &self.transport {
+            Transport::Pod { access: Some(shell), .. } => shell.build_command(&words)?,
+            Transport::Pod { member_pod, access: None } => {
+                return Err(HostError::DiskNotRead { pod: member_pod.clone() });
+            }
+            Transport::Local => {
                 let name = words.first().copied().unwrap_or_default();
                 let mut command = Command::new(self.find_program(name)?);
                 command.arg0(name).args(words.iter().skip(1));
                 command
             }
-            Some(host) => {
+            Transport::Ssh(host) => {
                 let mut command = Command::new(self.find_program("ssh")?);
                 command.args(self.ssh_options(host)).arg("--").arg(host).arg(shell_line(&words));
                 command

@@ -112,7 +112,8 @@ impl MemberDriver {
         applied_index: u64,
         keys: &[&str],
     ) -> Result<Vec<bool>> {
-        let (machine, dirs) = (&self.site().machine, self.resolve_dirs(ctx).await?);
+        let dirs = self.resolve_dirs(ctx).await?;
+        let machine = &dirs.machine;
         let directory = dirs.wal_dir();
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         for name in list_segments_after(ctx, machine, &directory, applied_index).await? {

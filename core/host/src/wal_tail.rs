@@ -9,18 +9,31 @@ use etcdsh_base::error::Result;
 use etcdsh_base::file::FileWriteError;
 use etcdsh_base::version::Version;
 
+use crate::data_dirs::MemberDirs;
 use crate::drivers::systemd::parse_version;
 use crate::machine::HostMachine;
 use crate::sandbox::find_etcd_path;
+use crate::statefulset::EtcdPod;
+use crate::statefulset::runner::run_image;
 use crate::{HostError, MemberDriver};
 
-/// Runs etcd `$2` in the directory `$1` for at most `$3` tenths of a second. etcd is ready when it has applied its whole log, and it
-/// writes its database when it stops.
+pub(crate) const COPY_FLAGS: [&str; 7] = [
+    "--name=copy",
+    "--data-dir=data",
+    "--logger=zap",
+    "--quota-backend-bytes=-1",
+    "--listen-peer-urls=unix://peer:1",
+    "--listen-client-urls=unix://client:1",
+    "--advertise-client-urls=unix://client:1",
+];
+/// etcd logs this when it has applied its whole log. It writes its database when it stops.
+pub(crate) const READY_MESSAGE: &str = "published local member";
+/// Runs etcd `$2` with the flags after `$4` in the directory `$1`, until it logs `$4`, or for `$3` tenths of a second.
 const APPLY_SCRIPT: &str = r#"cd "$1" && chmod 700 . && etcd=$(command -v "$2") || exit 1
-env -i "$etcd" --name copy --data-dir data --logger zap --quota-backend-bytes -1 --listen-peer-urls unix://peer:1 \
-  --listen-client-urls unix://client:1 --advertise-client-urls unix://client:1 >log 2>&1 </dev/null &
-pid=$! left=$3
-until grep -qs 'published local member' log; do
+left=$3 ready=$4; shift 4
+env -i "$etcd" "$@" >log 2>&1 </dev/null &
+pid=$!
+until grep -qs "$ready" log; do
   left=$((left - 1))
   [ $left -gt 0 ] && kill -0 $pid 2>/dev/null || { kill -9 $pid 2>/dev/null; { grep -E 'fatal|panic' log || tail -n 3 log; } | head -n 3 >&2; exit 1; }
   sleep 0.1
@@ -37,6 +50,8 @@ pub struct EtcdProgram {
     pub path: String,
     /// The directory in which the copy is placed.
     directory: String,
+    /// Set if it is the etcd in the image of this pod.
+    image_of: Option<Box<EtcdPod>>,
 }
 
 impl MemberDriver {
@@ -55,8 +70,8 @@ impl MemberDriver {
         let minor = own.or(data).map(format_minor);
         let directory = self.resolve_dirs(ctx).await?.data.clone();
         let on_host = ProgramSearch { machine: self.site().machine.clone(), directory, minor: minor.clone() };
-        let mut first = None;
-        if let Some(path) = named {
+        let mut first = self.find_own_program(ctx).await?;
+        if let Some(path) = named.filter(|_| first.is_none()) {
             first = on_host.check_named(ctx, path).await;
         }
         if first.is_none() {
@@ -103,7 +118,12 @@ impl ProgramSearch {
     }
 
     fn build_program(&self, path: &str) -> EtcdProgram {
-        EtcdProgram { machine: self.machine.clone(), path: path.to_owned(), directory: self.directory.clone() }
+        EtcdProgram {
+            machine: self.machine.clone(),
+            path: path.to_owned(),
+            directory: self.directory.clone(),
+            image_of: None,
+        }
     }
 
     /// Accepts the user's choice, whatever its version is.
@@ -152,6 +172,11 @@ impl ProgramSearch {
 }
 
 impl EtcdProgram {
+    pub(crate) fn in_image(pod: EtcdPod, dirs: &MemberDirs) -> Self {
+        let path = pod.etcd_image().to_owned();
+        EtcdProgram { machine: dirs.machine.clone(), path, directory: dirs.data.clone(), image_of: Some(pod.into()) }
+    }
+
     /// Finds a binary on this host: the one that the user names, or one for the cluster version of the data.
     ///
     /// # Errors
@@ -180,14 +205,14 @@ impl EtcdProgram {
     pub async fn apply_log(&self, ctx: &CallerContext<'_>, directory: &Path, timeout: Duration) -> Result<()> {
         let (machine, from) = (&self.machine, directory.to_string_lossy());
         if machine.is_direct() {
-            return self.run_in(&from, timeout).await;
+            return self.run_in(ctx, &from, timeout).await;
         }
         let result = directory.join("db");
         let apply = async |scratch: &str| {
             let (give, take) = (["tar", "-C", &from, "-cSf", "-", "data"], ["tar", "-C", scratch, "-xof", "-"]);
             machine.run_action(&["chmod", "700", "--", scratch]).await?;
             ctx.run_cancellable(async { Ok(machine.pipe(&give, &take, &|_| {}).await?) }).await?;
-            self.run_in(scratch, timeout).await?;
+            self.run_in(ctx, scratch, timeout).await?;
             ctx.run_cancellable(machine.download(&format!("{scratch}/{DATABASE}"), &result, &|_| {})).await
         };
         machine.run_in_scratch(ctx, &self.directory, apply).await?;
@@ -195,9 +220,13 @@ impl EtcdProgram {
             .map_err(|source| FileWriteError::from_io("rename", &result, source).into())
     }
 
-    async fn run_in(&self, directory: &str, timeout: Duration) -> Result<()> {
+    async fn run_in(&self, ctx: &CallerContext<'_>, directory: &str, timeout: Duration) -> Result<()> {
+        if let Some(pod) = &self.image_of {
+            return Box::pin(run_image(ctx, pod, directory, timeout)).await;
+        }
         let tenths = (timeout.as_millis() / 100).to_string();
-        let words = ["sh", "-c", APPLY_SCRIPT, "sh", directory, &self.path, &tenths];
+        let words = [&["sh", "-c", APPLY_SCRIPT, "sh", directory, &self.path, &tenths, READY_MESSAGE][..], &COPY_FLAGS]
+            .concat();
         match self.machine.with_timeout(timeout * 2).run_action(&words).await {
             Ok(_) => Ok(()),
             Err(HostError::CommandFailed { place, code, output, .. }) => {

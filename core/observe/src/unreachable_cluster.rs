@@ -17,7 +17,8 @@ use crate::state::gather::UNKNOWN_CLUSTER;
 use crate::view::{ClusterView, HostAccess, HostObservation, MemberFailure, MemberView};
 
 /// The error codes that mean that no member responded.
-pub const NO_RESPONSE_CODES: [&str; 6] = [
+pub const NO_RESPONSE_CODES: [&str; 7] = [
+    codes::FORWARD_FAILED,
     codes::UNREACHABLE,
     codes::DNS,
     codes::TIMEOUT,

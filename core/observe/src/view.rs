@@ -83,6 +83,7 @@ impl MemberView {
             None => MemberVerdict::Unstarted,
             Some(Err(failure)) => match failure.code {
                 codes::UNREACHABLE | codes::DNS => MemberVerdict::Down,
+                codes::FORWARD_FAILED => MemberVerdict::NotReached,
                 codes::TIMEOUT | codes::HANDSHAKE_TIMEOUT | codes::CONNECT_TIMEOUT => MemberVerdict::Unresponsive,
                 _ => MemberVerdict::Degraded,
             },

@@ -10,10 +10,11 @@ pub use watching::WATCH;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_base::args::{BadArgument, Kind};
-use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::caller_dirs::{CallerDirs, SCOPED_STATES};
 use etcdsh_base::codes;
 use etcdsh_base::error::{CallInterrupted, Error, Result, SendState};
 use etcdsh_base::event::OperationEvent;
@@ -22,7 +23,7 @@ use etcdsh_base::stream::panic_error;
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_base::value::{Record, Value, parse_elapsed};
 use etcdsh_change::report::interrupted_after_end;
-use etcdsh_client::profile::{Profile, discover_endpoints};
+use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_observe::call::confirmation::{AskFn, PendingConfirmation, YES};
 use etcdsh_observe::call::context::{CallContext, ClosureFn, EditorFn, InputFn, NotRecorded, SecretFn, refuse_secret};
@@ -50,6 +51,8 @@ const VERIFY_HELP: &str =
 
 /// Help for a failed login if the password begins or ends with white space.
 const PASSWORD_HELP: &str = "the password begins or ends with white space; remove it if it is not part of the password";
+
+const PROVISIONAL: &str = "the plan is provisional: only the real run reads the members' disks, and plans again";
 
 /// Adds help to an error that the connection settings probably caused.
 fn add_settings_help(error: Error, profile: &Profile) -> Error {
@@ -101,6 +104,7 @@ async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) 
 
 /// Runs an operation, drops one that only reads at Ctrl-C, and turns a panic into an error.
 async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
+    let is_dry_run = entry.is_switched_on(&args, "dry_run");
     let work = AssertUnwindSafe(run_entry(entry, ctx, args)).catch_unwind();
     let done = if entry.spec.effect == OperationEffect::Reads {
         tokio::select! {
@@ -111,7 +115,17 @@ async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record
     } else {
         work.await
     };
-    let done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
+    let mut done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
+    Box::pin(etcdsh_host::end_call(ctx, done.is_ok())).await;
+    if is_dry_run
+        && ctx.hosts.has_skipped_disk.load(Ordering::Relaxed)
+        && let Ok(OperationOutput::Value(Value::Record(report))) = &mut done
+    {
+        ctx.warn(PROVISIONAL.to_owned());
+        if let Some(summary) = report.get("summary").and_then(Value::as_text) {
+            report.insert("summary", format!("{summary} ({PROVISIONAL})"));
+        }
+    }
     done.map_err(|error| advise_start(ctx, error))
 }
 
@@ -129,6 +143,19 @@ fn require_confirmation<'a>(
         ask,
         is_given: false.into(),
     })
+}
+
+/// Returns the caller's directories, with the state directory of a call.
+fn choose_dirs(dirs: &CallerDirs, source: Option<&DataSource>, is_replay: bool) -> CallerDirs {
+    let state = match source {
+        // Below this path nothing can be read or written.
+        _ if is_replay => "/dev/null".into(),
+        Some(DataSource::Cluster(profile)) if let Some(set) = profile.find_statefulset() => {
+            dirs.shared_state().join(SCOPED_STATES).join(set.name_scope())
+        }
+        _ => dirs.state.clone(),
+    };
+    CallerDirs { state, ..dirs.clone() }
 }
 
 /// The lifetime of the connections of a call.
@@ -284,9 +311,7 @@ impl OperationRunner {
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
         let OperationCall { entry, mut args, source, dirs, events, cancel, .. } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
-        // Below this path nothing can be read or written, so a replay neither reads nor writes local state.
-        let stateless = replay.as_ref().map(|_| CallerDirs { state: "/dev/null".into(), ..dirs.clone() });
-        let dirs = stateless.as_ref().unwrap_or(dirs);
+        let dirs = &choose_dirs(dirs, source.as_ref(), replay.is_some());
         replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
         let source = source.filter(|_| replay.is_none() && entry.spec.target.needs_source(&args));
         source.iter().try_for_each(|source| source.check_supported(&entry.spec))?;
@@ -362,7 +387,7 @@ impl OperationRunner {
         if self.replay.is_some() {
             return Err(NotRecorded("cannot connect to a cluster during a replay".to_owned()).into());
         }
-        let profile = if profile.discovery.is_some() { self.block_on(discover_endpoints(profile))? } else { profile };
+        let profile = if profile.needs_preparation() { self.block_on(profile.prepare())? } else { profile };
         // Channels register with the runtime when they are created.
         let _entered = self.runtime.enter();
         if usage == ConnectionUse::Once {

@@ -5,8 +5,8 @@ use etcdsh_backup::{BackupLocation, recorded};
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
-use etcdsh_client::profile::{Profile, discover_endpoints};
-use etcdsh_client::rpc::{CertificateFacts, read_certificate_file};
+use etcdsh_client::profile::Profile;
+use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::checks::upgrade::list_upgrade_obstacles;
 use etcdsh_observe::diagnosis::facts::{self, BackupFacts, ClusterFacts};
@@ -121,8 +121,7 @@ pub(super) async fn examine_cluster(
     }
     let name = ctx.require_settings()?.display_name();
     let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
-    let own =
-        settings.tls.cert.as_deref().and_then(|path| read_certificate_file("cert", path).ok()).unwrap_or_default();
+    let own = settings.tls.read_own_certificates();
     let mut gauges: Vec<_> = own.first().into_iter().flat_map(|own| describe_certificate("client", "", own)).collect();
     let cluster = match Cluster::new(settings) {
         Ok(cluster) => Arc::new(cluster),
@@ -300,7 +299,7 @@ pub(super) async fn read_backups(
 
 /// Resolves the endpoints, and shortens the timeouts.
 async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Profile> {
-    let profile = if profile.discovery.is_some() { discover_endpoints(profile).await? } else { profile };
+    let profile = profile.prepare().await?;
     Ok(Profile {
         timeout: profile.timeout.min(CALL_TIMEOUT),
         connect_timeout: profile.connect_timeout.min(CONNECT_TIMEOUT),

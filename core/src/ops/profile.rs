@@ -232,6 +232,9 @@ impl Operation for ProfileEnv {
                 ctx.send_event(&OperationEvent::Warning { message });
             }
         }
+        if settings.endpoints.iter().any(|endpoint| !settings.connects_directly(endpoint)) {
+            ctx.warn("etcdctl starts no port forwards and reads no Secrets, so run it inside Kubernetes".to_owned());
+        }
         let variables = list_variables(settings, secrets);
         let format_line = |(name, value): &(&str, String)| match value.as_str() {
             // etcdctl warns of empty variables at each call.

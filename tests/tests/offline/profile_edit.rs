@@ -10,7 +10,13 @@ const HOSTS: &str = "\n[profiles.a.hosts.members.\"m.1\"]\nunit = \"etcd\"\n";
 
 fn build_draft() -> ProfileDraft {
     let hosts = vec![HostDraft { member: "m.1".to_owned(), comment: None, settings: vec![("unit", "etcd".into())] }];
-    ProfileDraft { name: "a".to_owned(), is_default: false, settings: vec![("endpoints", "new:1".into())], hosts }
+    ProfileDraft {
+        name: "a".to_owned(),
+        is_default: false,
+        common: Vec::new(),
+        settings: vec![("endpoints", "new:1".into())],
+        hosts,
+    }
 }
 
 #[rstest]

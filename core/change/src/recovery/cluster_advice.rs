@@ -13,6 +13,8 @@ use super::planner::{LoneMember, RecoveryPlan, RecoveryRequest, plan_recovery};
 use super::refusal::RecoveryRefusal;
 use super::warnings::describe_outsiders;
 
+const READ_DISKS: &str = "run `cluster recover`, which reads the disks, and refuses to lose writes";
+
 /// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`. Also returns a warning if it is the wrong cluster.
 pub fn advise_on_cluster(
     facts: &RecoveryFacts,
@@ -28,6 +30,7 @@ pub fn advise_on_cluster(
         if wrong.is_some() { Some(RECOVER_ADVICE.to_owned()) } else { suggest_for_whole(&diagnosis, &plan, &request) };
     let advise = |member: &DiagnosedMember<'_>| match &whole {
         _ if member.state.is_blocked() => suggest_repair(member),
+        _ if member.details.is_disk_skipped => READ_DISKS.to_owned(),
         Some(_) if member.state == MemberState::Waiting => {
             "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
         }
@@ -84,6 +87,9 @@ fn suggest_for_whole(
         Some(RecoveryRefusal::NoHosts(_) | RecoveryRefusal::LoneMember(_)) => STEPS_BY_HAND.to_owned(),
         Some(refusal @ (RecoveryRefusal::AddressesChanged(_) | RecoveryRefusal::NeverStarted(_))) => {
             refusal.render(diagnosis, request).remedy
+        }
+        _ if !evidence.view.has_quorum() && evidence.members.iter().any(|it| it.details.is_disk_skipped) => {
+            READ_DISKS.to_owned()
         }
         // The best copy may be on a disk that was not read.
         _ if !evidence.view.has_quorum() && evidence.members.iter().any(|it| it.details.summary.is_some()) => {

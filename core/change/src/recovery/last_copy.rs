@@ -45,6 +45,7 @@ pub fn check_replacement(evidence: &ClusterEvidence, name: &str) -> Option<StepR
     let member = diagnosis.get(evidence.find(name))?;
     // `data_in_use` protects the data of another cluster.
     if let Err(problem) = &member.disk
+        && !member.details.is_disk_skipped
         && member.find_other_cluster(evidence.view.cluster_id).is_none()
     {
         return Some(refuse_unchecked(name, problem));

@@ -38,6 +38,8 @@ pub struct ProfileDraft {
     pub name: String,
     pub is_default: bool,
     pub settings: SettingList,
+    /// The settings of `hosts` for all members.
+    pub common: SettingList,
     pub hosts: Vec<HostDraft>,
 }
 
@@ -104,6 +106,9 @@ impl ProfileDraft {
             kept.retain(|key, _| !self.replaces(key));
             let settings = format_settings(&self.settings) + &format_settings(&Vec::from_iter(kept));
             append_table(&mut text, &format!("[{table}]\n{settings}"));
+        }
+        if !self.common.is_empty() {
+            append_table(&mut text, &format!("[{table}.hosts]\n{}", format_settings(&self.common)));
         }
         for HostDraft { member, comment, settings } in &self.hosts {
             let comment = comment.map(|comment| format!(" # {comment}")).unwrap_or_default();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 use std::time::Duration;
 
+use super::statefulset::{MemberPod, StatefulSetHosts};
 use crate::args::{Args, BadArgument, complete_args};
 use crate::error::find_similar_name;
 use crate::units::ElapsedTime;
@@ -19,6 +20,8 @@ crate::choice! {
         StaticPod = "static_pod",
         /// Custom start and stop commands.
         Command = "command",
+        /// A pod of a StatefulSet.
+        StatefulSet = "statefulset",
         /// A member of a sandbox.
         Sandbox = "sandbox",
     }
@@ -40,7 +43,7 @@ const FILE_CHECK: Duration = Duration::from_secs(20);
 crate::args! {
     /// Settings of `hosts`, for all members, and of `hosts.members.NAME`, for one.
     pub struct HostSettings() {
-        /// Driver of the process: systemd, static_pod, command or sandbox.
+        /// Driver of the process: systemd, static_pod, command, statefulset or sandbox.
         driver: Option<DriverKind>,
         /// SSH destination of the member's host; by default the local host.
         host: Option<String>,
@@ -78,6 +81,24 @@ crate::args! {
         peer_urls: Vec<String>,
         /// Sandbox of the members; by default the one with the profile's name.
         sandbox: Option<String>,
+        /// StatefulSet of the members, as NAMESPACE/NAME.
+        statefulset: Option<String>,
+        /// Context of kubectl.
+        context: Option<String>,
+        /// Files with that context, as in KUBECONFIG.
+        kubeconfig: Option<String>,
+        /// Image for access to the volumes, with a shell and the GNU tools, and without etcd.
+        access_image: Option<String>,
+        /// The member's pod; by default the one with its name.
+        pod: Option<String>,
+        /// Secret with the CA certificate, as NAME/KEY.
+        cacert_secret: Option<String>,
+        /// Secret with the client certificate, as NAME/KEY.
+        cert_secret: Option<String>,
+        /// Secret with the private key of the client certificate, as NAME/KEY.
+        key_secret: Option<String>,
+        /// Secret with the password of root, as NAME/KEY.
+        password_secret: Option<String>,
     }
 }
 
@@ -88,6 +109,8 @@ pub enum HostsConfig {
     Sandbox { name: String },
     /// Hosts by member name.
     Members(BTreeMap<String, MemberHost>),
+    /// All members are pods of a StatefulSet.
+    StatefulSet(Box<StatefulSetHosts>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -237,14 +260,29 @@ pub(super) fn read_hosts(hosts: &Value, profile: Option<&str>) -> Result<HostsCo
         Value::Null => Record::new(),
         other => self::read_record(&other).map_err(|error| (all(), error.for_argument("members")))?,
     };
+    if common.driver == Some(DriverKind::StatefulSet) {
+        let pods = read_members(&record, &members, MemberPod::read)?;
+        return Ok(HostsConfig::StatefulSet(
+            StatefulSetHosts::read(common, pods).map_err(|error| (all(), error))?.into(),
+        ));
+    }
+    read_members(&record, &members, |_, settings| build_member_host(settings)).map(HostsConfig::Members)
+}
+
+fn read_members<T>(
+    common: &Record,
+    members: &Record,
+    build: fn(&str, HostSettings) -> Result<T, BadArgument>,
+) -> Result<BTreeMap<String, T>, HostsError> {
     let mut read = BTreeMap::new();
     for (name, member) in members.iter() {
         let origin = || format!("hosts.members.{name}");
-        let merged = merge_member(&record, member).map_err(|error| (origin(), error.for_argument(name)))?;
-        let host = read_settings(merged).and_then(build_member_host).map_err(|error| (origin(), error))?;
+        let merged = merge_member(common, member).map_err(|error| (origin(), error.for_argument(name)))?;
+        let host =
+            read_settings(merged).and_then(|settings| build(name, settings)).map_err(|error| (origin(), error))?;
         read.insert(name.to_owned(), host);
     }
-    Ok(HostsConfig::Members(read))
+    Ok(read)
 }
 
 fn read_sandbox(common: HostSettings, members: &Value, profile: Option<&str>) -> Result<HostsConfig, BadArgument> {
@@ -287,10 +325,12 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
     let HostSettings { driver, host, unit, data_dir, wal_dir, env_file, drop_in_dir, manifest, .. } = settings;
     let HostSettings { log, peer_urls, file_check, sudo, start, stop, state, config_file, .. } = settings;
     let runs = match driver {
-        None => return Err(missing_setting("driver", "set driver to systemd, static_pod, command or sandbox")),
-        Some(DriverKind::Sandbox) => {
-            let help = "set the sandbox driver for all members, directly under hosts";
-            return Err(BadArgument::invalid("driver", "cannot be sandbox for a single member", help));
+        None => {
+            return Err(missing_setting("driver", "set driver to systemd, static_pod, command, statefulset or sandbox"));
+        }
+        Some(driver @ (DriverKind::Sandbox | DriverKind::StatefulSet)) => {
+            let help = format!("set the {driver} driver for all members, directly under hosts");
+            return Err(BadArgument::invalid("driver", format!("cannot be {driver} for a single member"), help));
         }
         Some(DriverKind::Systemd) => {
             let unit = unit
@@ -368,7 +408,7 @@ fn is_ssh(program: &str) -> bool {
     program == "ssh" || program.ends_with("/ssh")
 }
 
-fn missing_setting(name: &str, help: &str) -> BadArgument {
+pub(super) fn missing_setting(name: &str, help: &str) -> BadArgument {
     BadArgument::invalid(name, "is missing", help)
 }
 
@@ -393,7 +433,7 @@ fn check_unit_name(unit: String) -> Result<String, BadArgument> {
 }
 
 /// Checks a path on the member's host. It must be absolute, since the local working directory does not apply there.
-fn check_remote_path(name: &str, path: Option<String>) -> Result<Option<String>, BadArgument> {
+pub(super) fn check_remote_path(name: &str, path: Option<String>) -> Result<Option<String>, BadArgument> {
     let Some(path) = path else { return Ok(None) };
     let trimmed = path.trim_end_matches('/');
     let steps = || trimmed.split('/').skip(1);
@@ -407,7 +447,7 @@ fn check_remote_path(name: &str, path: Option<String>) -> Result<Option<String>,
     Ok(Some(trimmed.to_owned()))
 }
 
-fn check_peer_urls(urls: &[String]) -> Result<Option<Vec<String>>, BadArgument> {
+pub(super) fn check_peer_urls(urls: &[String]) -> Result<Option<Vec<String>>, BadArgument> {
     if urls.is_empty() {
         return Ok(None);
     }

@@ -144,6 +144,10 @@ pub(super) fn resolve_with_files(
     sources.add_new(&merged, |_| (format!("the variable {PASSWORD}"), SettingOrigin::Caller));
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
+    if let Some(hosts::HostsConfig::StatefulSet(set)) = &mut profile.hosts {
+        set.kubectl.set_caller(dirs);
+        set.forwards = crate::kubectl::PodForwards::share(&set.kubectl);
+    }
     // A cluster with authentication needs `--user`. Credentials from elsewhere are meant for the default endpoint.
     let has_user_flag = settings.iter().any(|setting| setting.name == "user" && setting.is_flag());
     let is_general = |name: &str| match name {
@@ -431,7 +435,15 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
     let ConnectionSettings {
         endpoints, cacert, cert, key, server_name, tls_pin, user, password_file, cluster_id, ..
     } = settings;
-    let tls = TlsSettings { cacert, cert, key, server_name, pin: tls_pin, by_default: switches.tls_by_default };
+    let tls = TlsSettings {
+        cacert,
+        cert,
+        key,
+        server_name,
+        pin: tls_pin,
+        by_default: switches.tls_by_default,
+        in_memory: BTreeMap::new(),
+    };
     let mut parsed = Endpoint::parse_list(&endpoints, tls.is_set())?;
     let discovery = settings.discovery_srv.map(|domain| DnsDiscovery {
         domain,

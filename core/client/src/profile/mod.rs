@@ -6,6 +6,7 @@ mod discovery;
 mod edit;
 mod hosts;
 mod layers;
+mod statefulset;
 mod summary;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ pub use layers::{
     KnownProfiles, PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, normalize_name,
     profile_names, read_config_files, resolve_profile,
 };
+pub use statefulset::{DEFAULT_ACCESS_IMAGE, MemberPod, StatefulSetHosts, split_object_path};
 pub use summary::{EffectiveSetting, ProfileSummary, SettingOrigin, describe_profiles};
 
 use crate::args::BadArgument;
@@ -113,6 +115,8 @@ pub struct TlsSettings {
     pub pin: Option<String>,
     /// Endpoints without a scheme use TLS, even if no other TLS setting is given.
     pub by_default: bool,
+    /// The contents of those files that are on no disk, because they come from Secrets.
+    pub in_memory: BTreeMap<PathBuf, SecretText>,
 }
 
 impl TlsSettings {
@@ -239,6 +243,43 @@ impl Default for Profile {
 }
 
 impl Profile {
+    pub fn find_statefulset(&self) -> Option<&StatefulSetHosts> {
+        if let Some(HostsConfig::StatefulSet(set)) = &self.hosts { Some(set) } else { None }
+    }
+
+    /// Returns true if [`Profile::prepare`] has anything to do.
+    pub fn needs_preparation(&self) -> bool {
+        self.discovery.is_some() || self.find_statefulset().is_some()
+    }
+
+    /// Gets what a connection needs from DNS and from Kubernetes.
+    ///
+    /// # Errors
+    /// The lookup or kubectl failed.
+    pub async fn prepare(self) -> crate::error::Result<Profile> {
+        let mut profile = discover_endpoints(self).await?;
+        if let Some(set) = profile.find_statefulset().cloned() {
+            Box::pin(set.prepare(&mut profile)).await.map_err(crate::error::Error::mark_not_sent)?;
+        }
+        Ok(profile)
+    }
+
+    /// Returns true if no plain text crosses the network on the way to an endpoint. kubectl encrypts a forward.
+    pub(crate) fn is_private(&self, endpoint: &Endpoint) -> bool {
+        endpoint.uses_tls() || endpoint.is_loopback() || !self.connects_directly(endpoint)
+    }
+
+    /// Returns false for an address that has its meaning only inside Kubernetes. Here it may belong to something else.
+    pub fn connects_directly(&self, endpoint: &Endpoint) -> bool {
+        let is_given = || self.endpoints.iter().chain(self.metrics.values()).any(|given| given == endpoint);
+        self.find_statefulset().is_none_or(|set| set.find_pod(endpoint).is_none() && is_given())
+    }
+
+    /// Returns true if there is a way to an endpoint.
+    pub(crate) fn has_route(&self, endpoint: &Endpoint) -> bool {
+        self.connects_directly(endpoint) || self.find_statefulset().is_some_and(|set| set.find_pod(endpoint).is_some())
+    }
+
     /// Returns the name of the cluster in reports: the profile's name, or else its domain or first endpoint.
     pub fn display_name(&self) -> String {
         let domain = self.discovery.as_ref().map(|discovery| discovery.domain.clone());
@@ -258,7 +299,7 @@ impl Profile {
 
     /// Returns a warning if plain text crosses the network, although the settings have a secret or a certificate.
     pub fn describe_plaintext(&self) -> Option<String> {
-        let endpoint = self.endpoints.iter().find(|endpoint| !endpoint.uses_tls() && !endpoint.is_loopback())?;
+        let endpoint = self.endpoints.iter().find(|endpoint| !self.is_private(endpoint))?;
         let consequence = if self.user.is_some() || self.token.is_some() {
             "others on the network can read the password or token".to_owned()
         } else if self.tls.cacert.is_some() || self.tls.cert.is_some() {
@@ -280,10 +321,10 @@ impl Profile {
             path.as_deref().and_then(|path| std::fs::metadata(path).ok()).and_then(|meta| meta.modified().ok())
         };
         let files = [&self.tls.cacert, &self.tls.cert, &self.tls.key].map(changed);
-        let secrets = [self.user.as_ref().map(|user| &user.password), self.token.as_ref()].map(|secret| {
-            let bytes = secret?.expose_secret().as_bytes();
-            Some(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes).as_ref().to_vec())
-        });
+        let secrets = self.user.iter().map(|user| &user.password).chain(&self.token).chain(self.tls.in_memory.values());
+        let secrets: Vec<_> = secrets
+            .map(|it| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, it.expose_secret().as_bytes()))
+            .collect();
         format!("{settings:?} {files:?} {secrets:?}")
     }
 }

@@ -142,6 +142,9 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
         hosts.value = match &profile.hosts {
             Some(HostsConfig::Sandbox { name }) => format!("sandbox {name}"),
             Some(HostsConfig::Members(members)) => members.keys().cloned().collect::<Vec<_>>().join(", "),
+            Some(HostsConfig::StatefulSet(set)) => {
+                format!("StatefulSet {}/{} in the context {}", set.kubectl.namespace, set.name, set.kubectl.context)
+            }
             None => String::new(),
         };
     }

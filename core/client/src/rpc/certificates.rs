@@ -25,6 +25,7 @@ use super::error::{RpcError, RpcFailure};
 use super::tls::{CertificatePolicy, ClientCertificateResolver, certificate_names, parse_server_name};
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, Result};
+use crate::profile::TlsSettings;
 use crate::text_file::to_utf8;
 use crate::units::UtcTimestamp;
 
@@ -174,6 +175,7 @@ enum TlsFileProblem {
 struct TlsFile<'a> {
     setting: &'static str,
     path: &'a Path,
+    tls: &'a TlsSettings,
 }
 
 impl TlsFile<'_> {
@@ -194,6 +196,9 @@ impl TlsFile<'_> {
     }
 
     fn read_bytes(&self) -> Result<Zeroizing<Vec<u8>>, TlsFileError> {
+        if let Some(text) = self.tls.in_memory.get(self.path) {
+            return Ok(Zeroizing::new(text.expose_secret().into()));
+        }
         let mut bytes = Zeroizing::new(Vec::new());
         let read = std::fs::File::open(self.path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes));
         match read {
@@ -257,10 +262,11 @@ impl TlsFile<'_> {
 
 /// Reads the CA certificates, as a root store and as a list.
 pub(super) fn read_ca_file(
+    tls: &TlsSettings,
     path: &Path,
     now: i64,
 ) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), TlsFileError> {
-    let file = TlsFile { setting: "cacert", path };
+    let file = TlsFile { setting: "cacert", path, tls };
     let certificates = file.read_certificates()?;
     // A bundle may contain an expired CA beside the new one, so only a bundle of expired CAs is an error. rustls does not check this.
     let dates: Vec<_> = certificates.iter().map(|certificate| file.check_validity(certificate, now)).collect();
@@ -278,21 +284,25 @@ pub(super) fn read_ca_file(
 
 /// Reads the client certificate and its key.
 pub(super) fn read_client_certificate(
-    cert: Option<&Path>,
-    key: Option<&Path>,
+    tls: &TlsSettings,
     provider: &CryptoProvider,
     now: i64,
 ) -> Result<Option<Arc<CertifiedKey>>, TlsFileError> {
-    let (cert, key) = match (cert, key) {
-        (None, None) => return Ok(None),
-        (Some(path), None) => {
-            return Err(TlsFile { setting: "cert", path }.file_error(TlsFileProblem::MissingPartner { setting: "key" }));
-        }
-        (None, Some(path)) => {
-            return Err(TlsFile { setting: "key", path }.file_error(TlsFileProblem::MissingPartner { setting: "cert" }));
-        }
-        (Some(cert), Some(key)) => (TlsFile { setting: "cert", path: cert }, TlsFile { setting: "key", path: key }),
-    };
+    let (cert, key) =
+        match (tls.cert.as_deref(), tls.key.as_deref()) {
+            (None, None) => return Ok(None),
+            (Some(path), None) => {
+                return Err(TlsFile { setting: "cert", path, tls }
+                    .file_error(TlsFileProblem::MissingPartner { setting: "key" }));
+            }
+            (None, Some(path)) => {
+                return Err(TlsFile { setting: "key", path, tls }
+                    .file_error(TlsFileProblem::MissingPartner { setting: "cert" }));
+            }
+            (Some(cert), Some(key)) => {
+                (TlsFile { setting: "cert", path: cert, tls }, TlsFile { setting: "key", path: key, tls })
+            }
+        };
     let chain = cert.read_certificates()?;
     let signer = provider
         .key_provider
@@ -311,13 +321,21 @@ pub(super) fn read_client_certificate(
     }
 }
 
-/// Reads the certificates of a file, with their validity.
-///
-/// # Errors
-/// The file has no usable certificate.
-pub fn read_certificate_file(setting: &'static str, path: &Path) -> Result<Vec<CertificateFacts>, TlsFileError> {
-    let certificates = TlsFile { setting, path }.read_certificates()?;
-    Ok(certificates.iter().filter_map(CertificateFacts::from_der).collect())
+impl TlsSettings {
+    /// Reads the client certificate with its chain; none if that fails.
+    pub fn read_own_certificates(&self) -> Vec<CertificateFacts> {
+        self.read_facts("cert", self.cert.as_deref())
+    }
+
+    /// Reads the CA certificates; none if that fails.
+    pub fn read_authorities(&self) -> Vec<CertificateFacts> {
+        self.read_facts("cacert", self.cacert.as_deref())
+    }
+
+    fn read_facts(&self, setting: &'static str, path: Option<&Path>) -> Vec<CertificateFacts> {
+        let certificates = path.and_then(|path| TlsFile { setting, path, tls: self }.read_certificates().ok());
+        certificates.iter().flatten().filter_map(CertificateFacts::from_der).collect()
+    }
 }
 
 /// Returns the current Unix time.

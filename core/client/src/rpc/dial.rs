@@ -2,7 +2,7 @@
 //! here was never sent.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,8 @@ use super::connection::{ConnectionMonitor, Http2Connection, http2_handshake};
 use super::error::{RpcError, RpcFailure};
 use super::tls::{CertificatePolicy, TlsFailure, TlsSetup};
 use crate::endpoint::Endpoint;
-use crate::profile::Profile;
+use crate::kubectl::ForwardFailure;
+use crate::profile::{Profile, StatefulSetHosts};
 
 /// TCP or Unix socket connection.
 pub(super) type SocketStream = Either<TcpStream, UnixStream>;
@@ -30,19 +31,25 @@ pub(super) struct EndpointDialer {
     /// For a second connection, whose result only improves an error message. So it gets a small part of the timeouts.
     probe_timeout: Duration,
     pub(super) tls: TlsSetup,
+    profile: Profile,
 }
 
 impl EndpointDialer {
     pub(super) fn new(profile: &Profile, tls: TlsSetup) -> Self {
         let probe_timeout = (profile.timeout.min(profile.connect_timeout) / 4).max(Duration::from_secs(1));
-        EndpointDialer { timeout: profile.connect_timeout, probe_timeout, tls }
+        EndpointDialer { timeout: profile.connect_timeout, probe_timeout, tls, profile: profile.clone() }
     }
 
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, RpcError> {
         let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
         let mut done = attempt.run().await;
-        if matches!(done, Err(RpcFailure::ConnectionLost { .. })) {
-            // A load balancer may have picked a member that is down. The next attempt can reach another one.
+        // A load balancer may have picked a member that is down. A forward may have led to a deleted pod, and then to a closed port.
+        for is_first in [true, false] {
+            if !matches!(done, Err(RpcFailure::ConnectionLost { .. }))
+                || !attempt.has_forward_ended().await && !is_first
+            {
+                break;
+            }
             done = attempt.run().await;
         }
         match &done {
@@ -69,9 +76,45 @@ struct ConnectAttempt<'a> {
 impl ConnectAttempt<'_> {
     async fn open_socket(&self) -> Result<SocketStream, RpcFailure> {
         Ok(match self.endpoint.socket_path() {
+            _ if !self.dialer.profile.connects_directly(self.endpoint) => {
+                SocketStream::Left(self.connect_forward().await?)
+            }
             Some(path) => SocketStream::Right(self.connect_unix(path).await?),
             None => SocketStream::Left(self.connect_tcp(&self.resolve_host().await?).await?),
         })
+    }
+
+    fn find_pod(&self) -> Option<(&StatefulSetHosts, &str)> {
+        let set = self.dialer.profile.find_statefulset()?;
+        Some((set, set.find_pod(self.endpoint)?))
+    }
+
+    async fn connect_forward(&self) -> Result<TcpStream, RpcFailure> {
+        let failed = |why: &str| RpcFailure::ForwardFailed { why: why.to_owned() };
+        let (set, pod) = self.find_pod().ok_or_else(|| failed("the address names no pod of the StatefulSet"))?;
+        let port = self.endpoint.port();
+        // A forward leads to the pod's loopback address, on which the peer port need not listen.
+        let is_client_port = self.dialer.profile.endpoints.iter().any(|endpoint| endpoint.port() == port);
+        let local = match timeout_at(self.deadline, set.forwards.open(&set.kubectl, pod, port)).await {
+            Ok(Ok(local)) => local,
+            Ok(Err(ForwardFailure::Closed(why))) if is_client_port => {
+                return Err(RpcFailure::Unreachable { source: io::Error::other(why).into() });
+            }
+            Ok(Err(ForwardFailure::Closed(why))) => return Err(failed(&why)),
+            Ok(Err(ForwardFailure::Failed(error))) => return Err(failed(&error.to_string())),
+            Err(_) => return Err(failed("kubectl port-forward has not started in time")),
+        };
+        self.connect_tcp(&[(Ipv4Addr::LOCALHOST, local).into()]).await.map_err(|failure| match failure {
+            RpcFailure::Unreachable { source } => {
+                RpcFailure::ConnectionLost { during: "when its forward ended", source }
+            }
+            _ => failed("kubectl port-forward does not respond"),
+        })
+    }
+
+    async fn has_forward_ended(&self) -> bool {
+        let Some((set, pod)) = self.find_pod() else { return false };
+        set.forwards.await_end(pod, self.endpoint.port()).await
     }
 
     async fn run(&self) -> Result<Http2Connection, RpcFailure> {
@@ -145,7 +188,7 @@ impl ConnectAttempt<'_> {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Ok(head) => Err(not_etcd_failure(&head)),
-            Err(_) if is_tls_server(self.endpoint, self.compute_probe_deadline()).await => {
+            Err(_) if is_tls_server(self, self.compute_probe_deadline()).await => {
                 Err(RpcFailure::PlainToTlsPort { endpoint: self.endpoint.clone() })
             }
             Err(source) => Err(RpcFailure::ConnectionLost { during: "before the HTTP/2 handshake", source }),
@@ -192,7 +235,7 @@ impl ConnectAttempt<'_> {
             Some(error) => RpcFailure::Tls(TlsFailure::from_rustls(error, asked, has_certificate)),
             None if asked && has_certificate => RpcFailure::Tls(TlsFailure::ClientCertificateRejected { reason: None }),
             None if asked => RpcFailure::Tls(TlsFailure::ClientCertificateRequired),
-            None if is_plain_http_server(self.endpoint, self.compute_probe_deadline()).await => {
+            None if is_plain_http_server(self, self.compute_probe_deadline()).await => {
                 RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() }
             }
             None => RpcFailure::ConnectionLost { during, source: end },
@@ -226,13 +269,13 @@ fn not_etcd_failure(head: &[u8]) -> RpcFailure {
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Returns true if the server responds to a TLS handshake.
-async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> bool {
+async fn is_tls_server(attempt: &ConnectAttempt<'_>, deadline: Instant) -> bool {
     let handshake = async {
-        let stream = connect_socket(endpoint).await.ok()?;
+        let stream = attempt.open_socket().await.ok()?;
         // The handshake stops at the server's certificate, and no data is sent.
         let mut config = CertificatePolicy::RejectAll.into_config().ok()?;
         config.alpn_protocols.clear();
-        let name = ServerName::try_from(endpoint.host().to_owned()).ok()?;
+        let name = ServerName::try_from(attempt.endpoint.host().to_owned()).ok()?;
         let error = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.err()?;
         find_tls_error(&error).map(|error| !matches!(error, rustls::Error::InvalidMessage(_)))
     };
@@ -240,9 +283,9 @@ async fn is_tls_server(endpoint: &Endpoint, deadline: Instant) -> bool {
 }
 
 /// Returns true if the server responds to HTTP without TLS.
-async fn is_plain_http_server(endpoint: &Endpoint, deadline: Instant) -> bool {
+async fn is_plain_http_server(attempt: &ConnectAttempt<'_>, deadline: Instant) -> bool {
     let greeting = async {
-        let mut stream = connect_socket(endpoint).await?;
+        let mut stream = attempt.open_socket().await.map_err(io::Error::other)?;
         stream.write_all(PREFACE).await?;
         let mut answer = [0; 9];
         stream.read_exact(&mut answer).await?;
@@ -260,11 +303,4 @@ fn is_settings_frame(head: &[u8]) -> bool {
 /// Returns the rustls error inside an I/O error.
 pub(super) fn find_tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref().and_then(|inner| inner.downcast_ref())
-}
-
-async fn connect_socket(endpoint: &Endpoint) -> io::Result<SocketStream> {
-    match endpoint.socket_path() {
-        Some(path) => UnixStream::connect(path).await.map(SocketStream::Right),
-        None => TcpStream::connect((endpoint.host(), endpoint.port())).await.map(SocketStream::Left),
-    }
 }

@@ -43,6 +43,10 @@ pub(super) enum RpcFailure {
     #[info(code = "unreachable", retryable)]
     #[help("check the address and port, and that etcd is running on that host")]
     Unreachable { source: Arc<io::Error> },
+    #[error("{why}")]
+    #[info(code = "forward_failed", retryable)]
+    #[help("the member may be running; check its pod and its node with kubectl")]
+    ForwardFailed { why: String },
     #[error("could not connect within {:?}: timed out waiting for {waiting_for}", round_timeout(*timeout))]
     #[info(code = "connect_timeout", retryable)]
     #[help("check that the host is up and that no firewall blocks the port")]
@@ -66,8 +70,7 @@ pub(super) enum RpcFailure {
     #[error("cannot authenticate the user: {why}")]
     #[info(code = "timeout", retryable)]
     #[help(
-        "etcd needs a quorum to authenticate users: start the members that are down, for example with `systemctl start etcd` on \
-         their hosts, or with `sandbox restart`"
+        "etcd needs a quorum to authenticate users: start the members that are down, on their hosts or with `cluster recover`"
     )]
     Authentication { why: String },
     #[error("the server requires TLS, but the endpoint uses http")]

@@ -51,7 +51,7 @@ pub(crate) use tls::HttpsSetup;
 use tls::{TlsSetup, check_endpoint};
 
 pub use crate::format::schema::{Alarm, AlarmKind};
-pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError, read_certificate_file};
+pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError};
 pub use cluster_choice::StrayServer;
 pub use event_stream::{EncodedEvent, EventBatch, EventStream};
 pub use keys::{
@@ -349,9 +349,13 @@ impl ClusterContext {
     }
 
     /// Returns the client endpoints that a member advertises.
-    fn advertised_endpoints<'m>(&self, member: &'m Member) -> impl Iterator<Item = Endpoint> + use<'m> {
+    fn advertised_endpoints<'m>(&'m self, member: &'m Member) -> impl Iterator<Item = Endpoint> + use<'m> {
         let tls = self.profile.tls.is_set();
-        member.client_urls.iter().filter_map(move |url| Endpoint::parse(url, tls).ok())
+        member
+            .client_urls
+            .iter()
+            .filter_map(move |url| Endpoint::parse(url, tls).ok())
+            .filter(|it| self.profile.has_route(it))
     }
 
     /// Returns the name and ID of a member, found by ID or otherwise by endpoint.

@@ -7,7 +7,6 @@ use std::time::Instant;
 use futures_util::future::try_join_all;
 
 use super::Cluster;
-use super::certificates::read_certificate_file;
 use super::keys::{NO_RANGE_END, prefix_end};
 use super::node::Node;
 use super::node::ReadConsistency;
@@ -34,7 +33,7 @@ pub fn find_certificate_user(profile: &Profile) -> Option<String> {
     if profile.user.is_some() || profile.token.is_some() || !profile.endpoints.iter().any(Endpoint::uses_tls) {
         return None;
     }
-    read_certificate_file("cert", profile.tls.cert.as_deref()?).ok()?.first()?.common_name()
+    profile.tls.read_own_certificates().first()?.common_name()
 }
 
 /// Returns whether permissions together give an access to a key, or to all keys from it up to `end`.

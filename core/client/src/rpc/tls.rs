@@ -48,8 +48,8 @@ enum ServerTrust {
 }
 
 impl ServerTrust {
-    fn read_file(path: &Path) -> Result<Self, TlsFileError> {
-        let (roots, certificates) = read_ca_file(path, unix_now())?;
+    fn read_file(tls: &TlsSettings, path: &Path) -> Result<Self, TlsFileError> {
+        let (roots, certificates) = read_ca_file(tls, path, unix_now())?;
         Ok(ServerTrust::File { roots: Arc::new(roots), certificates, path: path.display().to_string() })
     }
 }
@@ -60,9 +60,9 @@ impl TlsSetup {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let pin = tls.pin.as_deref().map(|text| parse_pin(text).ok_or(TlsSettingError::Pin)).transpose()?;
         // The file is checked even if the pin makes it unnecessary, so that a wrong path is reported.
-        let file = tls.cacert.as_deref().map(ServerTrust::read_file).transpose()?;
+        let file = tls.cacert.as_deref().map(|path| ServerTrust::read_file(tls, path)).transpose()?;
         let trust = pin.map(ServerTrust::Pin).or(file).unwrap_or(ServerTrust::System);
-        let identity = read_client_certificate(tls.cert.as_deref(), tls.key.as_deref(), &provider, unix_now())?;
+        let identity = read_client_certificate(tls, &provider, unix_now())?;
         let parse_name =
             |name: &String| parse_server_name(name).ok_or_else(|| TlsSettingError::ServerName { name: name.clone() });
         let server_name = tls.server_name.as_ref().map(parse_name).transpose()?;
@@ -80,7 +80,7 @@ impl TlsSetup {
     fn reload_trust(&self) -> ServerTrust {
         let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
         if let (ServerTrust::File { .. }, Some(path)) = (&*trust, find_regular_file(self.settings.cacert.as_deref())) {
-            match ServerTrust::read_file(path) {
+            match ServerTrust::read_file(&self.settings, path) {
                 Ok(renewed) => *trust = renewed,
                 Err(error) => tracing::debug!(%error, "the previous CA certificates stay in use"),
             }
@@ -94,7 +94,7 @@ impl TlsSetup {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let [cert, key] = [&self.settings.cert, &self.settings.key].map(|path| find_regular_file(path.as_deref()));
         if cert.is_some() && key.is_some() {
-            match read_client_certificate(cert, key, &self.provider, unix_now()) {
+            match read_client_certificate(&self.settings, &self.provider, unix_now()) {
                 Ok(renewed) => *identity = renewed,
                 Err(error) => tracing::debug!(%error, "the previous client certificate stays in use"),
             }
@@ -225,7 +225,7 @@ pub(super) fn check_endpoint(endpoint: &Endpoint, profile: &crate::profile::Prof
         (Some(user), _) => format!("the password of {:?}", user.name),
         (None, Some(_)) => "the token".to_owned(),
     };
-    if endpoint.is_loopback() || profile.allow_plaintext_credentials {
+    if profile.is_private(endpoint) || profile.allow_plaintext_credentials {
         return Ok(());
     }
     Err(TlsSettingError::PlaintextCredentials { endpoint: endpoint.clone(), secret })

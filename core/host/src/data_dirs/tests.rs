@@ -126,6 +126,7 @@ async fn leftovers_behind_a_symbolic_link_are_deleted() {
         data: link.display().to_string(),
         wal: None,
         inside: None,
+        archives: None,
     };
     dirs.stage_data(&ctx, &disk).await.unwrap().delete_staged().await;
     let left: Vec<_> = std::fs::read_dir(&disk).unwrap().map(|entry| entry.unwrap().file_name()).collect();

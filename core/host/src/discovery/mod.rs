@@ -292,7 +292,13 @@ impl FoundEtcd {
 
     fn member_dirs(&self) -> Option<MemberDirs> {
         let machine = self.node.machine.clone();
-        Some(MemberDirs { machine, data: self.data_dir.clone()?, wal: self.wal_dir.clone(), inside: None })
+        Some(MemberDirs {
+            machine,
+            data: self.data_dir.clone()?,
+            wal: self.wal_dir.clone(),
+            inside: None,
+            archives: None,
+        })
     }
 
     /// Reads its cluster and its members from its disk, if that has valid data.

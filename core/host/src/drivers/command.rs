@@ -228,6 +228,11 @@ impl EtcdRunner for CommandDriver {
 
 #[async_trait(?Send)]
 impl SafetyGuards for CommandDriver {
+    /// The steps of the plan check all that they need.
+    async fn check_recoverable(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
     /// Each start reads its files anew.
     async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
         Ok(())

@@ -2,5 +2,6 @@
 
 pub(crate) mod command;
 pub(crate) mod sandbox;
+pub(crate) mod statefulset;
 pub(crate) mod static_pod;
 pub(crate) mod systemd;

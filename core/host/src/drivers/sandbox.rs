@@ -28,7 +28,7 @@ impl SandboxDriver {
     pub(crate) fn new(dirs: &CallerDirs, name: &str, member: &str) -> Result<Self> {
         let (sandbox, machine) = (Sandbox::open(dirs, name)?, HostMachine::new(dirs, None));
         let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
-        let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None };
+        let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None, archives: None };
         let about = format!("the sandbox {}", sandbox.name());
         let site = MemberSite { member: member.to_owned(), about, machine, dirs, log: None, peer_urls: None };
         Ok(SandboxDriver { site, sandbox })
@@ -152,6 +152,10 @@ impl EtcdRunner for SandboxDriver {
 /// etcdsh has set up the files itself, and nothing else starts a stopped member.
 #[async_trait(?Send)]
 impl SafetyGuards for SandboxDriver {
+    async fn check_recoverable(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
     async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
         Ok(())
     }

@@ -104,7 +104,7 @@ impl MemberLocation for StaticPodDriver {
         };
         let wal = wal.as_ref().map(|wal| locate(wal, "wal-dir")).or_else(by_default);
         let inside = inside.find_dir("data-dir").map(str::to_owned);
-        Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside }))
+        Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside, archives: None }))
     }
 }
 
@@ -265,6 +265,11 @@ impl EtcdRunner for StaticPodDriver {
 
 #[async_trait(?Send)]
 impl SafetyGuards for StaticPodDriver {
+    /// The steps of the plan check all that they need.
+    async fn check_recoverable(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
     /// The kubelet reads the manifest by itself.
     async fn check_unit_loaded(&self, _: &CallerContext<'_>) -> Result<()> {
         Ok(())

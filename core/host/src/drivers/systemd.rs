@@ -256,6 +256,11 @@ impl EtcdRunner for SystemdDriver {
 
 #[async_trait(?Send)]
 impl SafetyGuards for SystemdDriver {
+    /// The steps of the plan check all that they need.
+    async fn check_recoverable(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
     async fn check_unit_loaded(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let is_changed = self.read_unit_state(ctx).await?.get("NeedDaemonReload") == "yes";
         if is_changed { Err(HostError::UnitChanged { by: self.site.about.clone() }.into()) } else { Ok(()) }

@@ -16,7 +16,8 @@ use crate::unreachable_cluster::NO_RESPONSE_CODES;
 use crate::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 
 /// Failures of a request that never got to its member. A member that hangs accepts the connection.
-const NO_ROUTE_CODES: [&str; 4] = [codes::UNREACHABLE, codes::DNS, codes::CONNECT_TIMEOUT, codes::WRONG_MEMBER];
+const NO_ROUTE_CODES: [&str; 5] =
+    [codes::FORWARD_FAILED, codes::UNREACHABLE, codes::DNS, codes::CONNECT_TIMEOUT, codes::WRONG_MEMBER];
 /// Time in which members notice that a process has ended. They dial it again every 100 ms.
 const LINK_LOSS_DELAY: Duration = Duration::from_millis(300);
 /// Time in which a running member responds to a heartbeat from the leader.
@@ -131,8 +132,8 @@ pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
     let weighed: Vec<_> = view.members.iter().map(weigh).collect();
     for (member, evidence) in view.members.iter_mut().zip(weighed) {
         member.evidence = evidence;
-        // Where all members share one URL, the lost link alone shows that one is down.
-        if member.has_failed_with(&[codes::WRONG_MEMBER])
+        // Where all members share one URL, or a forward fails, the lost link alone shows that one is down.
+        if member.has_failed_with(&[codes::WRONG_MEMBER, codes::FORWARD_FAILED])
             && links.is_some_and(|links| !links.contains(&member.member.id))
             && let Some(Err(failure)) = &mut member.status
         {

@@ -16,9 +16,7 @@ use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::units::{UtcTimestamp, escape_text};
 use etcdsh_base::wait::sleep_cancellable;
-use etcdsh_client::rpc::{
-    CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency, read_certificate_file,
-};
+use etcdsh_client::rpc::{CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency};
 use etcdsh_host::{MachineFacts, MemberDriver, StartSetting, parse_command_line};
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
@@ -70,6 +68,8 @@ pub struct ClusterFacts {
     /// The last revision in the local history, with its time.
     #[serde(rename = "noted_revision")]
     pub last_seen_revision: Option<(UtcTimestamp, Revision)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<etcdsh_host::HostLeftover>,
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -340,6 +340,7 @@ impl ClusterFacts {
             upgrade_obstacles: Vec::new(),
             endpoints: Vec::new(),
             last_seen_revision: None,
+            leftovers: Vec::new(),
         }
     }
 
@@ -508,15 +509,12 @@ pub async fn sample_cluster(
     let profile = cluster.profile();
     let now = UtcTimestamp::now();
     let newest = later.as_ref().unwrap_or(&view);
-    let read = |setting, path: &Option<std::path::PathBuf>| {
-        path.as_deref().and_then(|path| read_certificate_file(setting, path).ok()).unwrap_or_default()
-    };
     Ok(ClusterFacts {
         window,
         members: samplings.into_iter().map(|sampling| sampling.facts).collect(),
         now,
-        own_certificates: read("cert", &profile.tls.cert),
-        authorities: read("cacert", &profile.tls.cacert),
+        own_certificates: profile.tls.read_own_certificates(),
+        authorities: profile.tls.read_authorities(),
         has_server_name: profile.tls.server_name.is_some(),
         has_hosts: profile.hosts.is_some(),
         is_auth_enabled,
@@ -525,6 +523,7 @@ pub async fn sample_cluster(
         terms: list_terms(ctx.caller_dirs(), newest),
         backups,
         last_seen_revision,
+        leftovers: Box::pin(etcdsh_host::list_leftovers(ctx, profile)).await.unwrap_or_default(),
         endpoints: seeds.into_iter().map(|(endpoint, answer)| (endpoint, find_seed_failure(&view, answer))).collect(),
         upgrade_obstacles: Vec::new(),
         later,

@@ -216,7 +216,13 @@ pub fn list_unreadable(state: &Path) -> Vec<String> {
 
 /// Returns all runs in a state directory, newest first.
 pub fn list_runs(state: &Path) -> Vec<RunRecord> {
-    let mut runs: Vec<_> = list_journals(state).filter_map(|path| RunRecord::read_journal(&path)).collect();
+    let scoped = std::fs::read_dir(state.join(etcdsh_base::caller_dirs::SCOPED_STATES)).into_iter().flatten().flatten();
+    let states: Vec<_> = scoped.map(|entry| entry.path()).chain([state.to_owned()]).collect();
+    let mut runs: Vec<_> = states
+        .iter()
+        .flat_map(|state| list_journals(state))
+        .filter_map(|path| RunRecord::read_journal(&path))
+        .collect();
     runs.sort_by(|a, b| (&b.started, &b.id).cmp(&(&a.started, &a.id)));
     // A run that is being resumed counts as running, and one whose resumed run is done counts as resumed.
     for (of, becomes) in [(RunState::Running, RunState::Running), (RunState::Done, RunState::Resumed)] {

@@ -29,6 +29,14 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
         return found;
     }
     let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
+    if member.details.is_disk_skipped {
+        let (state, reason) = match judge_log(member) {
+            Some(found) => found,
+            None if responds => (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned()),
+            None => unknown("it does not serve".to_owned()),
+        };
+        return (state, format!("{reason}; its disk was not read"));
+    }
     let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
     match (member.process, &member.disk, &member.exit) {
         (ProcessFact::Unknown, ..) if !member.has_host && member.is_unstarted() && !responds => {
@@ -99,19 +107,21 @@ fn judge_summary(
         (ProcessFact::Running | ProcessFact::Frozen, ..) => return None,
         (_, Err(problem), _) => (MemberState::CorruptDatabase, problem.clone()),
         _ if !summary.has_wal => (MemberState::CorruptWal, "its WAL is missing".to_owned()),
-        _ if let Some(found) = judge_failed_start(member) => found,
-        (_, _, Some((ExitCause::CorruptDatabase, quote))) => {
-            (MemberState::CorruptDatabase, format!("its log shows a corrupt database ({quote})"))
-        }
-        (_, _, Some((ExitCause::CorruptWal | ExitCause::LostSnapshot, quote))) => {
-            (MemberState::CorruptWal, format!("its log shows a corrupt WAL ({quote})"))
-        }
-        (_, _, Some((ExitCause::OtherData, quote))) => {
-            (MemberState::Diverged, format!("its log shows that its data differs ({quote})"))
-        }
-        (_, _, Some((_, quote))) => (MemberState::StaleData, format!("its log shows outdated data ({quote})")),
+        _ if let Some(found) = judge_log(member) => found,
         (_, Ok(revision), None) if is_own => (MemberState::Stopped, format!("it is stopped at revision {revision}")),
         _ => return None,
     };
     Some((state, format!("{reason}; {NOT_VERIFIED}")))
+}
+
+/// Returns the state that the last exit of a member suggests.
+fn judge_log(member: &MemberEvidence) -> Option<(MemberState, String)> {
+    let (cause, quote) = member.exit.as_ref()?;
+    let (state, shown) = match cause {
+        ExitCause::CorruptDatabase => (MemberState::CorruptDatabase, "a corrupt database"),
+        ExitCause::CorruptWal | ExitCause::LostSnapshot => (MemberState::CorruptWal, "a corrupt WAL"),
+        ExitCause::OtherData => (MemberState::Diverged, "that its data differs"),
+        _ => (MemberState::StaleData, "outdated data"),
+    };
+    judge_failed_start(member).or(Some((state, format!("its log shows {shown} ({quote})"))))
 }

@@ -44,6 +44,9 @@ pub struct HostDetails {
     pub access: Option<DataAccess>,
     /// Why a start before this call has failed, if only another start can show whether that was repaired.
     pub earlier_failure: Option<String>,
+    /// True if only a real change may reach its disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_skipped: bool,
 }
 
 /// Reads the process, the log and the disk of a host whose member does not serve.
@@ -91,6 +94,7 @@ pub(super) async fn read_host(
         Some(Err(error)) => known.disk = Err(error.to_single_line()),
         None => known.disk = Err("reading its files takes too long for a check".to_owned()),
     }
+    known.details.is_disk_skipped = known.disk.is_err() && driver.is_disk_skipped(ctx).await;
     if known.disk.is_err() && depth == EvidenceDepth::Quick {
         known.details.summary = driver.read_disk_summary(ctx).await.ok();
     }
@@ -118,7 +122,7 @@ async fn add_exit(
 ) {
     let Some((cause, quote)) = driver.read_exit_cause(ctx).await else { return };
     let remains = match cause {
-        _ if ctx.has_tried_start(&known.name) => Some(true),
+        _ if ctx.has_tried_start(&known.name) || known.details.is_disk_skipped => Some(true),
         ExitCause::DiskFull => match driver.check_free_space(ctx, 0, START_SPACE).await {
             Ok(()) if driver.lacks_inodes(ctx).await => Some(true),
             // The free space does not show the quota of a user.

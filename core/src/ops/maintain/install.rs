@@ -208,8 +208,9 @@ impl ServiceSetup {
             return Err(BadArgument::invalid("run_as", "is not a valid user name", "use a name such as etcd").into());
         }
         let show_parent = |directory: &Path| directory.parent().unwrap_or(directory).display().to_string();
-        let state =
-            other_user.as_ref().map_or_else(|| show_parent(&dirs.state), |user| format!("/var/lib/etcdsh-{user}"));
+        let state = other_user
+            .as_ref()
+            .map_or_else(|| show_parent(dirs.shared_state()), |user| format!("/var/lib/etcdsh-{user}"));
         let mut variables = vec![("XDG_STATE_HOME", state)];
         if other_user.is_none() || dirs.config_file().exists() {
             variables.push(("XDG_CONFIG_HOME", show_parent(&dirs.config)));

@@ -11,7 +11,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::event::StepOutcome;
 use etcdsh_base::reading::{ClusterReading, ReadingGauge, SkippedRun};
 use etcdsh_change::engine::lock::{LocalLock, MaintenanceLock};
-use etcdsh_client::profile::{Profile, ProfileError, discover_endpoints};
+use etcdsh_client::profile::{Profile, ProfileError};
 use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::call::spec::MultiCluster;
 use etcdsh_observe::diagnosis::FindingCode;
@@ -282,7 +282,7 @@ impl MaintainRules {
 }
 
 async fn connect_cluster(ctx: &CallContext<'_>, profile: Profile) -> Result<(Arc<Cluster>, ClusterView)> {
-    let profile = if profile.discovery.is_some() { discover_endpoints(profile).await? } else { profile };
+    let profile = profile.prepare().await?;
     let cluster = Arc::new(Cluster::new(profile)?);
     // `doctor` reports unreachable endpoints.
     let ctx = &ctx.with_cluster(Arc::clone(&cluster)).with_events(&|_| {});

@@ -31,7 +31,7 @@ record! {
         name: String,
         /// Client URL of the member; null if none can be used from this host.
         endpoint: Option<Endpoint>,
-        /// SSH destination of its host; null for this host.
+        /// SSH destination of its host, or its pod; null for this host.
         host: Option<String>,
         /// Result of examining the host.
         state: HostCheck,

@@ -1,6 +1,7 @@
 //! The operation `profile init`.
 
 mod members;
+mod statefulset;
 mod survey;
 mod target;
 mod tls_files;
@@ -20,7 +21,7 @@ use tls_files::ProfileTls;
 
 args! {
     pub struct Args(
-        /// Name of the profile; by default local, or the host in `--ssh`.
+        /// Name of the profile; by default local, the host in `--ssh`, or the namespace in `--statefulset`.
         name: Option<String>,
     ) {
         /// Node to examine instead of this host, as USER@HOST. Name further nodes if ssh cannot reach them at the
@@ -32,6 +33,16 @@ args! {
         member: Option<String>,
         /// With `--ssh`, copy a client certificate and its private key to this host.
         copy_key: bool,
+        /// StatefulSet to examine with kubectl, as NAMESPACE/NAME.
+        statefulset: Option<String>,
+        /// With `--statefulset`, the context of kubectl; by default the current one.
+        context: Option<String>,
+        /// With `--statefulset`, the image of the pods that reach its volumes; by default debian:12-slim.
+        access_image: Option<String>,
+        /// With `--statefulset`, the Secret that has a client certificate in tls.crt and tls.key; by default that of the pods.
+        tls_secret: Option<String>,
+        /// With `--statefulset`, the Secret that has the password of root, as NAME/KEY; by default that of the pods.
+        password_secret: Option<String>,
         /// Write the cluster ID into the profile, so that other clusters are refused. A restore changes the ID.
         pin_cluster_id: bool,
         /// Replace the endpoints, TLS files and hosts of an existing profile. Its other settings stay.
@@ -71,20 +82,30 @@ pub(crate) struct ProfileInit;
 impl Operation for ProfileInit {
     const SPEC: OperationSpec = OperationSpec {
         name: "profile init",
-        summary: "Write a profile for the etcd on this host, or on a node reached with ssh.",
+        summary: "Write a profile for the etcd on this host, on a node, or in a StatefulSet.",
         details: "The command finds etcd's unit, static pod or process, and writes the endpoints, the TLS files and \
                   `hosts` to config.toml. It logs in to the host of each other member with ssh, and then tests the \
                   profile. The cluster may be down, and nothing on its hosts is changed.\n\n\
+                  With `--statefulset`, it reads the pods with kubectl instead. Commands then reach the members \
+                  through port forwards, and read certificates and the password from their Secrets.\n\n\
                   The first profile becomes the default. Connection flags such as `--cert` or `--user` are written \
                   to the profile, but a password is not.",
-        search: &["config", "setup", "discover", "kubeadm", "k3s", "rke2", "kubespray", "hosts"],
+        search: &["config", "setup", "discover", "kubeadm", "k3s", "rke2", "kubespray", "hosts", "bitnami", "helm"],
         target: OperationTarget::Settings(&[]),
         examples: &[
             example!("Write a profile on an etcd node"),
             example!("Show the profile without writing it", dry_run = true),
             example!("Write a profile on a workstation", name = "prod", ssh = &["root@node1"], copy_key = true),
+            example!("Write a profile for a StatefulSet", statefulset = "db/etcd"),
         ],
-        value_names: &[("ssh", "USER@HOST,…"), ("ssh_user", "USER")],
+        value_names: &[
+            ("ssh", "USER@HOST,…"),
+            ("ssh_user", "USER"),
+            ("statefulset", "NAMESPACE/NAME"),
+            ("access_image", "IMAGE"),
+            ("tls_secret", "NAME"),
+            ("password_secret", "NAME/KEY"),
+        ],
         ..changes(Capability::Files)
     };
     type Args = Args;
@@ -97,8 +118,30 @@ impl Operation for ProfileInit {
 }
 
 async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitReport> {
-    let caller = ctx.require_settings()?;
+    statefulset::check_arguments(ctx, args)?;
     let target = ProfileTarget::choose(ctx, args)?;
+    let tested = match &args.statefulset {
+        Some(set) => statefulset::draft_profile(ctx, args, &target, set).await?,
+        None => draft_for_nodes(ctx, args, &target).await?,
+    };
+    save_profile(ctx, args, tested)
+}
+
+/// A profile that is ready to be written.
+struct TestedProfile {
+    draft: ProfileDraft,
+    members: Vec<InitMemberRow>,
+    /// How the endpoints have responded.
+    connected: Result<String, String>,
+    /// True if a member was left out.
+    is_omitted: bool,
+    advice: Vec<String>,
+    /// The certificates that are copied from a node.
+    tls: Option<ProfileTls>,
+}
+
+async fn draft_for_nodes(ctx: &CallContext<'_>, args: &Args, target: &ProfileTarget) -> Result<TestedProfile> {
+    let caller = ctx.require_settings()?;
     let nodes = examine_nodes(ctx, args).await?;
     let first = nodes.first().ok_or(DiscoveryError::Disabled)?.choose(args.member.as_deref())?;
     let mut connection = target.build_connection(ctx, args)?;
@@ -115,19 +158,14 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
     let mut settings = list_cluster_settings(caller, args, first, &survey, &members)?;
     settings.extend(tls.settings.clone());
     let hosts = hosts.into_iter().flatten().collect();
-    let mut draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, hosts };
+    let draft = ProfileDraft { name: target.name.clone(), is_default: false, common: Vec::new(), settings, hosts };
 
     let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
     try_join_all(members.iter_mut().map(|row| test_host(ctx, &profile, &survey, row))).await?;
     if !args.ssh.is_empty() {
         profile.tls = connection.tls;
     }
-    if connection.user.is_some() && profile.lacks_password {
-        profile = Profile { user: connection.user, lacks_password: false, ..profile };
-        ctx.warn(
-            "the password is not written to the profile; set ETCDCTL_PASSWORD, or use `--password-file`".to_owned(),
-        );
-    }
+    add_given_password(ctx, &mut profile)?;
     let connected = match tls.lacks_key {
         true if args.copy_key => Ok("a dry run copies no key, so the connection was not tested".to_owned()),
         true => Err("etcd requires a client certificate: repeat the command with `--force`, and with `--copy-key` or \
@@ -135,13 +173,31 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
             .to_owned()),
         false => test_connection(&profile, survey.cluster_id, &members).await,
     };
+    let advice = list_advice(first, &survey, &members).collect();
+    Ok(TestedProfile { draft, members, connected, is_omitted, advice, tls: Some(tls) })
+}
 
+/// Adds a password from `--user`, for the test of the profile.
+fn add_given_password(ctx: &CallContext<'_>, profile: &mut Profile) -> Result<()> {
+    let caller = ctx.require_settings()?;
+    if caller.find_flag("user").is_some() && caller.user.is_some() && profile.lacks_password {
+        (profile.user, profile.lacks_password) = (caller.user.clone(), false);
+        ctx.warn(
+            "the password is not written to the profile; set ETCDCTL_PASSWORD, or use `--password-file`".to_owned(),
+        );
+    }
+    Ok(())
+}
+
+fn save_profile(ctx: &CallContext<'_>, args: &Args, tested: TestedProfile) -> Result<ProfileInitReport> {
+    let TestedProfile { mut draft, members, connected, is_omitted, advice, tls } = tested;
+    let caller = ctx.require_settings()?;
     // The file may have changed while the hosts were examined.
     let target = ProfileTarget::choose(ctx, args)?;
     draft.is_default = target.is_first;
     if !args.dry_run {
         let edited = draft.edit_file(&target.file)?;
-        tls.save_copies()?;
+        tls.map(|tls| tls.save_copies()).transpose()?;
         edited.save()?;
         target.warn_of_hidden_settings(ctx, caller);
     }
@@ -153,8 +209,7 @@ async fn init_profile(ctx: &CallContext<'_>, args: &Args) -> Result<ProfileInitR
         true => format!("dry run: would write {place}"),
         false => format!("wrote {place}; {}", target.describe_use(caller)),
     };
-    let lines =
-        [written, connected.unwrap_or_else(|problem| problem)].into_iter().chain(list_advice(first, &survey, &members));
+    let lines = [written, connected.unwrap_or_else(|problem| problem)].into_iter().chain(advice);
     let lines = lines.chain(["to be asked before destructive changes, add confirm = true to the profile".to_owned()]);
     let summary =
         lines.chain(target.suggest_default(caller).filter(|_| !draft.hosts.is_empty())).collect::<Vec<_>>().join("\n");

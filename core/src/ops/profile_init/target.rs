@@ -47,6 +47,7 @@ impl ProfileTarget {
     pub(super) fn choose(ctx: &CallContext<'_>, args: &Args) -> Result<Self> {
         let (dirs, caller) = (ctx.caller_dirs(), ctx.require_settings()?);
         let host = args.ssh.first().and_then(|host| host.rsplit(['@', '/']).next());
+        let host = host.or_else(|| args.statefulset.as_ref()?.split('/').next());
         let name = normalize_name(args.name.as_deref().or(caller.find_flag("profile")).or(host).unwrap_or("local"));
         if name.trim().is_empty() || name.contains(|letter: char| letter == '/' || letter.is_control()) {
             let problem = "is empty, or contains a slash or a control character";
@@ -76,7 +77,7 @@ impl ProfileTarget {
         let caller = ctx.require_settings()?;
         let [cacert, cert, key] = ["cacert", "cert", "key"].map(|name| caller.find_flag(name).map(PathBuf::from));
         let [server_name, pin] = ["server_name", "tls_pin"].map(|name| caller.find_flag(name).map(str::to_owned));
-        let mut tls = TlsSettings { cacert, cert, key, server_name, pin, by_default: false };
+        let mut tls = TlsSettings { cacert, cert, key, server_name, pin, ..TlsSettings::default() };
         if self.exists && tls.cert.is_none() && !args.ssh.is_empty() && !args.copy_key {
             let flags = [("profile", Value::from(self.name.as_str()))].into_iter().collect();
             let old = resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, ctx.caller_dirs());

@@ -12,6 +12,7 @@ mod report;
 mod request;
 mod round;
 
+use etcdsh_change::hosts::run_on_all;
 use etcdsh_change::recovery::planner::KnownState;
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
 use etcdsh_observe::state::cluster_choice::JoiningMember;
@@ -80,6 +81,10 @@ impl Operation for ClusterRecover {
             )
             .into());
         }
+        let mut hosts =
+            etcdsh_host::MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+        hosts.retain(|host| args.lost.iter().all(|lost| lost != host.member_name()));
+        run_on_all(&hosts, async |host| host.check_recoverable(ctx).await).await.map_err(Error::mark_not_sent)?;
         let mut run = RecoveryRun {
             args,
             given,

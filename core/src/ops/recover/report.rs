@@ -280,6 +280,27 @@ pub(super) fn report_refusal(round: &PlannedRound<'_>) -> ChangeReport {
     refuse_report(ctx, report_dry_run(round.to_change_plan(), &diagnosis.evidence.view, &[]), refusals, &lines)
 }
 
+/// Returns the result of a dry run whose plan depends on disks that only the real run may read.
+pub(super) fn report_unread_disks(ctx: &CallContext<'_>, diagnosis: &ClusterDiagnosis<'_>) -> Option<ChangeReport> {
+    let view = &diagnosis.evidence.view;
+    let is_open = |it: &&DiagnosedMember<'_>| it.details.is_disk_skipped && (it.state == Unknown || !view.has_quorum());
+    let names: Vec<_> = diagnosis.members.iter().filter(is_open).map(|it| escape_word(&it.name)).collect();
+    if names.is_empty() {
+        return None;
+    }
+    let reason = if view.has_quorum() {
+        "a member with intact data is then started, and any other is replaced"
+    } else {
+        "the members are then started if enough have intact data; otherwise the cluster is rebuilt from the best copy"
+    };
+    let step =
+        PlannedStep { number: 1, step: "read_disks".to_owned(), target: names.join(", "), reason: reason.to_owned() };
+    let report = report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, view), view, &[]);
+    let mut lines = vec![format!("Dry run on {}: the recovery depends on the disks; {reason}.", ctx.name_source())];
+    lines.extend(describe_states(diagnosis, &[]));
+    Some(ChangeReport { plan: vec![step], summary: lines.join("\n"), ..report })
+}
+
 fn refuse_report(
     ctx: &CallContext<'_>,
     report: ChangeReport,

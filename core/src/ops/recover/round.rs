@@ -22,7 +22,9 @@ use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice};
 use etcdsh_observe::unreachable_cluster::is_no_response;
 
 use super::arguments::check_source_usable;
-use super::report::{describe_new_cluster, join_lost, report_refusal, report_silence, warn_of_lost};
+use super::report::{
+    describe_new_cluster, join_lost, report_refusal, report_silence, report_unread_disks, warn_of_lost,
+};
 use super::{ClusterRecover, RecoveryRun, backups, interrupted, new_cluster};
 use crate::ops::prelude::*;
 
@@ -146,6 +148,9 @@ impl RecoveryRun {
         }
         let served_as = interrupted.and_then(interrupted::find_request).and_then(|earlier| earlier.served_as);
         let diagnosis = &ClusterDiagnosis::new(evidence, DataChoice { served_as, ..choice });
+        if let Some(report) = report_unread_disks(ctx, diagnosis) {
+            return Ok(Some(report));
+        }
         let input = RoundInput { ctx, gathered: &gathered, diagnosis, interrupted, observed_at, is_first };
         let request = &self.build_request(&input, joining).await?;
         if is_first && interrupted.is_none() {

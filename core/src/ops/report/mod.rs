@@ -10,7 +10,7 @@ use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::file::NewFile;
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::wait::await_response;
-use etcdsh_client::profile::{Profile, discover_endpoints};
+use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::read_remembered_members;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
 use etcdsh_observe::diagnosis::finding::build_rows;
@@ -186,8 +186,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
 }
 
 async fn connect<'c>(ctx: &'c CallContext<'_>, profile: &Profile) -> Result<CallContext<'c>> {
-    let profile =
-        if profile.discovery.is_some() { discover_endpoints(profile.clone()).await? } else { profile.clone() };
+    let profile = profile.clone().prepare().await?;
     let live = ctx.with_cluster(Arc::new(Cluster::new(profile)?));
     find_other_members(&live).await?;
     Ok(live)

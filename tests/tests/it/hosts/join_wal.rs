@@ -49,7 +49,7 @@ fn replace_and_restart(fleet: &HostedCluster, operation: &str, args: Json) -> bo
 fn member_catches_up_by_log_and_by_snapshot() {
     let tested = TESTED_WITH_JOIN_WAL.map(|version| format!("{}.{}", version.major, version.minor));
     assert_eq!(tested[..], ETCD_VERSIONS[..]);
-    run_on_versions(select_versions("3.5", &ETCD_VERSIONS), |setup| {
+    run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let fleet = start_cluster(setup.version, setup.options, ["3.5", "3.6"].contains(&setup.version));
         assert!(!replace_and_restart(&fleet, "member replace", json!({ "member": "infra2" })));
         // The log of a restored cluster begins after a snapshot.

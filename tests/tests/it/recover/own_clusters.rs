@@ -4,9 +4,7 @@ use std::process::{Command, Stdio};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{
-    CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json,
-};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json};
 use rstest::rstest;
 use serde_json::json;
 

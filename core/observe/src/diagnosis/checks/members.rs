@@ -23,6 +23,7 @@ finding_codes! {
     110 MEMBER_WAITING = "member_waiting",
     135 DATABASE_DELETED = "database_deleted",
     140 MANIFEST_PARKED = "manifest_parked",
+    145 CHANGE_LEFTOVER = "change_leftover",
     280 MEMBER_UNSTARTED = "member_unstarted",
     290 NO_TOLERANCE = "no_tolerance",
     300 MEMBER_LAGGING = "member_lagging",
@@ -36,6 +37,9 @@ finding_codes! {
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_topology(facts, found);
     check_members(facts, found);
+    for left in &facts.leftovers {
+        found.push(ClusterFinding::new(Warning, FindingCode::CHANGE_LEFTOVER, &left.message, &left.remedy));
+    }
 }
 
 fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

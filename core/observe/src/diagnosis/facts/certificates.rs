@@ -2,7 +2,7 @@
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, Result};
-use etcdsh_client::rpc::{CertificateFacts, read_certificate_file};
+use etcdsh_client::rpc::CertificateFacts;
 use futures_util::future::{join, join_all};
 
 use super::{ClusterFacts, Fact, PeerPort, client_port, gather_ports, read_endpoints, read_port};
@@ -96,10 +96,7 @@ pub async fn gather_certificates(ctx: &CallContext<'_>) -> Result<Vec<FoundCerti
         Err(error) => read_without_response(ctx, error).await?,
     };
     let tls = &cluster.profile().tls;
-    let [own, authorities] = [("cert", &tls.cert), ("cacert", &tls.cacert)].map(|(setting, path)| {
-        path.as_deref().and_then(|path| read_certificate_file(setting, path).ok()).unwrap_or_default()
-    });
-    Ok(add_own(found, &own, &authorities))
+    Ok(add_own(found, &tls.read_own_certificates(), &tls.read_authorities()))
 }
 
 async fn read_members(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Vec<FoundCertificate>> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
@@ -130,7 +131,7 @@ impl PlannedRestore {
         self.check_login(ctx)?;
         check_wait(self.args.wait)?;
         if !self.allows(RestoreRefusalCode::MemberAnswers) {
-            self.check_old_members_stopped().await?;
+            self.check_old_members_stopped(ctx).await?;
         }
         if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
             ctx.warn(format!("the restore discards later writes; {member} has revision {revision}"));
@@ -172,12 +173,23 @@ impl PlannedRestore {
 
     /// Checks that no old member still runs that is not part of the new cluster. If none responds, the old members are those in the
     /// snapshot, unless the new cluster shares no peer URL with them: then it is a copy, and replaces none.
-    async fn check_old_members_stopped(&self) -> Result<()> {
+    async fn check_old_members_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
         let members = self.old.as_ref().map_or_else(|| self.checked.records.members.clone(), list_members);
         let urls = members.iter().flat_map(|member| &member.peer_urls);
         let (shared, others): (Vec<_>, Vec<_>) = urls.partition(|url| self.new.peer_urls().any(|new| new == *url));
         if self.old.is_none() && shared.is_empty() {
             return Ok(());
+        }
+        // That a URL cannot be reached from here says nothing if it lies in another network, so its host is asked.
+        let profile = ctx.require_cluster()?.profile();
+        let is_hidden = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| !profile.connects_directly(&url));
+        for host in list_hosts(ctx)? {
+            if let Some(url) =
+                host.peer_urls().into_iter().flatten().find(|url| others.contains(&url) && is_hidden(url))
+                && host.is_running(ctx).await.unwrap_or(true)
+            {
+                return Err(RestoreRefusal::OldMemberRuns { url }.into());
+            }
         }
         find_url_in_use(others.into_iter())
             .await

@@ -61,6 +61,7 @@ impl PlannedRestore {
             let name = host.member_name();
             if is_allowed && running.iter().any(|(member, _)| member == name)
                 || self.new.find_member(name).is_some_and(|member| member.is_restored)
+                || host.is_disk_skipped(ctx).await
             {
                 continue;
             }

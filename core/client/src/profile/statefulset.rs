@@ -1,0 +1,145 @@
+//! `hosts` with the driver `statefulset`. Unlike other drivers, it is also the way to the members' ports and to the credentials.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use futures_util::future::{join, join_all};
+
+use super::hosts::{HostSettings, check_peer_urls, check_remote_path, missing_setting};
+use super::{Profile, SecretText, UserCredentials};
+use crate::args::BadArgument;
+use crate::endpoint::Endpoint;
+use crate::error::{Error, Result};
+use crate::kubectl::{ForwardFailure, Kubectl, PodForwards, SecretKey};
+
+/// An image with a shell and the GNU tools, and without etcd.
+pub const DEFAULT_ACCESS_IMAGE: &str = "debian:12-slim";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StatefulSetHosts {
+    pub kubectl: Kubectl,
+    pub name: String,
+    pub access_image: String,
+    /// By member name.
+    pub members: BTreeMap<String, MemberPod>,
+    /// For `cacert`, `cert` and `key`.
+    tls_secrets: [Option<SecretKey>; 3],
+    password_secret: Option<SecretKey>,
+    pub(crate) forwards: PodForwards,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberPod {
+    pub pod: String,
+    /// The directories as paths in its container.
+    pub data_dir: Option<String>,
+    pub wal_dir: Option<String>,
+    pub peer_urls: Option<Vec<String>>,
+}
+
+impl MemberPod {
+    pub(super) fn read(name: &str, settings: HostSettings) -> Result<Self, BadArgument> {
+        let pod = settings.pod.unwrap_or_else(|| name.to_owned());
+        if !is_object_name(&pod) {
+            return Err(BadArgument::invalid("pod", "is not the name of a pod", "use a name such as etcd-0"));
+        }
+        let data_dir = check_remote_path("data_dir", settings.data_dir)?;
+        let default_wal = data_dir.as_ref().map(|data| format!("{data}/member/wal"));
+        let wal_dir = check_remote_path("wal_dir", settings.wal_dir)?.filter(|wal| Some(wal) != default_wal.as_ref());
+        Ok(MemberPod { pod, data_dir, wal_dir, peer_urls: check_peer_urls(&settings.peer_urls)? })
+    }
+}
+
+/// Names become arguments of kubectl.
+fn is_object_name(name: &str) -> bool {
+    !name.is_empty() && !name.starts_with('-') && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+}
+
+/// Splits a value such as `NAMESPACE/NAME`, which `form` names.
+///
+/// # Errors
+/// It has another form.
+pub fn split_object_path(setting: &str, text: &str, form: &str) -> Result<(String, String), BadArgument> {
+    match text.split_once('/') {
+        Some((first, second)) if is_object_name(first) && is_object_name(second) => {
+            Ok((first.to_owned(), second.to_owned()))
+        }
+        _ => Err(BadArgument::invalid(setting, format!("is {text:?}"), format!("write it as {form}"))),
+    }
+}
+
+impl StatefulSetHosts {
+    pub(super) fn read(settings: HostSettings, members: BTreeMap<String, MemberPod>) -> Result<Self, BadArgument> {
+        let help = "write the profile with `profile init --statefulset NAMESPACE/NAME`";
+        let set = settings.statefulset.ok_or_else(|| missing_setting("statefulset", help))?;
+        let (namespace, name) = split_object_path("statefulset", &set, "NAMESPACE/NAME")?;
+        let context = settings.context.ok_or_else(|| missing_setting("context", help))?;
+        let read_secret = |setting, text: Option<String>| {
+            text.map(|text| split_object_path(setting, &text, "NAME/KEY").map(|(name, key)| SecretKey { name, key }))
+                .transpose()
+        };
+        Ok(StatefulSetHosts {
+            kubectl: Kubectl::new(context, namespace, settings.kubeconfig),
+            name,
+            access_image: settings.access_image.unwrap_or_else(|| DEFAULT_ACCESS_IMAGE.to_owned()),
+            members,
+            tls_secrets: [
+                read_secret("cacert_secret", settings.cacert_secret)?,
+                read_secret("cert_secret", settings.cert_secret)?,
+                read_secret("key_secret", settings.key_secret)?,
+            ],
+            password_secret: read_secret("password_secret", settings.password_secret)?,
+            forwards: PodForwards::default(),
+        })
+    }
+
+    /// Returns the pod whose DNS name an endpoint has. The name of a Service leads to no particular one.
+    pub fn find_pod<'e>(&self, endpoint: &'e Endpoint) -> Option<&'e str> {
+        let label = endpoint.host().split('.').next()?;
+        label.strip_prefix(&self.name)?.strip_prefix('-')?.parse::<u32>().ok().map(|_| label)
+    }
+
+    /// Returns a file name that no other StatefulSet has.
+    pub fn name_scope(&self) -> String {
+        let Kubectl { context, namespace, kubeconfig, .. } = &self.kubectl;
+        let place = format!("{}\n{context}", kubeconfig.as_deref().unwrap_or_default());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, place.as_bytes());
+        format!("{namespace}.{}.{}", self.name, crate::file::to_hex(digest.as_ref().get(..4).unwrap_or_default()))
+    }
+
+    /// Reads the Secrets and starts the forwards, so that neither counts against the timeout of a request.
+    pub(super) async fn prepare(&self, profile: &mut Profile) -> Result<()> {
+        let endpoints = profile.endpoints.clone();
+        let starts =
+            endpoints.iter().filter_map(|it| Some(self.forwards.open(&self.kubectl, self.find_pod(it)?, it.port())));
+        let (read, mut started) = join(self.add_secrets(profile), join_all(starts)).await;
+        read?;
+        let have_all_failed = started.iter().all(|it| matches!(it, Err(ForwardFailure::Failed(_))));
+        match started.pop() {
+            Some(Err(ForwardFailure::Failed(error))) if have_all_failed => Err(Error::from(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Files and users that the caller names take precedence.
+    async fn add_secrets(&self, profile: &mut Profile) -> Result<()> {
+        let has_login = profile.user.is_some() || profile.token.is_some() || profile.lacks_password;
+        let password = self.password_secret.as_ref().filter(|_| !has_login);
+        let tls = &mut profile.tls;
+        let mut files = Vec::new();
+        for (path, secret) in [&mut tls.cacert, &mut tls.cert, &mut tls.key].into_iter().zip(&self.tls_secrets) {
+            files.extend(secret.as_ref().filter(|_| path.is_none()).map(|secret| (path, secret)));
+        }
+        let wanted: Vec<_> = files.iter().map(|(_, secret)| *secret).chain(password).collect();
+        let secrets = self.kubectl.read_secrets(&wanted).await?;
+        for (path, secret) in files {
+            let name = path.insert(PathBuf::from(format!("secret:{secret}")));
+            tls.in_memory.insert(name.clone(), secret.find_value(&secrets)?);
+        }
+        if let Some(secret) = password {
+            let text = secret.find_value(&secrets)?.expose_secret().trim_end_matches('\n').to_owned();
+            profile.user = Some(UserCredentials { name: "root".to_owned(), password: SecretText::new(text) });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,413 @@
+//! The host driver for the pods of a StatefulSet. It stops a member by holding its pod, and reaches its volume through an access
+//! pod. It never edits the StatefulSet, deletes a claim, or forces the deletion of a pod.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
+use etcdsh_base::error::Result;
+use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
+use etcdsh_client::profile::{MemberPod, StatefulSetHosts};
+
+use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
+use crate::error::with_state_left;
+use crate::machine::{EtcdProcess, HostMachine, READ_LOG_LINES, split_path};
+use crate::settings::EtcdSettings;
+use crate::statefulset::session::{READ_INTERVAL, SetSession};
+use crate::statefulset::{EtcdPod, SetObjects, bitnami};
+use crate::{
+    DATA_KEPT, DataOwner, DiskAccess, EtcdProgram, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod,
+    MemberLocation, MemberSite, ProcessControl, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
+};
+
+/// The longest time for which a kubelet delays the start of a container that has failed.
+const MAX_BACK_OFF: Duration = Duration::from_secs(300);
+/// The time after which such a pod is deleted instead, because a new one starts at once.
+const BACK_OFF_PATIENCE: Duration = Duration::from_secs(5);
+const RESTART_REQUESTS: [&str; 2] = ["delete pods", "get pods/log"];
+const HOLD_REQUESTS: [&str; 5] = ["create pods", "patch pods", "create pods/exec", "delete pods", "get pods/log"];
+const SHARED_SETTINGS: &str = "all pods get their settings from the StatefulSet, which etcdsh does not edit";
+
+#[derive(Debug)]
+pub(crate) struct PodDriver {
+    site: MemberSite,
+    hosts: StatefulSetHosts,
+    member: MemberPod,
+    /// The directories in the access pod.
+    dirs: OnceLock<MemberDirs>,
+}
+
+#[async_trait(?Send)]
+impl MemberLocation for PodDriver {
+    fn site(&self) -> &MemberSite {
+        &self.site
+    }
+
+    async fn resolve_dirs(&self, ctx: &CallerContext<'_>) -> Result<&MemberDirs> {
+        if !ctx.hosts.may_create.load(Ordering::Relaxed) {
+            return Err(HostError::DiskNotRead { pod: self.member.pod.clone() }.into());
+        }
+        Ok(self.open_volume(ctx).await?.0)
+    }
+}
+
+#[async_trait(?Send)]
+impl ProcessControl for PodDriver {
+    fn join_method(&self) -> JoinMethod {
+        JoinMethod::Wal
+    }
+
+    fn stops_by_name(&self) -> bool {
+        true
+    }
+
+    async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
+        let is_stopped = self.read_pod(ctx, READ_INTERVAL).await?.is_stopped();
+        Ok(if is_stopped { HostProcessState::Stopped } else { HostProcessState::Running })
+    }
+
+    async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        // The access pod proves that the node has the image.
+        let (dirs, image_id) = self.open_volume(ctx).await?;
+        let pod = self.read_pod(ctx, Duration::ZERO).await?;
+        if !pod.is_stopped() {
+            pod.check_can_restart(pod.is_ready())?;
+            self.patch(ctx, &pod, &pod.build_hold(&self.hosts.access_image, &image_id), true).await?;
+        }
+        let check_stopped = async || {
+            let is_stopped = self.read_pod(ctx, READ_INTERVAL).await?.is_stopped();
+            Ok(if is_stopped {
+                WaitStatus::Ready(())
+            } else {
+                WaitStatus::NotYet("its kubelet has not confirmed that yet".to_owned())
+            })
+        };
+        let about = &self.site.about;
+        let stopped = poll_until(ctx, &format!("{about} has stopped"), timeout + MAX_BACK_OFF, check_stopped).await;
+        stopped.map_err(with_state_left(|| format!("{about} is held")))?;
+        if dirs.read_owner(ctx).await? == DataOwner::None {
+            self.archive_data(ctx, None).await?;
+        } else if pod.is_bitnami() {
+            bitnami::link_data(dirs, &pod).await?;
+        }
+        Ok(())
+    }
+
+    async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
+        if with.is_some() {
+            return Err(self.site.ignored_error(SHARED_SETTINGS.to_owned(), "run `cluster recover`"));
+        }
+        let pod = self.read_pod(ctx, Duration::ZERO).await?;
+        if pod.find_held_image().is_some() {
+            self.release(ctx, &pod).await?;
+        } else if pod.find_container_id().is_some() {
+            return Ok(());
+        }
+        self.wait_for_start(ctx, &pod, timeout).await
+    }
+
+    /// A new pod needs no access image, and gets the current template.
+    async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        let pod = self.read_pod(ctx, Duration::ZERO).await?;
+        if pod.find_held_image().is_some() || pod.find_container_id().is_none() {
+            return self.start(ctx, None, timeout).await;
+        }
+        let check_order = async || {
+            let awaited = self.read_objects(ctx).await?.find_awaited_pod(&pod);
+            Ok(awaited.map_or(WaitStatus::Ready(()), |name| WaitStatus::NotYet(format!("{name} is not ready"))))
+        };
+        poll_until(ctx, &format!("Kubernetes would create {} again", pod.name()), timeout, check_order).await?;
+        self.delete_pod(ctx, &pod).await?;
+        self.wait_for_start(ctx, &pod, timeout).await
+    }
+
+    async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
+        match self.find_setting_problem(ctx, flag).await? {
+            Some(why) => Err(self.site.setting_error(why, flag)),
+            None => self.restart(ctx, timeout).await,
+        }
+    }
+
+    /// The ID of the container stands for that of the process.
+    async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        Ok(pod.find_container_id().map(|id| EtcdProcess {
+            pid: id.to_owned(),
+            age: Duration::ZERO,
+            settings: pod.settings.clone(),
+        }))
+    }
+
+    async fn check_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        if self.read_pod(ctx, Duration::ZERO).await?.is_stopped() {
+            Ok(())
+        } else {
+            Err(self.site.running_error(DATA_KEPT))
+        }
+    }
+
+    async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        Ok(self.read_objects(ctx).await?.predict_pod(&self.member.pod).settings)
+    }
+
+    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(Some(self.resolve_dirs(ctx).await?.machine.read_output(ctx, &["id", "-u"]).await?.trim().to_owned()))
+    }
+
+    async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        if pod.is_stopped() {
+            return Ok(Vec::new());
+        }
+        Ok(self
+            .read_container_log(&pod, &format!("--tail={READ_LOG_LINES}"))
+            .await?
+            .lines()
+            .map(str::to_owned)
+            .collect())
+    }
+
+    async fn explain_status(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(match self.read_objects(ctx).await?.require_pod(&self.member.pod) {
+            Ok(pod) => pod.describe_problem(),
+            Err(missing) => Some(missing.to_string()),
+        })
+    }
+}
+
+#[async_trait(?Send)]
+impl DiskAccess for PodDriver {
+    async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
+        match self.resolve_dirs(ctx).await {
+            Err(error) if error.code() == codes::DISK_NOT_READ => Ok(DataOwner::Unknown(error.to_string())),
+            dirs => dirs?.read_owner(ctx).await,
+        }
+    }
+
+    /// The pod may be deleted at any time, so the guard file also stands between the old data and the new.
+    async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
+        let dirs = self.resolve_dirs(ctx).await?;
+        self.check_stopped(ctx).await?;
+        let archived = dirs.replace_by_guard(ctx).await?;
+        if self.read_pod(ctx, Duration::ZERO).await?.is_bitnami() {
+            bitnami::archive_notes(dirs).await?;
+        }
+        if new.is_some() {
+            dirs.archive_data(ctx, new).await?;
+            self.check_stopped(ctx).await?;
+        }
+        Ok(archived)
+    }
+}
+
+#[async_trait(?Send)]
+impl EtcdRunner for PodDriver {
+    async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        Ok(self.read_objects(ctx).await?.predict_pod(&self.member.pod).etcd_version())
+    }
+
+    async fn find_own_program(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProgram>> {
+        Ok(Some(EtcdProgram::in_image(self.read_pod(ctx, READ_INTERVAL).await?, self.resolve_dirs(ctx).await?)))
+    }
+}
+
+#[async_trait(?Send)]
+impl SafetyGuards for PodDriver {
+    /// A pod without a node does not keep the others from being recovered.
+    async fn check_recoverable(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let pod = self.check_set(ctx).await?;
+        self.session(ctx)?.check_permitted(&HOLD_REQUESTS).await?;
+        if ctx.hosts.may_create.load(Ordering::Relaxed) && pod.find_unavailability().is_none() {
+            self.open_volume(ctx).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_unit_loaded(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.check_set(ctx).await.map(drop)
+    }
+
+    async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let pod = self.check_set(ctx).await?;
+        pod.check_can_restart(pod.is_ready())?;
+        self.site.check_settings(&self.site.dirs, &pod.settings)
+    }
+
+    /// A join WAL needs no settings.
+    async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
+        self.check_profile_dirs(ctx).await
+    }
+
+    /// An admission policy may forbid the hold, whatever the user's role is.
+    async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.check_recoverable(ctx).await?;
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        self.read_objects(ctx).await?.check_can_hold(&pod)?;
+        let patch = pod.build_hold(&self.hosts.access_image, "").to_string();
+        self.hosts.kubectl.run(&["patch", "pod", pod.name(), "--dry-run=server", "--patch", &patch], "").await?;
+        Ok(())
+    }
+
+    async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
+        Ok((!self.read_settings(ctx).await?.is_on(flag)).then(|| SHARED_SETTINGS.to_owned()))
+    }
+
+    async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        self.check_set(ctx).await?.check_can_restart(work != HostWork::Replace)?;
+        let is_restart = matches!(work, HostWork::Restart | HostWork::RestartWithSetting);
+        self.session(ctx)?.check_permitted(if is_restart { &RESTART_REQUESTS } else { &HOLD_REQUESTS }).await
+    }
+
+    /// `stop` and `archive_data` set the guard file.
+    async fn set_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Only data take the place of that file.
+    async fn remove_join_guard(&self, _: &CallerContext<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// It is the same file.
+    async fn set_restore_guard(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// This comes before any member of a restore is released, so it fails if one has got away.
+    async fn remove_restore_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.read_pod(ctx, READ_INTERVAL).await.map(drop)
+    }
+}
+
+impl PodDriver {
+    pub(crate) fn new(dirs: &CallerDirs, hosts: &StatefulSetHosts, name: &str) -> Option<Self> {
+        let member = hosts.members.get(name)?.clone();
+        let machine = HostMachine::for_pod(dirs, &member.pod, None);
+        let data = member.data_dir.clone().unwrap_or_default();
+        let site = MemberSite {
+            member: name.to_owned(),
+            about: format!("the pod {}/{}", hosts.kubectl.namespace, member.pod),
+            dirs: MemberDirs {
+                machine: machine.clone(),
+                data,
+                wal: member.wal_dir.clone(),
+                inside: None,
+                archives: None,
+            },
+            machine,
+            log: None,
+            peer_urls: member.peer_urls.clone(),
+        };
+        Some(PodDriver { site, hosts: hosts.clone(), member, dirs: OnceLock::new() })
+    }
+
+    fn session(&self, ctx: &CallerContext<'_>) -> Result<Arc<SetSession>> {
+        SetSession::of(ctx, &self.hosts)
+    }
+
+    async fn read_objects(&self, ctx: &CallerContext<'_>) -> Result<Arc<SetObjects>> {
+        ctx.run_cancellable(self.session(ctx)?.read(READ_INTERVAL)).await
+    }
+
+    /// Reads the pod, which must be on a node that reports its state.
+    async fn read_pod(&self, ctx: &CallerContext<'_>, age: Duration) -> Result<EtcdPod> {
+        let session = self.session(ctx)?;
+        let objects = ctx.run_cancellable(session.read(age)).await?;
+        session.check_still_held(&objects, &self.member.pod)?;
+        let pod = objects.require_pod(&self.member.pod)?;
+        match pod.find_unavailability() {
+            Some(why) => Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into()),
+            None => Ok(pod.clone()),
+        }
+    }
+
+    /// Checks the StatefulSet, and returns the member's pod.
+    async fn check_set(&self, ctx: &CallerContext<'_>) -> Result<EtcdPod> {
+        let objects = self.read_objects(ctx).await?;
+        objects.check_set(&self.hosts.members.values().collect::<Vec<_>>())?;
+        Ok(objects.require_pod(&self.member.pod)?.clone())
+    }
+
+    /// Returns the directories in the access pod, and the ID of its image.
+    async fn open_volume(&self, ctx: &CallerContext<'_>) -> Result<(&MemberDirs, String)> {
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        pod.check_volumes(&self.member)?;
+        self.read_objects(ctx).await?.check_can_hold(&pod)?;
+        let (machine, image_id) = self.session(ctx)?.open_access(ctx, &pod).await?;
+        let archives = pod.is_bitnami().then(|| split_path(&self.site.dirs.data).0.to_owned());
+        Ok((self.dirs.get_or_init(|| MemberDirs { machine, archives, ..self.site.dirs.clone() }), image_id))
+    }
+
+    async fn patch(
+        &self,
+        ctx: &CallerContext<'_>,
+        pod: &EtcdPod,
+        patch: &serde_json::Value,
+        holds: bool,
+    ) -> Result<()> {
+        self.session(ctx)?.change_pod(pod, &["patch", "pod", pod.name(), "--patch", &patch.to_string()], holds).await
+    }
+
+    /// Without a WAL, etcd would bootstrap a cluster.
+    async fn release(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<()> {
+        let (dirs, _) = self.open_volume(ctx).await?;
+        if !matches!(dirs.read_owner(ctx).await?, DataOwner::Member { .. }) {
+            return Err(HostError::StartWithoutWal { member: self.site.member.clone() }.into());
+        }
+        if pod.is_bitnami() {
+            bitnami::unlink_data(dirs, pod).await?;
+        }
+        self.patch(ctx, pod, &pod.build_release(), false).await
+    }
+
+    async fn delete_pod(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<()> {
+        let session = self.session(ctx)?;
+        session.close_access(ctx, pod).await?;
+        session.change_pod(pod, &["delete", "--wait=false", "pod", pod.name()], false).await
+    }
+
+    async fn read_container_log(&self, pod: &EtcdPod, part: &str) -> Result<String> {
+        Ok(self.hosts.kubectl.run(&["logs", pod.name(), "--container", pod.container_name(), part], "").await?)
+    }
+
+    /// Waits until an etcd keeps running that has started since the pod was read as `before`.
+    async fn wait_for_start(&self, ctx: &CallerContext<'_>, before: &EtcdPod, timeout: Duration) -> Result<()> {
+        let start = Instant::now();
+        let read_progress = async || {
+            let objects = self.read_objects(ctx).await?;
+            let Some(pod) = objects.find_pod(before.name()) else {
+                return Ok(StartProgress::Waiting("Kubernetes has not created the pod yet".to_owned()));
+            };
+            if pod.has_started_since(before) {
+                return Ok(self.read_start_progress(pod).await);
+            }
+            if !pod.is_backing_off() {
+                return Ok(StartProgress::Waiting(
+                    pod.describe_problem().unwrap_or_else(|| "etcd has not started yet".to_owned()),
+                ));
+            }
+            if start.elapsed() > BACK_OFF_PATIENCE && objects.comes_back_unchanged(pod) {
+                self.delete_pod(ctx, pod).await?;
+            }
+            Ok(StartProgress::Waiting("after earlier failures, the kubelet waits for up to five minutes".to_owned()))
+        };
+        let started = wait_until_stable(self, ctx, timeout + MAX_BACK_OFF, read_progress).await;
+        started.map_err(with_state_left(|| format!("Kubernetes is starting {}", self.site.about)))
+    }
+
+    async fn read_start_progress(&self, pod: &EtcdPod) -> StartProgress {
+        let Some(id) = pod.find_container_id() else { return StartProgress::Exited };
+        if pod.is_bitnami() {
+            sleep(READ_INTERVAL).await;
+            let log = self.read_container_log(pod, "--limit-bytes=1000000").await;
+            if !log.is_ok_and(|log| log.contains(bitnami::START_MESSAGE)) {
+                return StartProgress::Waiting("the start script of its image is running".to_owned());
+            }
+        }
+        StartProgress::Running(id.to_owned())
+    }
+}

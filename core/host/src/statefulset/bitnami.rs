@@ -1,0 +1,56 @@
+//! Bitnami's image starts etcd with a script, which deletes the data directory of a member that seems to be removed or broken.
+
+use etcdsh_base::error::Result;
+
+use super::EtcdPod;
+use super::objects::{get_list, get_value};
+use crate::data_dirs::MemberDirs;
+use crate::machine::{current_timestamp, split_path};
+
+/// The user of its images.
+pub(super) const USER_ID: u64 = 1001;
+/// The script logs this before etcd's real start. Until then, it may start etcd and stop it again.
+pub(crate) const START_MESSAGE: &str = "** Starting etcd **";
+
+impl EtcdPod {
+    pub(crate) fn is_bitnami(&self) -> bool {
+        self.settings.get("on-k8s").is_some() || self.find_setting("data-dir") == Some("/bitnami/etcd/data")
+    }
+
+    /// Returns true if its preStop hook is the script of the image.
+    pub(super) fn has_bitnami_hook(&self) -> bool {
+        let command = get_list(get_value(&self.container, "/lifecycle/preStop"), "/exec/command");
+        self.is_bitnami()
+            && matches!(command, [script] if script.as_str().is_some_and(|it| it.ends_with("/prestop.sh")))
+    }
+
+    /// Returns true if that script does nothing.
+    pub(super) fn is_hook_disabled(&self) -> bool {
+        self.is_on("disable-prestop") || self.etcd_image().contains("milvusdb/")
+    }
+}
+
+fn name_links(dirs: &MemberDirs, pod: &EtcdPod) -> String {
+    format!("{}/member.aside-{}", split_path(&dirs.data).0, pod.uid())
+}
+
+/// Gives the files of a held pod second names outside the data directory. They stay if the pod is deleted, and the script runs.
+pub(crate) async fn link_data(dirs: &MemberDirs, pod: &EtcdPod) -> Result<()> {
+    let script = r#"[ ! -d "$0" ] || [ -e "$1" ] || { cp -alT -- "$0" "$1" && sync -f "$1"; }"#;
+    dirs.machine.run_action(&["sh", "-c", script, &dirs.member_dir(), &name_links(dirs, pod)]).await?;
+    Ok(())
+}
+
+/// Removes those names before the same pod is released. Its data are in place or archived then.
+pub(crate) async fn unlink_data(dirs: &MemberDirs, pod: &EtcdPod) -> Result<()> {
+    dirs.machine.run_action(&["rm", "-rf", "--", &name_links(dirs, pod)]).await?;
+    Ok(())
+}
+
+/// Archives what the script has noted about the old member. With these files it would delete the new data, or exit.
+pub(crate) async fn archive_notes(dirs: &MemberDirs) -> Result<()> {
+    let script = r#"cd "$0" && for file in member_id new_member_envs ../member_removal.log; do
+  [ ! -e "$file" ] || mv -T -- "$file" "../${file#../}.before-$1" || exit; done"#;
+    dirs.machine.run_action(&["sh", "-c", script, &dirs.data, &current_timestamp()]).await?;
+    Ok(())
+}

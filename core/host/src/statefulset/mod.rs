@@ -1,0 +1,15 @@
+//! etcd in a StatefulSet: what its objects say, and the pods with which the driver `statefulset` reaches its volumes.
+
+pub(crate) mod bitnami;
+pub(crate) mod manifests;
+mod objects;
+pub(crate) mod obstacles;
+mod pod_spec;
+pub(crate) mod pod_status;
+pub(crate) mod runner;
+pub(crate) mod session;
+#[cfg(test)]
+mod tests;
+
+pub use objects::SetObjects;
+pub use pod_spec::EtcdPod;

@@ -1,0 +1,142 @@
+//! What the status of a pod says about its etcd. Everything here is pure.
+//!
+//! A pod is *held* while its container has the access image in place of etcd's. It keeps its name, its address and its volumes.
+
+use etcdsh_base::units::escape_text;
+use serde_json::Value as Json;
+
+use super::EtcdPod;
+use super::objects::{get_list, get_named, get_text, get_value};
+
+/// The annotations of a held pod: etcd's image, and the ID of the image that takes its place.
+pub(super) const HELD_IMAGE: &str = "etcdsh.io/held-image";
+pub(super) const HOLDING_IMAGE_ID: &str = "etcdsh.io/holding-image-id";
+
+impl EtcdPod {
+    pub(crate) fn uid(&self) -> &str {
+        get_text(&self.object, "/metadata/uid")
+    }
+
+    fn find_annotation(&self, name: &str) -> Option<&str> {
+        get_value(&self.object, "/metadata/annotations").get(name)?.as_str()
+    }
+
+    /// Returns etcd's image if the pod is held. Someone may have set it back, and left the annotation.
+    pub(crate) fn find_held_image(&self) -> Option<&str> {
+        self.find_annotation(HELD_IMAGE).filter(|image| *image != get_text(&self.container, "/image"))
+    }
+
+    pub(super) fn container_status(&self) -> &Json {
+        get_named(&self.object, "/status/containerStatuses", self.container_name())
+    }
+
+    pub(super) fn image_id(&self) -> &str {
+        get_text(self.container_status(), "/imageID")
+    }
+
+    /// Returns true if the kubelet has carried out the hold. That no etcd runs right now would not show it in a crash loop.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.find_held_image().is_some() && self.find_annotation(HOLDING_IMAGE_ID) == Some(self.image_id())
+    }
+
+    /// Returns the ID of etcd's container, if that is running.
+    pub(crate) fn find_container_id(&self) -> Option<&str> {
+        let status = self.container_status();
+        (status.pointer("/state/running").is_some() && !self.is_stopped()).then(|| get_text(status, "/containerID"))
+    }
+
+    /// Returns true if its newest container is an etcd that has started since the pod was read as `earlier`.
+    pub(crate) fn has_started_since(&self, earlier: &EtcdPod) -> bool {
+        let count = |pod: &EtcdPod| get_value(pod.container_status(), "/restartCount").as_u64();
+        if get_text(self.container_status(), "/containerID").is_empty() || self.is_deleted() {
+            false
+        } else if earlier.find_held_image().is_some() {
+            earlier.find_annotation(HOLDING_IMAGE_ID) != Some(self.image_id())
+        } else {
+            self.uid() != earlier.uid() || count(self) > count(earlier) || earlier.image_id().is_empty()
+        }
+    }
+
+    fn find_condition(&self, kind: &str) -> &Json {
+        get_list(&self.object, "/status/conditions")
+            .iter()
+            .find(|it| get_text(it, "/type") == kind)
+            .unwrap_or(&Json::Null)
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        get_text(self.find_condition("Ready"), "/status") == "True" && !self.is_deleted()
+    }
+
+    fn is_deleted(&self) -> bool {
+        !get_text(&self.object, "/metadata/deletionTimestamp").is_empty()
+    }
+
+    pub(crate) fn is_backing_off(&self) -> bool {
+        get_text(self.container_status(), "/state/waiting/reason") == "CrashLoopBackOff"
+    }
+
+    /// Returns why neither its process nor its volume can be reached.
+    pub(crate) fn find_unavailability(&self) -> Option<String> {
+        let node = get_text(&self.object, "/spec/nodeName");
+        // The controller of a silent node changes only this one condition.
+        let is_status_outdated = !self.is_ready()
+            && get_text(self.find_condition("ContainersReady"), "/status") == "True"
+            && get_list(&self.object, "/spec/readinessGates").is_empty();
+        if self.is_deleted() {
+            Some(format!("is being deleted, and may still run on the node {node}"))
+        } else if node.is_empty() {
+            let message = get_text(self.find_condition("PodScheduled"), "/message");
+            Some(format!("has no node: {}", escape_text(message.split(" preemption:").next().unwrap_or_default())))
+        } else {
+            is_status_outdated.then(|| format!("may still run on the node {node}, which has stopped reporting"))
+        }
+    }
+
+    /// Returns why its container cannot start, or has ended.
+    pub(super) fn find_failure(&self) -> Option<String> {
+        if get_text(&self.object, "/status/phase") == "Failed" && self.container_status().is_null() {
+            return Some(format!(
+                "was rejected by its node: {}",
+                escape_text(get_text(&self.object, "/status/message"))
+            ));
+        }
+        let status = self.container_status();
+        let reason = get_text(status, "/state/waiting/reason");
+        let message = escape_text(get_text(status, "/state/waiting/message"));
+        if reason.contains("Image") {
+            return Some(format!(
+                "cannot pull the image {} ({reason}): {message}",
+                escape_text(get_text(&self.container, "/image"))
+            ));
+        }
+        if reason.contains("Error") {
+            return Some(format!("cannot start its container ({reason}): {message}"));
+        }
+        let ended = status
+            .pointer("/state/terminated")
+            .or(status.pointer("/lastState/terminated").filter(|_| !self.is_ready()))?;
+        let restarts = get_value(status, "/restartCount");
+        let code = get_value(ended, "/exitCode");
+        Some(match get_text(ended, "/reason") {
+            "OOMKilled" => {
+                format!("was killed for lack of memory (OOMKilled; restarts: {restarts}), so raise its memory limit")
+            }
+            _ if self.find_container_id().is_some() => return None,
+            "StartError" => format!("cannot start its container: {}", escape_text(get_text(ended, "/message"))),
+            _ if *restarts == 0 => format!("has exited with code {code}"),
+            _ => format!("is in a crash loop (exit code {code}; restarts: {restarts})"),
+        })
+    }
+
+    /// Describes what keeps its etcd from running.
+    pub fn describe_problem(&self) -> Option<String> {
+        let held = || self.find_held_image().map(|_| "is held by etcdsh, so it runs no etcd".to_owned());
+        let waiting = || {
+            let reason = self.container_status().pointer("/state/waiting/reason")?.as_str()?;
+            Some(format!("has not started etcd yet ({reason})"))
+        };
+        let problem = self.find_unavailability().or_else(held).or_else(|| self.find_failure()).or_else(waiting)?;
+        Some(format!("the pod {} {problem}", self.name()))
+    }
+}

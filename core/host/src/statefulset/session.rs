@@ -1,0 +1,243 @@
+//! What the drivers of a StatefulSet share during one call: the last reading of its objects, the held pods, and the access pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
+use etcdsh_client::profile::StatefulSetHosts;
+use futures_util::future::try_join_all;
+use tokio::sync::Mutex as AsyncMutex;
+
+use super::manifests::{ACCESS_LABEL, SideContainer};
+use super::{EtcdPod, SetObjects};
+use crate::machine::{HostMachine, PodShell};
+use crate::{HostError, HostLeftover};
+
+/// The time for which a reading is used again. Each one starts kubectl.
+pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(500);
+/// The time for pulling an image and mounting a volume.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// Prints what makes an image unfit. With etcd in it, a held pod would go on running.
+const CHECK_IMAGE: &str = r#"! command -v etcd >/dev/null || echo 'it has etcd'
+for tool in cp stat timeout find tar; do $tool --version 2>&1 | grep -q GNU || echo "it lacks GNU $tool"; done
+command -v flock >/dev/null || echo 'it lacks flock'"#;
+
+pub(crate) struct SetSession {
+    pub(super) hosts: StatefulSetHosts,
+    objects: AsyncMutex<Option<(Instant, Arc<SetObjects>)>>,
+    permitted: AsyncMutex<BTreeSet<&'static str>>,
+    /// The UIDs of the pods that this call has seen held, by their names.
+    held: Mutex<BTreeMap<String, String>>,
+    /// The pods that this call may have created.
+    created: Mutex<BTreeSet<String>>,
+    access: BTreeMap<String, AccessPod>,
+}
+
+/// The pod in which commands on the volume of a member run.
+struct AccessPod {
+    shell: Arc<PodShell>,
+    /// The ID of its image once it runs, or why it does not.
+    opened: AsyncMutex<Option<Result<String, String>>>,
+}
+
+impl SetSession {
+    /// Returns the session of a call. A call has only one profile.
+    pub(crate) fn of(ctx: &CallerContext<'_>, hosts: &StatefulSetHosts) -> Result<Arc<Self>> {
+        ctx.hosts.state.get_or_init(|| {
+            let suffix = etcdsh_base::random::random_number() >> 40;
+            let plan_access = |pod: &String| {
+                let shell = Arc::new(PodShell::new(hosts.kubectl.clone(), format!("etcdsh-{suffix:06x}-{pod}")));
+                (pod.clone(), AccessPod { shell, opened: AsyncMutex::default() })
+            };
+            Arc::new(SetSession {
+                hosts: hosts.clone(),
+                objects: AsyncMutex::default(),
+                permitted: AsyncMutex::default(),
+                held: Mutex::default(),
+                created: Mutex::default(),
+                access: hosts.members.values().map(|member| plan_access(&member.pod)).collect(),
+            })
+        });
+        Self::find(ctx).filter(|it| it.hosts == *hosts).ok_or_else(|| Error::internal("a call uses two StatefulSets"))
+    }
+
+    pub(crate) fn find(ctx: &CallerContext<'_>) -> Option<Arc<Self>> {
+        Arc::clone(ctx.hosts.state.get()?).downcast().ok()
+    }
+
+    /// Returns a reading that has at most this age.
+    pub(crate) async fn read(&self, age: Duration) -> Result<Arc<SetObjects>> {
+        let mut last = self.objects.lock().await;
+        if let Some((_, objects)) = last.as_ref().filter(|(time, _)| time.elapsed() < age) {
+            return Ok(Arc::clone(objects));
+        }
+        let pods: Vec<_> = self.access.keys().cloned().collect();
+        let objects = Arc::new(SetObjects::read(&self.hosts.kubectl, &self.hosts.name, &pods).await?);
+        *last = Some((Instant::now(), Arc::clone(&objects)));
+        Ok(objects)
+    }
+
+    /// Runs a command of kubectl that changes the pod of a member, and records whether it is held from now on.
+    pub(crate) async fn change_pod(&self, pod: &EtcdPod, arguments: &[&str], is_held: bool) -> Result<()> {
+        let mut last = self.objects.lock().await;
+        *last = None;
+        self.hosts.kubectl.run(arguments, "").await?;
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        held.remove(pod.name());
+        held.extend(is_held.then(|| (pod.name().to_owned(), pod.uid().to_owned())));
+        Ok(())
+    }
+
+    /// Checks that a pod is still held if it was. A deleted one comes back with etcd within a second.
+    pub(crate) fn check_still_held(&self, objects: &SetObjects, name: &str) -> Result<(), HostError> {
+        let now = objects.find_pod(name).filter(|pod| pod.find_held_image().is_some()).map(EtcdPod::uid);
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        if held.get(name).is_some_and(|uid| Some(uid.as_str()) != now) {
+            return Err(HostError::PodReplaced { pod: name.to_owned() });
+        }
+        held.extend(now.map(|uid| (name.to_owned(), uid.to_owned())));
+        Ok(())
+    }
+
+    /// Checks that the user may send these requests, such as `create pods/exec`.
+    pub(crate) async fn check_permitted(&self, requests: &[&'static str]) -> Result<()> {
+        let kubectl = &self.hosts.kubectl;
+        let mut permitted = self.permitted.lock().await;
+        let ask = async |request: &'static str| -> Result<()> {
+            let line = format!("auth can-i {}", request.replace('/', " --subresource="));
+            let answer = kubectl.run(&line.split(' ').collect::<Vec<_>>(), "").await?;
+            let denied = HostError::NotPermitted { request, namespace: kubectl.namespace.clone() };
+            if answer.starts_with("yes") { Ok(()) } else { Err(denied.into()) }
+        };
+        try_join_all(requests.iter().copied().filter(|request| !permitted.contains(request)).map(ask)).await?;
+        permitted.extend(requests);
+        Ok(())
+    }
+
+    fn find_access(&self, pod: &EtcdPod) -> Result<&AccessPod> {
+        self.access.get(pod.name()).ok_or_else(|| Error::internal("the pod is not in the profile"))
+    }
+
+    /// Starts the access pod of a member unless it runs. Returns the machine that it is, and the ID of its image.
+    pub(crate) async fn open_access(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<(HostMachine, String)> {
+        let access = self.find_access(pod)?;
+        let machine = HostMachine::for_pod(ctx.caller_dirs(), pod.name(), Some(Arc::clone(&access.shell)));
+        let image = &self.hosts.access_image;
+        let failed = |why| Error::from(HostError::NoAccess { pod: pod.name().to_owned(), image: image.clone(), why });
+        let start = async || {
+            let started = self.start_pod(ctx, pod, &access.shell.pod, &SideContainer::for_access(image)).await?;
+            let problems = machine.read_output(ctx, &["sh", "-c", CHECK_IMAGE]).await?;
+            Ok::<_, Error>(problems.lines().next().map_or(Ok(started.image_id().to_owned()), |it| Err(it.to_owned())))
+        };
+        let mut opened = access.opened.lock().await;
+        let result = match opened.clone() {
+            Some(known) => known,
+            None => match start().await {
+                Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
+                started => opened.insert(started.unwrap_or_else(|error| Err(error.to_single_line()))).clone(),
+            },
+        };
+        Ok((machine, result.map_err(failed)?))
+    }
+
+    /// Deletes the access pod of a member, which would keep its volume from moving to another node.
+    pub(crate) async fn close_access(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<()> {
+        let access = self.find_access(pod)?;
+        let mut opened = access.opened.lock().await;
+        access.shell.close();
+        if opened.take().is_some() { self.delete_pod(ctx, &access.shell.pod).await } else { Ok(()) }
+    }
+
+    /// Creates a pod beside a member, and waits until it runs.
+    pub(super) async fn start_pod(
+        &self,
+        ctx: &CallerContext<'_>,
+        beside: &EtcdPod,
+        name: &str,
+        container: &SideContainer<'_>,
+    ) -> Result<EtcdPod> {
+        let manifest = beside.build_side_pod(&self.hosts.name, name, container).to_string();
+        let is_new = self.created.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        // A caller with a time limit may have given up earlier.
+        if is_new || self.read_own_pod(name).await?.is_none() {
+            self.hosts.kubectl.run(&["create", "--validate=false", "--filename=-"], &manifest).await?;
+        }
+        poll_until(ctx, &format!("the pod {name} runs"), START_TIMEOUT, async || {
+            sleep(READ_INTERVAL).await;
+            let pod = self.require_own_pod(name).await?;
+            let status = pod.describe_problem().unwrap_or_else(|| "its node has not reported yet".to_owned());
+            Ok(if pod.find_container_id().is_some() { WaitStatus::Ready(pod) } else { WaitStatus::NotYet(status) })
+        })
+        .await
+    }
+
+    async fn read_own_pod(&self, name: &str) -> Result<Option<EtcdPod>> {
+        Ok(self.hosts.kubectl.get(&["pod", name]).await?.pop().map(EtcdPod::new))
+    }
+
+    /// Reads one of etcdsh's own pods, which must not have failed.
+    pub(super) async fn require_own_pod(&self, name: &str) -> Result<EtcdPod> {
+        let failed = |why| Error::from(HostError::PodUnavailable { pod: name.to_owned(), why });
+        let pod = self.read_own_pod(name).await?.ok_or_else(|| failed("was deleted".to_owned()))?;
+        pod.find_failure().map_or(Ok(pod), |why| Err(failed(why)))
+    }
+
+    /// Deletes one of etcdsh's own pods, and waits until it has ended.
+    pub(super) async fn delete_pod(&self, ctx: &CallerContext<'_>, name: &str) -> Result<()> {
+        self.hosts.kubectl.run(&["delete", "--ignore-not-found", "--wait=false", "pod", name], "").await?;
+        poll_until(ctx, &format!("the pod {name} has ended"), START_TIMEOUT, async || {
+            sleep(READ_INTERVAL).await;
+            Ok(self
+                .read_own_pod(name)
+                .await?
+                .map_or(WaitStatus::Ready(()), |_| WaitStatus::NotYet("it is terminating".to_owned())))
+        })
+        .await
+    }
+
+    fn select_own_pods(&self) -> String {
+        format!("--selector={ACCESS_LABEL}={}", self.hosts.name)
+    }
+
+    /// Deletes the pods of this call. One that has succeeded also deletes those of killed runs.
+    pub(crate) async fn end(&self, has_succeeded: bool) -> Result<()> {
+        let created = std::mem::take(&mut *self.created.lock().unwrap_or_else(PoisonError::into_inner));
+        if created.is_empty() {
+            return Ok(());
+        }
+        let selection = if has_succeeded { BTreeSet::from([self.select_own_pods()]) } else { created };
+        let mut arguments = vec!["delete", "--ignore-not-found", "--wait=false", "pods"];
+        arguments.extend(selection.iter().map(String::as_str));
+        Ok(self.hosts.kubectl.run(&arguments, "").await.map(drop)?)
+    }
+
+    /// Lists the held pods, and etcdsh's own.
+    pub(crate) async fn list_leftovers(&self) -> Result<Vec<HostLeftover>> {
+        let kubectl = &self.hosts.kubectl;
+        let mut found = Vec::new();
+        for pod in self.read(READ_INTERVAL).await?.pods.iter().filter(|pod| pod.find_held_image().is_some()) {
+            found.push(HostLeftover {
+                message: format!("etcdsh has held the pod {}, so it runs no etcd", pod.name()),
+                remedy: "unless that change is still running, resume it, or release the pod with `cluster recover`"
+                    .to_owned(),
+            });
+        }
+        let own = kubectl.get(&["pods", &self.select_own_pods()]).await?.into_iter().map(EtcdPod::new);
+        let names: Vec<_> =
+            own.filter(|pod| pod.find_unavailability().is_none()).map(|pod| pod.name().to_owned()).collect();
+        if !names.is_empty() {
+            let delete = kubectl.suggest(&format!("delete pods {}", self.select_own_pods()));
+            found.push(HostLeftover {
+                message: format!(
+                    "etcdsh has left access pods, which keep the volumes on their nodes: {}",
+                    names.join(", ")
+                ),
+                remedy: format!("unless that change is still running, run `{delete}`"),
+            });
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,167 @@
+//! The profile of a StatefulSet, from its objects alone, so its pods may be down or missing.
+
+use etcdsh_base::endpoint::{Endpoint, parse_peer_urls};
+use etcdsh_client::kubectl::{Kubectl, SecretKey};
+use etcdsh_client::profile::{DEFAULT_ACCESS_IMAGE, HostDraft, Profile, ProfileDraft, SettingList, split_object_path};
+use etcdsh_host::statefulset::{EtcdPod, SetObjects};
+
+use super::members::{HostCheck, InitMemberRow};
+use super::target::{ProfileTarget, list_flag_settings};
+use super::{Args, TestedProfile, add_given_password, test_connection};
+use crate::ops::prelude::*;
+
+/// Refuses arguments for a StatefulSet without one, and those for nodes with one.
+pub(super) fn check_arguments(ctx: &CallContext<'_>, args: &Args) -> Result<()> {
+    let for_sets = [
+        ("context", &args.context),
+        ("access_image", &args.access_image),
+        ("tls_secret", &args.tls_secret),
+        ("password_secret", &args.password_secret),
+    ];
+    let for_nodes = [
+        ("ssh", !args.ssh.is_empty()),
+        ("ssh_user", args.ssh_user.is_some()),
+        ("member", args.member.is_some()),
+        ("copy_key", args.copy_key),
+        ("pin_cluster_id", args.pin_cluster_id),
+        ("endpoints", ctx.require_settings()?.find_flag("endpoints").is_some()),
+    ];
+    let wrong = match args.statefulset {
+        Some(_) => for_nodes
+            .iter()
+            .find(|(_, is_given)| *is_given)
+            .map(|(name, _)| (name, "cannot be combined with `--statefulset`")),
+        None => for_sets.iter().find(|(_, value)| value.is_some()).map(|(name, _)| (name, "needs `--statefulset`")),
+    };
+    wrong.map_or(Ok(()), |(name, problem)| Err(BadArgument::invalid(name, problem, "omit this argument").into()))
+}
+
+pub(super) async fn draft_profile(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    target: &ProfileTarget,
+    set: &str,
+) -> Result<TestedProfile> {
+    let (namespace, name) = split_object_path("statefulset", set, "NAMESPACE/NAME")?;
+    let kubectl = pin_context(ctx, args, namespace).await?;
+    let names = SetObjects::read(&kubectl, &name, &[]).await?.list_pod_names();
+    let objects = SetObjects::read(&kubectl, &name, &names).await?;
+    let pods: Vec<_> = names.iter().map(|pod| objects.predict_pod(pod)).collect();
+    let first = pods
+        .first()
+        .ok_or_else(|| BadArgument::invalid("statefulset", "has no replicas", "scale it to its usual size first"))?;
+    check_forwardable(first)?;
+
+    let mut members = Vec::new();
+    for pod in &pods {
+        members.push(InitMemberRow {
+            name: pod.name_member().to_owned(),
+            endpoint: Some(choose_endpoint(&objects, pod)?),
+            host: Some(pod.name().to_owned()),
+            state: if objects.find_pod(pod.name()).is_some() { HostCheck::Verified } else { HostCheck::Unmanaged },
+            error: objects
+                .find_pod(pod.name())
+                .map_or(Some("its pod is missing".to_owned()), EtcdPod::describe_problem),
+        });
+    }
+    let endpoints: Vec<_> = members.iter().filter_map(|row| Some(row.endpoint.as_ref()?.to_string())).collect();
+    let mut settings = list_flag_settings(ctx.require_settings()?);
+    settings.insert(0, ("endpoints", endpoints.into()));
+    let mut common: SettingList = vec![
+        ("driver", "statefulset".into()),
+        ("statefulset", set.into()),
+        ("context", kubectl.context.clone().into()),
+    ];
+    common.extend(kubectl.kubeconfig.clone().map(|files| ("kubeconfig", files.into())));
+    common.push(("access_image", args.access_image.as_deref().unwrap_or(DEFAULT_ACCESS_IMAGE).into()));
+    common.extend(list_secrets(args, &kubectl, first).await?);
+    let hosts = pods.iter().map(describe_host).collect();
+    let draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, common, hosts };
+
+    let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
+    add_given_password(ctx, &mut profile)?;
+    let advice = describe_obstacle(&profile, &objects, first).into_iter().collect();
+    let connected = test_connection(&profile.prepare().await?, None, &members).await.map_err(|problem| {
+        format!("{problem}; for other credentials, repeat the command with `--force`, and with `--tls-secret` or `--password-secret`")
+    });
+    Ok(TestedProfile { draft, members, connected, is_omitted: false, advice, tls: None })
+}
+
+/// Installers give all their clusters the same name for the context, so its file is pinned too.
+async fn pin_context(ctx: &CallContext<'_>, args: &Args, namespace: String) -> Result<Kubectl> {
+    let dirs = ctx.caller_dirs();
+    let usual = Some("~/.kube/config".to_owned()).filter(|file| dirs.absolute_path(file).is_file());
+    let mut kubectl =
+        Kubectl::new(args.context.clone().unwrap_or_default(), namespace, dirs.variables.read("KUBECONFIG").or(usual));
+    kubectl.set_caller(dirs);
+    if kubectl.context.is_empty() {
+        kubectl.context = kubectl.run(&["config", "current-context"], "").await?.trim().to_owned();
+    }
+    Ok(kubectl)
+}
+
+fn check_forwardable(pod: &EtcdPod) -> Result<(), BadArgument> {
+    if !pod.runs_etcd() {
+        return Err(BadArgument::invalid("statefulset", "does not run etcd", "name the StatefulSet of etcd itself"));
+    }
+    if !pod.listens_on_loopback() {
+        let problem = "has an etcd that does not listen on 127.0.0.1, where a port forward leads";
+        return Err(BadArgument::invalid("statefulset", problem, "add that address to its --listen-client-urls"));
+    }
+    Ok(())
+}
+
+/// Returns the advertised URL that names the pod, or else one with its name in Kubernetes.
+fn choose_endpoint(objects: &SetObjects, pod: &EtcdPod) -> Result<Endpoint, BadArgument> {
+    let list_urls =
+        |flag| pod.find_setting(flag).unwrap_or_default().split(',').filter_map(|url| Endpoint::parse(url, false).ok());
+    if let Some(own) = list_urls("advertise-client-urls").find(|url| url.host().split('.').next() == Some(pod.name())) {
+        return Ok(own);
+    }
+    let by_default = (2379, pod.find_setting("cert-file").is_some());
+    let (port, uses_tls) =
+        list_urls("listen-client-urls").next().map_or(by_default, |url| (url.port(), url.uses_tls()));
+    Endpoint::parse(&format!("{}:{port}", objects.name_host(pod.name())), uses_tls)
+}
+
+async fn list_secrets(args: &Args, kubectl: &Kubectl, pod: &EtcdPod) -> Result<SettingList> {
+    let name_key = |name: &String, key: &str| SecretKey { name: name.clone(), key: key.to_owned() };
+    let server = pod.find_secret("cert-file");
+    let trusted = pod.find_secret("trusted-ca-file");
+    let (cert, key) = match &args.tls_secret {
+        Some(name) => (Some(name_key(name, "tls.crt")), Some(name_key(name, "tls.key"))),
+        None if pod.find_setting("trusted-ca-file").is_some() => (server.clone(), pod.find_secret("key-file")),
+        None => (None, None),
+    };
+    // The CA that etcd trusts is that of its clients, and need not have issued its own certificate.
+    let beside = server.iter().chain(&cert).map(|secret| name_key(&secret.name, "ca.crt"));
+    let authorities: Vec<_> = beside.chain(trusted).chain(server.clone()).collect();
+    let secrets = kubectl.read_secrets(&authorities.iter().collect::<Vec<_>>()).await?;
+    let cacert = authorities.into_iter().find(|it| it.find_value(&secrets).is_ok());
+    let password = match &args.password_secret {
+        Some(text) => {
+            Some(split_object_path("password_secret", text, "NAME/KEY").map(|(name, key)| SecretKey { name, key })?)
+        }
+        None => pod.find_password_secret(),
+    };
+    let all = [("cacert_secret", cacert), ("cert_secret", cert), ("key_secret", key), ("password_secret", password)];
+    Ok(all.into_iter().filter_map(|(setting, secret)| Some((setting, secret?.to_string().into()))).collect())
+}
+
+fn describe_host(pod: &EtcdPod) -> HostDraft {
+    let mut settings: SettingList = vec![("pod", pod.name().into())];
+    for (setting, flag) in [("data_dir", "data-dir"), ("wal_dir", "wal-dir")] {
+        settings.extend(pod.find_setting(flag).filter(|path| path.starts_with('/')).map(|path| (setting, path.into())));
+    }
+    let peer_urls =
+        pod.find_setting("initial-advertise-peer-urls").and_then(|urls| parse_peer_urls(&[urls.to_owned()]).ok());
+    settings.extend(peer_urls.map(|urls| ("peer_urls", urls.into())));
+    HostDraft { member: pod.name_member().to_owned(), comment: None, settings }
+}
+
+/// Says early what a later outage would show.
+fn describe_obstacle(profile: &Profile, objects: &SetObjects, pod: &EtcdPod) -> Option<String> {
+    let members: Vec<_> = profile.find_statefulset()?.members.values().collect();
+    let obstacle = objects.check_set(&members).and_then(|()| pod.check_can_restart(true)).err()?;
+    Some(format!("restarts and restores are refused, because {obstacle}: {}", obstacle.help()?))
+}
