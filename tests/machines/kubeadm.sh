@@ -20,11 +20,7 @@ import_image() (
     ln -s "${@:3}" usr/local/bin
     # Those of Kubernetes still need the loader.
     tar -chf layer.tar usr -C / $(cd / && echo lib*/ld-linux-*)
-    printf '{"architecture": "%s", "os": "linux", "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]},
-        "config": {"Env": ["PATH=/usr/local/bin", "GOMAXPROCS=1"], "Cmd": %s}}' \
-        "$(dpkg --print-architecture)" "$(sha256sum layer.tar | cut -c-64)" "$2" >config.json
-    printf '[{"Config": "config.json", "RepoTags": ["%s"], "Layers": ["layer.tar"]}]' "$(find_image "$1")" >manifest.json
-    tar -c ./*.json layer.tar | ctr -n k8s.io images import -
+    "$kit/import-layer.sh" "$(find_image "$1")" "\"Cmd\": $2"
     rm -r "$PWD"
 )
 
@@ -47,7 +43,7 @@ cni = { bin_dir = "/usr/lib/cni", conf_dir = "/etc/cni/net.d" }
 END
 install -D -m 644 /dev/stdin /etc/cni/net.d/10-pods.conflist <<END
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": true,
-  "ipam": {"type": "host-local", "subnet": "10.98.$n.0/24", "routes": [{"dst": "10.98.0.0/15"}]}}]}
+  "ipam": {"type": "host-local", "subnet": "10.98.$n.0/24", "routes": [{"dst": "10.96.0.0/14"}]}}]}
 END
 cat >$units/kubelet.service <<'END'
 [Unit]

@@ -5,7 +5,7 @@
 #   nodes.sh on|cut HOME N                    boots node N, or kills all its processes; in the namespaces of that process
 #
 # As with machines.sh, there is no link to the outside. systemd-nspawn is not used, because a kubelet has to write to all cgroup
-# controllers. The files of a node are in HOME/machines/N/root, also while it is off. Its /opt/kit has kubeadm.sh and etcd.
+# controllers. The files of a node are in HOME/machines/N/root, also while it is off. Its /opt/kit has its scripts and etcd.
 set -euo pipefail
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 verb=$1 home=$2
@@ -50,12 +50,12 @@ install_node() {
     local units=$root/etc/systemd/system
     mkdir -p "$root"
     # containerd cannot keep its overlays on another overlay, which HOME is in a container.
-    truncate -s 8G "$lab/$n/disk.img"
+    truncate -s 32G "$lab/$n/disk.img"
     mkfs.ext4 -q -m 0 -O ^has_journal "$lab/$n/disk.img"
     mount -o loop,noinit_itable,nobarrier "$lab/$n/disk.img" "$root"
     cp -a "$lab"/base/{bin,sbin,lib*,etc,var,root,tmp} "$root"
     mkdir -p "$root"/{usr,opt/kit,proc,sys,dev,run,old}
-    cp "$(dirname "$0")/kubeadm.sh" "$2"/etcd{,ctl,utl} "$root/opt/kit"
+    cp -r "$(dirname "$0")"/{kubeadm.sh,import-layer.sh,statefulset} "$2"/etcd{,ctl,utl} "$root/opt/kit"
     echo "node$n" >"$root/etc/hostname"
     printf '%s\n' '127.0.0.1 localhost' "$net.$n node$n" >"$root/etc/hosts"
     : >"$root/etc/resolv.conf"
