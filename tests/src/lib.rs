@@ -29,6 +29,7 @@ mod rpc_calls;
 pub mod s3;
 mod shared_cluster;
 mod skip;
+pub mod statefulset;
 mod supervisor;
 mod tables;
 mod upgradable;

@@ -35,8 +35,13 @@ impl OperatorMachine {
 
     /// Returns a command that runs on the operator's machine.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = self.home.command("nsenter".into());
-        command.args(["-t", &self.pid, "-m", "-n", "-p", "env", "-C"]).arg(self.home.path()).arg(program.as_ref());
+        self.command_with_home(&self.home, program)
+    }
+
+    /// Returns a command of another user of the operator's machine.
+    pub(crate) fn command_with_home(&self, home: &TestHome, program: impl AsRef<Path>) -> Command {
+        let mut command = home.command("nsenter".into());
+        command.args(["-t", &self.pid, "-m", "-n", "-p", "env", "-C"]).arg(home.path()).arg(program.as_ref());
         command
     }
 

@@ -10,7 +10,7 @@
 #   set.sh NS delete-volume N           deletes a claim and its pod; the new claim gets an empty volume
 #   set.sh NS hold N                    stops a member by giving its pod the access image, which runs its preStop hook
 #   set.sh NS start-writer|stop-writer  a client that puts a key below /writes/ each second
-#   set.sh NS acknowledged              prints the keys whose writes were acknowledged
+#   set.sh NS acknowledged              prints each of its acknowledged keys, with the ID of the cluster
 #
 # Switches of both kinds: single (one member), ordered (OrderedReady), empty-dir (no claims), owned (by an operator's object).
 set -euo pipefail
@@ -171,12 +171,13 @@ hold)
     kubectl set image "pod/etcd-$1" etcd=localhost/access:1
     kubectl wait "pod/etcd-$1" --for 'jsonpath={.status.containerStatuses[0].image}=localhost/access:1' --timeout 5m
     ;;
-start-writer) systemd-run --quiet --collect --unit "writer-$namespace" "$0" "$namespace" write ;;
+# With cgroup v1 in a container, systemd would not notice the end of the other processes.
+start-writer) systemd-run --quiet --collect -p KillMode=process --unit "writer-$namespace" "$0" "$namespace" write ;;
 stop-writer) stop_writer ;;
 write)
     while sleep 1; do
         key=/writes/$(date +%s%N)
-        if etcdctl "$ordinals" put "$key" written &>/dev/null; then echo "$key" >>"$dir/acknowledged"; fi
+        etcdctl "$ordinals" put "$key" written -w fields 2>/dev/null | sed -n "s|^.ClusterID. :|$key|p" >>"$dir/acknowledged" || true
     done
     ;;
 acknowledged) cat "$dir/acknowledged" ;;

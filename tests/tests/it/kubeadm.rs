@@ -1,5 +1,7 @@
 //! Outages of real kubeadm clusters. The operator runs the commands that etcdsh prints, and kubectl checks the result.
 
+mod statefulset;
+
 use std::time::Instant;
 
 use etcdsh_tests::kubeadm::KubeadmCluster;

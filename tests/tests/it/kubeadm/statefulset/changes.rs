@@ -1,0 +1,79 @@
+//! Changes of healthy sets, and the sets on which they are refused.
+
+use etcdsh_tests::statefulset::{ACCESS_IMAGE, TestStatefulSet};
+use rstest::rstest;
+
+use super::{REPLACE, RESTART, RESTORE, check_failure, check_replacement, check_restore, create_with_profile};
+
+#[rstest]
+#[case::plain("plain")]
+#[case::secured("plain tls auth ordered")]
+#[case::bitnami("bitnami auth")]
+#[case::old_bitnami("bitnami old auth")]
+#[ignore = "slow"]
+fn replace_restart_and_restore(#[case] kind: &str) {
+    let Some(set) = create_with_profile(kind) else { return };
+    let list_claims = || set.run_shell("kubectl get pvc -o jsonpath='{.items[*].metadata.uid}'");
+    let claims = list_claims();
+    // Bitnami's script starts the first member once more than the others.
+    check_replacement(&set, 0, || set.run_etcdsh("member replace etcd-0 --allow member_healthy"));
+
+    let containers = set.list_containers();
+    let members = set.wait_for_shell("sts etcdctl 0 member list");
+    set.run_etcdsh(RESTART);
+    set.check_healthy();
+    assert!(set.list_containers().iter().all(|id| !containers.contains(id)));
+    assert_eq!(set.wait_for_shell("sts etcdctl 0 member list"), members);
+
+    check_restore(&set, || set.run_etcdsh(RESTORE));
+    assert_eq!(list_claims(), claims);
+}
+
+/// Checks that each command fails with these texts before any member stops.
+fn check_refused(set: &TestStatefulSet, commands: &[&str], texts: &[&str]) {
+    let containers = set.list_containers();
+    set.run_etcdsh("snapshot save saved.db");
+    for command in commands {
+        check_failure(&set.try_etcdsh(command), texts);
+    }
+    set.check_healthy();
+    assert_eq!(set.list_containers(), containers);
+}
+
+#[rstest]
+#[case::hook("bitnami old hook", &[REPLACE, RESTART, RESTORE], "removeMemberOnContainerTermination")]
+#[case::disaster_recovery("bitnami disaster-recovery", &[RESTORE], "disasterRecovery.enabled")]
+#[case::operator("plain owned", &[REPLACE, RESTART, RESTORE], "EtcdCluster")]
+#[case::empty_dir("plain empty-dir", &[REPLACE, RESTART, RESTORE], "emptyDir")]
+#[ignore = "slow"]
+fn unsupported_set_is_refused(#[case] kind: &str, #[case] commands: &[&str], #[case] reason: &str) {
+    let Some(set) = create_with_profile(kind) else { return };
+    check_refused(&set, commands, &["host_unsupported", reason]);
+    for command in commands {
+        check_failure(&set.try_etcdsh(&format!("{command} --dry-run")), &[reason]);
+    }
+}
+
+#[rstest]
+#[case::missing("localhost/missing:1")]
+#[case::without_a_shell("localhost/etcd:plain")]
+#[ignore = "slow"]
+fn unusable_access_image_stops_no_member(#[case] image: &str) {
+    let Some(set) = create_with_profile("plain") else { return };
+    let file = set.home.path().join("config/etcdsh/config.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(ACCESS_IMAGE, image)).unwrap();
+    check_refused(&set, &[REPLACE, RESTORE], &[image]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn denied_verb_stops_no_member() {
+    let Some(set) = create_with_profile("plain") else { return };
+    set.run_shell(
+        "kubectl create role limited --verb get,list,watch,create,delete \
+         --resource statefulsets,pvc,services,events,pods,pods/log,pods/exec,pods/portforward; \
+         kubectl create rolebinding limited --role limited --user operator; kubectl delete rolebinding operator",
+    );
+    set.wait_for_shell("kubectl auth can-i patch pods --as operator | grep ^no");
+    check_refused(&set, &[REPLACE, RESTORE], &["patch"]);
+}
