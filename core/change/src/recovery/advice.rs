@@ -133,6 +133,9 @@ pub fn advise_on_member(
              responds, also check the endpoints and the login: the cluster may be serving other clients"
                 .to_owned()
         }
+        MemberState::Unstarted if view.hosting.joins_by_wal(&member.name) && !request.rejoin.contains(&member.name) => {
+            format!("let it join as a voter with {}", format_rejoin(diagnosis, &[member]))
+        }
         MemberState::Unstarted => {
             format!(
                 "if `change list` shows an unfinished replacement, resume that. Otherwise start the member with the \

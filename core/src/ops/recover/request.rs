@@ -24,12 +24,13 @@ impl RecoveryRun {
         mut joining: Vec<JoiningMember>,
     ) -> Result<RecoveryRequest> {
         let evidence = &input.gathered.evidence;
-        for host in evidence.members.iter().filter(|it| it.view.is_none() && self.args.rejoin.contains(&it.name)) {
-            joining.push(JoiningMember {
-                name: host.name.clone(),
-                peer_urls: input.find_peer_urls(host)?,
-                is_voter: true,
-            });
+        for host in evidence.members.iter().filter(|it| self.args.rejoin.contains(&it.name)) {
+            let peer_urls = match &host.view {
+                None => input.find_peer_urls(host)?,
+                Some(listed) if host.is_unstarted() => listed.member.peer_urls.clone(),
+                Some(_) => continue,
+            };
+            joining.push(JoiningMember { name: host.name.clone(), peer_urls, is_voter: true });
         }
         let paths = [
             ("--backup", self.args.backup.clone()),

@@ -1,9 +1,9 @@
 //! Members that join with a join WAL. Without one, their script would bootstrap a cluster of one member.
 
-use etcdsh_core::host::releases::TESTED_WITH_JOIN_WAL;
+use etcdsh_core::releases::TESTED_WITH_JOIN_WAL;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, run_on_versions, select_versions};
+use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, run_on_versions, select_versions, wait_until};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -31,11 +31,29 @@ fn find_learner(fleet: &HostedCluster) -> String {
     members.lines().find(|line| line.ends_with("true")).unwrap().split(',').next().unwrap().to_owned()
 }
 
+fn break_and_write(fleet: &HostedCluster, value: &str) {
+    fleet.corrupt_database("infra2");
+    wait_until("the others have a leader", || fleet.cluster.run_etcdctl_with_input(&["put", "later", value], ""));
+}
+
+fn lose_wal(fleet: &HostedCluster) {
+    if fleet.process_id("infra2").is_some() {
+        fleet.kill("infra2");
+    }
+    std::fs::remove_dir_all(fleet.cluster.home().join("wals/infra2")).unwrap();
+}
+
+/// Leaves the files as they are between the two renames of the step.
+fn put_guard_back(fleet: &HostedCluster) {
+    let member = fleet.data_dir("infra2").join("member");
+    std::fs::remove_dir_all(&member).unwrap();
+    std::fs::write(member, "etcdsh is replacing this member.").unwrap();
+}
+
 /// Replaces infra2, and kills and starts it. Returns whether it has received a snapshot.
 fn replace_and_restart(fleet: &HostedCluster, operation: &str, args: Json) -> bool {
     let old = fleet.member_ids();
-    fleet.corrupt_database("infra2");
-    fleet.cluster.run_etcdctl_on("infra1", &["put", "later", operation]);
+    break_and_write(fleet, operation);
     std::fs::write(fleet.log_file("infra2"), "").unwrap();
     fleet.call(operation, args).unwrap();
     fleet.kill("infra2");
@@ -49,7 +67,7 @@ fn replace_and_restart(fleet: &HostedCluster, operation: &str, args: Json) -> bo
 fn member_catches_up_by_log_and_by_snapshot() {
     let tested = TESTED_WITH_JOIN_WAL.map(|version| format!("{}.{}", version.major, version.minor));
     assert_eq!(tested[..], ETCD_VERSIONS[..]);
-    run_on_versions(select_versions("3.5", &ETCD_VERSIONS), |setup| {
+    run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let fleet = start_cluster(setup.version, setup.options, ["3.5", "3.6"].contains(&setup.version));
         assert!(!replace_and_restart(&fleet, "member replace", json!({ "member": "infra2" })));
         // The log of a restored cluster begins after a snapshot.
@@ -66,27 +84,23 @@ fn member_catches_up_by_log_and_by_snapshot() {
 #[ignore = "slow"]
 fn learner_of_a_killed_run_never_gets_another_wal(#[case] operation: &str, #[case] args: Json) {
     let fleet = start_plain_cluster(true);
+    let keep_files: fn(&HostedCluster) = |_| {};
     let cases = [
-        ("acted add_member", false, false),
-        ("intent write_join_wal", false, false),
+        ("acted add_member", keep_files, false),
+        ("intent write_join_wal", keep_files, false),
+        ("acted write_join_wal", put_guard_back, false),
         // A recovery starts only members that have a database.
-        ("acted write_join_wal", false, operation == "member replace"),
-        ("intent start_member", true, false),
-        ("outcome start_member", true, false),
-        ("acted start_member", false, true),
+        ("acted write_join_wal", keep_files, operation == "member replace"),
+        ("intent start_member", lose_wal, false),
+        ("outcome start_member", lose_wal, false),
+        ("acted start_member", keep_files, true),
     ];
-    for (event, loses_wal, is_kept) in cases {
+    for (event, change_files, is_kept) in cases {
         let old = fleet.member_ids();
-        fleet.corrupt_database("infra2");
-        fleet.cluster.run_etcdctl_on("infra1", &["put", "later", event]);
+        break_and_write(&fleet, event);
         assert_eq!(fleet.cluster.run_until_crash("prod", &[event], Some(1), operation, &args), CrashOutcome::Crashed);
         let learner = find_learner(&fleet);
-        if loses_wal {
-            if fleet.process_id("infra2").is_some() {
-                fleet.kill("infra2");
-            }
-            std::fs::remove_dir_all(fleet.cluster.home().join("wals/infra2")).unwrap();
-        }
+        change_files(&fleet);
         let run = fleet.call("change list", json!({})).unwrap()[0]["id"].clone();
         fleet.call("change resume", json!({ "id": run })).unwrap_or_else(|error| panic!("{event}: {error:?}"));
         check_replaced_member(&fleet, "infra2", &old);
@@ -100,7 +114,7 @@ fn removed_member_rejoins_but_not_as_the_learner_of_another_change() {
     let fleet = start_plain_cluster(false);
     let remove = || {
         let old = fleet.member_ids();
-        fleet.stop_by_hand("infra2");
+        break_and_write(&fleet, "removed");
         fleet.call("member remove", json!({ "member": "infra2" })).unwrap();
         old
     };
