@@ -34,6 +34,7 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("promote_member", "promote {}", "promoted {}"),
     ("prove_write", "test a write", ""),
     ("put_key", "write {}", "wrote {}"),
+    ("read_disks", "read the disks of {}", ""),
     ("recover_space", "free space", ""),
     ("remove_member", "remove {}", "removed {}"),
     ("renew_lease", "renew the lease {}", "renewed the lease {}"),

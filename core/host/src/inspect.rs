@@ -109,12 +109,6 @@ impl MemberDriver {
     /// Explains why the member is unhealthy. If it responds, its last logged error may be long resolved, and is
     /// omitted.
     pub async fn explain_outage(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
-        let Some(status) = self.explain_status(ctx).await? else { return self.explain_log(ctx, is_responding).await };
-        let logged = self.explain_log(ctx, is_responding).await.unwrap_or_default();
-        Ok(Some([status].into_iter().chain(logged).collect::<Vec<_>>().join("; ")))
-    }
-
-    async fn explain_log(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
         let log = self.read_log(ctx).await?;
         if !is_responding
             && let Some((cause, quote)) = find_exit_cause(&log)

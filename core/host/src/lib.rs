@@ -282,9 +282,6 @@ impl MemberDriver {
 
     /// Checks that the member's disks have space for this many more bytes of a database and of a WAL.
     pub async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
-        if self.is_disk_skipped(ctx).await {
-            return Ok(());
-        }
         match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
             // A sandbox also runs where `stat` has other options, as on macOS.
             Err(error) if error.code() != codes::DISK_FULL && self.is_sandbox() => Ok(()),
@@ -454,6 +451,7 @@ async fn wait_until_stable(
     lines.retain(|line| !line.contains("recognized and used environment variable"));
     let reason =
         obstacle.map(|it| format!("{}: {}", it.problem, it.repair)).or_else(|| inspect::find_exit_reason(&lines));
+    let reason = reason.or(driver.explain_status(ctx).await.unwrap_or_default());
     let error = HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into();
     Err(reason.as_deref().into_iter().fold(error, etcdsh_base::Error::with_help))
 }

@@ -118,6 +118,7 @@ async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record
     let mut done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
     Box::pin(etcdsh_host::end_call(ctx, done.is_ok())).await;
     if is_dry_run
+        && entry.spec.capability.may_replace_data()
         && ctx.hosts.has_skipped_disk.load(Ordering::Relaxed)
         && let Ok(OperationOutput::Value(Value::Record(report))) = &mut done
     {

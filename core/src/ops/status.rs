@@ -350,8 +350,10 @@ fn build_health_row(
         view.find_diagnosis(member).filter(|found| !found.state.is_serving() && !view.is_not_reached(member));
     let problem = describe_problem(view, member, findings).map(|why| shorten_failure(member, &why));
     // A finding has its own remedy, and the manual steps are too long for a cell.
-    let advice = diagnosed
-        .filter(|found| found.state != MemberState::Unknown && problem.as_ref().is_none_or(|it| !it.contains('`')));
+    let advice = diagnosed.filter(|found| {
+        (found.state != MemberState::Unknown || found.names_cause())
+            && problem.as_ref().is_none_or(|it| !it.contains('`'))
+    });
     // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
     let advice =
         advice.filter(|found| found.state != MemberState::Stopped || !view.has_quorum() || found.is_unverified());

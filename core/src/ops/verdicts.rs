@@ -112,7 +112,7 @@ fn describe_member(
         return ScreenItem::new(&[&name, verdict.word()], view.member_role(member).word());
     }
     let is_waiting = view.is_waiting_for_quorum(member) && !view.member_state(member).needs_new_data();
-    let diagnosed = view.find_diagnosis(member).filter(|it| it.state != MemberState::Unknown && !it.reason.is_empty());
+    let diagnosed = view.find_diagnosis(member).filter(|it| it.names_cause());
     let mut parts: Vec<_> = list_own_causes(member, findings).iter().map(|cause| cause.message.clone()).collect();
     match diagnosed {
         _ if is_waiting => parts.push("it runs with its data, and waits for the others".to_owned()),

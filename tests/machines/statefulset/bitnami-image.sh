@@ -153,6 +153,7 @@ entrypoint.sh)
     ;;
 run.sh)
     load_join_settings
+    echo '** Starting etcd **'
     exec etcd "$@"
     ;;
 healthcheck.sh) ask "$own" endpoint health ;;

@@ -53,7 +53,10 @@ impl Action for StartMember {
                 host.check_unit_loaded(ctx).await?;
             }
             host.check_preflight(ctx, None).await?;
-            if !allow.contains(&RefusalCode::DiskFull) && !has_joined(view, &self.name, &self.peer_urls) {
+            if !allow.contains(&RefusalCode::DiskFull)
+                && !has_joined(view, &self.name, &self.peer_urls)
+                && !host.is_disk_skipped(ctx).await
+            {
                 // A new member gets the leader's whole file, and etcd keeps a second WAL file ready.
                 let size = view.find_leader().and_then(MemberView::known_status).map_or(0, |status| status.db_size);
                 host.check_free_space(ctx, size.unsigned_abs(), 2 * WAL_SIZE).await?;

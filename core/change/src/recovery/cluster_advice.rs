@@ -30,6 +30,9 @@ pub fn advise_on_cluster(
         if wrong.is_some() { Some(RECOVER_ADVICE.to_owned()) } else { suggest_for_whole(&diagnosis, &plan, &request) };
     let advise = |member: &DiagnosedMember<'_>| match &whole {
         _ if member.state.is_blocked() => suggest_repair(member),
+        _ if member.details.is_disk_skipped && member.state == MemberState::Unknown => {
+            format!("unless the cause is outside its data, {READ_DISKS}")
+        }
         _ if member.details.is_disk_skipped => READ_DISKS.to_owned(),
         Some(_) if member.state == MemberState::Waiting => {
             "leave it running; `cluster recover --dry-run` shows the way back".to_owned()

@@ -160,7 +160,7 @@ impl ProcessControl for PodDriver {
 
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
-        if pod.is_stopped() {
+        if pod.is_stopped() || !pod.has_log() {
             return Ok(Vec::new());
         }
         Ok(self
@@ -172,10 +172,7 @@ impl ProcessControl for PodDriver {
     }
 
     async fn explain_status(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        Ok(match self.read_objects(ctx).await?.require_pod(&self.member.pod) {
-            Ok(pod) => pod.describe_problem(),
-            Err(missing) => Some(missing.to_string()),
-        })
+        Ok(self.read_objects(ctx).await?.find_pod(&self.member.pod).and_then(EtcdPod::describe_problem))
     }
 }
 
@@ -313,13 +310,13 @@ impl PodDriver {
         ctx.run_cancellable(self.session(ctx)?.read(READ_INTERVAL)).await
     }
 
-    /// Reads the pod, which must be on a node that reports its state.
+    /// Reads the pod. If it has a node, that must report its state.
     async fn read_pod(&self, ctx: &CallerContext<'_>, age: Duration) -> Result<EtcdPod> {
         let session = self.session(ctx)?;
         let objects = ctx.run_cancellable(session.read(age)).await?;
         session.check_still_held(&objects, &self.member.pod)?;
         let pod = objects.require_pod(&self.member.pod)?;
-        match pod.find_unavailability() {
+        match pod.find_unavailability().filter(|_| pod.has_node()) {
             Some(why) => Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into()),
             None => Ok(pod.clone()),
         }
@@ -335,6 +332,9 @@ impl PodDriver {
     /// Returns the directories in the access pod, and the ID of its image.
     async fn open_volume(&self, ctx: &CallerContext<'_>) -> Result<(&MemberDirs, String)> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        if let Some(why) = pod.find_unavailability() {
+            return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
+        }
         pod.check_volumes(&self.member)?;
         self.read_objects(ctx).await?.check_can_hold(&pod)?;
         let (machine, image_id) = self.session(ctx)?.open_access(ctx, &pod).await?;
@@ -384,6 +384,11 @@ impl PodDriver {
             };
             if pod.has_started_since(before) {
                 return Ok(self.read_start_progress(pod).await);
+            }
+            if start.elapsed() > timeout
+                && let Some(why) = pod.find_pull_failure()
+            {
+                return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
             }
             if !pod.is_backing_off() {
                 return Ok(StartProgress::Waiting(

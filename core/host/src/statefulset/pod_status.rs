@@ -48,12 +48,12 @@ impl EtcdPod {
     /// Returns true if its newest container is an etcd that has started since the pod was read as `earlier`.
     pub(crate) fn has_started_since(&self, earlier: &EtcdPod) -> bool {
         let count = |pod: &EtcdPod| get_value(pod.container_status(), "/restartCount").as_u64();
-        if get_text(self.container_status(), "/containerID").is_empty() || self.is_deleted() {
+        if !self.has_log() || self.is_deleted() {
             false
         } else if earlier.find_held_image().is_some() {
             earlier.find_annotation(HOLDING_IMAGE_ID) != Some(self.image_id())
         } else {
-            self.uid() != earlier.uid() || count(self) > count(earlier) || earlier.image_id().is_empty()
+            self.uid() != earlier.uid() || count(self) > count(earlier) || !earlier.has_log()
         }
     }
 
@@ -76,6 +76,15 @@ impl EtcdPod {
         get_text(self.container_status(), "/state/waiting/reason") == "CrashLoopBackOff"
     }
 
+    /// Returns true if it has ever had a container.
+    pub(crate) fn has_log(&self) -> bool {
+        !get_text(self.container_status(), "/containerID").is_empty()
+    }
+
+    pub(crate) fn has_node(&self) -> bool {
+        !get_text(&self.object, "/spec/nodeName").is_empty()
+    }
+
     /// Returns why neither its process nor its volume can be reached.
     pub(crate) fn find_unavailability(&self) -> Option<String> {
         let node = get_text(&self.object, "/spec/nodeName");
@@ -87,10 +96,25 @@ impl EtcdPod {
             Some(format!("is being deleted, and may still run on the node {node}"))
         } else if node.is_empty() {
             let message = get_text(self.find_condition("PodScheduled"), "/message");
-            Some(format!("has no node: {}", escape_text(message.split(" preemption:").next().unwrap_or_default())))
+            let claims = get_list(&self.object, "/spec/volumes")
+                .iter()
+                .filter_map(|it| it.pointer("/persistentVolumeClaim/claimName")?.as_str());
+            Some(format!(
+                "with the claim {} has no node: {}",
+                claims.collect::<Vec<_>>().join(", "),
+                escape_text(message.split(" preemption:").next().unwrap_or_default())
+            ))
         } else {
             is_status_outdated.then(|| format!("may still run on the node {node}, which has stopped reporting"))
         }
+    }
+
+    pub(crate) fn find_pull_failure(&self) -> Option<String> {
+        let waiting = get_value(self.container_status(), "/state/waiting");
+        let (image, message) = (get_text(&self.container, "/image"), get_text(waiting, "/message"));
+        get_text(waiting, "/reason")
+            .contains("Image")
+            .then(|| escape_text(&format!("cannot pull the image {image}: {message}")))
     }
 
     /// Returns why its container cannot start, or has ended.
@@ -104,11 +128,8 @@ impl EtcdPod {
         let status = self.container_status();
         let reason = get_text(status, "/state/waiting/reason");
         let message = escape_text(get_text(status, "/state/waiting/message"));
-        if reason.contains("Image") {
-            return Some(format!(
-                "cannot pull the image {} ({reason}): {message}",
-                escape_text(get_text(&self.container, "/image"))
-            ));
+        if let Some(failure) = self.find_pull_failure() {
+            return Some(failure);
         }
         if reason.contains("Error") {
             return Some(format!("cannot start its container ({reason}): {message}"));

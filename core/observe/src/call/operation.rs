@@ -216,8 +216,7 @@ impl CatalogueEntry {
         let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
         ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());
         let needed = self.required_capability(ctx.caller_dirs(), &given);
-        let replaces_data = matches!(needed, Capability::Membership | Capability::Restore);
-        ctx.hosts.may_create.store(replaces_data, std::sync::atomic::Ordering::Relaxed);
+        ctx.hosts.may_create.store(needed.may_replace_data(), std::sync::atomic::Ordering::Relaxed);
         let mut record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
         let [_, backup_params, _] = self.param_list.params;
         let options = backup_params.iter().filter_map(|param| Some((param.name, record.remove(param.name)?)));

@@ -193,3 +193,10 @@ pub enum ExampleValue {
     /// A closure that hands a task on a member's host to a script.
     HostClosure,
 }
+
+impl Capability {
+    /// Returns true if an operation with it may have to reach the members' disks.
+    pub fn may_replace_data(self) -> bool {
+        matches!(self, Capability::Membership | Capability::Restore)
+    }
+}

@@ -597,7 +597,7 @@ async fn take_first_sample(
     let (client_port, host, ()) = futures_util::join!(port, host, pages);
     (facts.client_port, facts.has_metrics_address) = (client_port, has_own_metrics(cluster, member));
     add_host_facts(&mut facts, host);
-    if matches!(facts.machine, Some(Ok(_))) {
+    if !matches!(facts.machine, Some(Err(_))) {
         add_process_facts(ctx, view, member, &mut facts).await;
     }
     MemberSampling { facts, node }
@@ -788,11 +788,11 @@ pub async fn add_process_facts(
     }
 }
 
-type HostFacts = (Fact<Vec<StartSetting>>, Fact<MachineFacts>);
+type HostFacts = (Fact<Vec<StartSetting>>, Option<Fact<MachineFacts>>);
 
 fn add_host_facts(facts: &mut MemberFacts, answers: Option<HostFacts>) {
     let Some((settings, machine)) = answers else { return };
-    facts.machine = Some(machine);
+    facts.machine = machine;
     // The settings on the host include variables and files.
     if settings.is_ok() {
         (facts.settings, facts.knows_all_settings) = (settings, true);
@@ -809,11 +809,11 @@ async fn read_host(
     let name = Some(&member.member.name).filter(|name| !name.is_empty())?;
     let host = match MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), name) {
         Ok(host) => host?,
-        Err(error) => return Some((Err(error.to_single_line()), Err(error.to_single_line()))),
+        Err(error) => return Some((Err(error.to_single_line()), Some(Err(error.to_single_line())))),
     };
     if view.is_host_unresponsive(member) {
         let why = format!("{} is unreachable", host.machine_name());
-        return Some((Err(why.clone()), Err(why)));
+        return Some((Err(why.clone()), Some(Err(why))));
     }
     let is_unresponsive = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive);
     let limit = if is_unresponsive { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT };
@@ -821,9 +821,12 @@ async fn read_host(
     let settings = timeout(limit, host.start_settings(ctx));
     let machine = timeout(limit, host.read_machine_facts(ctx));
     let (settings, machine) = join(settings, machine).await;
+    let is_skipped = matches!(&machine, Ok(Err(error)) if error.code() == codes::DISK_NOT_READ);
     Some((
         settings.map_err(|_| describe_timeout()).and_then(|read| read.map_err(|error| error.to_single_line())),
-        machine.map_err(|_| describe_timeout()).and_then(|read| read.map_err(|error| error.to_single_line())),
+        (!is_skipped).then(|| {
+            machine.map_err(|_| describe_timeout()).and_then(|read| read.map_err(|error| error.to_single_line()))
+        }),
     ))
 }
 

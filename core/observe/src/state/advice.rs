@@ -28,8 +28,20 @@ pub struct MemberAdvice {
 
 /// The end of the reason for a state that comes from the summary of a disk.
 pub(super) const NOT_VERIFIED: &str = "its database and its WAL were not verified";
+/// The end of the reason for a member whose disk only a real change may read.
+pub(super) const DISK_SKIPPED: &str = "its disk was not read";
 
 impl MemberAdvice {
+    /// Returns true if the reason says more than the failure of a request.
+    pub fn names_cause(&self) -> bool {
+        let cause = if self.state == MemberState::Unknown {
+            self.reason.strip_suffix(DISK_SKIPPED)
+        } else {
+            Some(&*self.reason)
+        };
+        cause.is_some_and(|cause| !cause.is_empty())
+    }
+
     pub fn is_unverified(&self) -> bool {
         self.reason.contains(NOT_VERIFIED)
     }

@@ -3,7 +3,7 @@
 use etcdsh_host::{DiskSummary, ExitCause};
 
 use super::MemberState;
-use super::advice::NOT_VERIFIED;
+use super::advice::{DISK_SKIPPED, NOT_VERIFIED};
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::refusal::MAX_OTHERS_LAG;
 use crate::view::shorten_failure;
@@ -30,12 +30,7 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
     }
     let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
     if member.details.is_disk_skipped {
-        let (state, reason) = match judge_log(member) {
-            Some(found) => found,
-            None if responds => (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned()),
-            None => unknown("it does not serve".to_owned()),
-        };
-        return (state, format!("{reason}; its disk was not read"));
+        return judge_without_disk(member, responds);
     }
     let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
     match (member.process, &member.disk, &member.exit) {
@@ -124,4 +119,15 @@ fn judge_log(member: &MemberEvidence) -> Option<(MemberState, String)> {
         _ => (MemberState::StaleData, "outdated data"),
     };
     judge_failed_start(member).or(Some((state, format!("its log shows {shown} ({quote})"))))
+}
+
+/// Returns the state of a member by its process manager and its log alone.
+fn judge_without_disk(member: &MemberEvidence, responds: bool) -> (MemberState, String) {
+    let (state, reason) = match judge_log(member) {
+        Some((state, reason)) => (state, Some(reason)),
+        None if responds => (MemberState::Waiting, Some("it is running, but is not a part of a quorum".to_owned())),
+        None => (MemberState::Unknown, None),
+    };
+    let parts = member.details.status.clone().into_iter().chain(reason).chain([DISK_SKIPPED.to_owned()]);
+    (state, parts.collect::<Vec<_>>().join("; "))
 }

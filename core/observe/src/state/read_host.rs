@@ -47,6 +47,9 @@ pub struct HostDetails {
     /// True if only a real change may reach its disk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_skipped: bool,
+    /// The problem that its process manager reports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
 }
 
 /// Reads the process, the log and the disk of a host whose member does not serve.
@@ -95,6 +98,7 @@ pub(super) async fn read_host(
         None => known.disk = Err("reading its files takes too long for a check".to_owned()),
     }
     known.details.is_disk_skipped = known.disk.is_err() && driver.is_disk_skipped(ctx).await;
+    known.details.status = driver.explain_status(ctx).await.unwrap_or_default();
     if known.disk.is_err() && depth == EvidenceDepth::Quick {
         known.details.summary = driver.read_disk_summary(ctx).await.ok();
     }

@@ -296,7 +296,7 @@ pub(super) fn report_unread_disks(ctx: &CallContext<'_>, diagnosis: &ClusterDiag
     let step =
         PlannedStep { number: 1, step: "read_disks".to_owned(), target: names.join(", "), reason: reason.to_owned() };
     let report = report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, view), view, &[]);
-    let mut lines = vec![format!("Dry run on {}: the recovery depends on the disks; {reason}.", ctx.name_source())];
+    let mut lines = vec![format!("Dry run on {}: the recovery depends on the disks.", ctx.name_source())];
     lines.extend(describe_states(diagnosis, &[]));
     Some(ChangeReport { plan: vec![step], summary: lines.join("\n"), ..report })
 }

@@ -21,13 +21,14 @@ use crate::changes::procedure_faults::{list_member_ids, start_cluster, wait_unti
 use crate::diagnosis::doctor::{examine_quickly, find, replace_certificate};
 
 /// The findings whose remedy no test carries out, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 8] = [
+const NOT_CARRIED_OUT: [(&str, &str); 9] = [
     ("the tests in recover/ carry it out", "database_deleted"),
     (
         "the tests in backup/rules/ carry it out",
         "last_backup_failed backup_corrupt backup_copy_missing backup_unencrypted",
     ),
     ("it needs machines, so the tests in hosts/ carry it out", "old_data unit_changed manifest_parked"),
+    ("it needs Kubernetes, so the tests of StatefulSets carry it out", "change_leftover"),
     (
         "it names what to look at or to edit, and has no command that changes something",
         "foreign_cluster endpoint_unreachable member_not_reached force_new_cluster peer_link_down server_cert_expiring \

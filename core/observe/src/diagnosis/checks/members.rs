@@ -144,7 +144,8 @@ fn check_health(
     let later = facts.find_later(id).unwrap_or(member);
     let (first, verdict) = (facts.view.assess_member(member), facts.newest_view().assess_member(later));
     let severity = if member.member.is_learner { Warning } else { Error };
-    let diagnosed = facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown);
+    let diagnosed =
+        facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown || found.names_cause());
     let outage = known.outage.as_ref().filter(|outage| !diagnosed.is_some_and(|found| found.covers_log(outage)));
     if let Some(found) = diagnosed.filter(|found| found.state.needs_new_data() && !later.is_serving()) {
         let quote = outage.map(|outage| format!("; {outage}")).unwrap_or_default();

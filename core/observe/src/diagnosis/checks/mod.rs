@@ -83,6 +83,9 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message =
             format!("free disk space{and_settings} and memory were not checked: the profile configures no hosts");
         add("hosts", message, "write `hosts` with `profile init`");
+    } else if responding.iter().any(|(_, known)| known.knows_all_settings && known.machine.is_none()) {
+        let message = "free disk space and memory were not checked: a check creates no pod that could read them";
+        add("volumes", message.to_owned(), "watch them with the monitoring of Kubernetes");
     }
     let remedy = "run the command on a host that can reach these ports, such as the host of a member";
     if let Some(missing) = describe_problems(&responding, |known| known.client_port.as_ref()?.as_ref().err()) {

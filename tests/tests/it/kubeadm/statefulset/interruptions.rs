@@ -145,7 +145,7 @@ fn doctor_names_the_release_of_what_a_killed_run_has_left() {
 
     let findings = set.try_etcdsh("doctor -o json");
     check_mentions(&findings, &["etcd-1", &access_pod]);
-    set.run_etcdsh(&find_printed_command(&findings, "member release").unwrap());
+    set.run_etcdsh(&find_printed_command(&findings, "cluster recover").unwrap());
     set.check_healthy();
     assert_eq!(set.read_member_id(1), member_id);
 }
