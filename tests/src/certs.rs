@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use etcdsh_core::rpc::CertificateFacts;
+use etcdsh_core::signing::{PrivateKey, RenewalTerms};
+use etcdsh_core::units::UtcTimestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -111,4 +114,13 @@ pub fn write_file(directory: &Path, name: &str, content: &str) -> PathBuf {
     let path = directory.join(name);
     std::fs::write(&path, content).expect("a file in the test's own directory");
     path
+}
+
+/// Takes a certificate, its CA and the CA's key as PEM, and returns the certificate with an expiry that is this far from now.
+pub fn set_expiry(pem: &str, seconds: i64) -> String {
+    let certificates = CertificateFacts::parse_pem(pem);
+    let keys = PrivateKey::parse_pem(pem.as_bytes()).expect("a key");
+    let after = |seconds: i64| UtcTimestamp(UtcTimestamp::now().0 + seconds * 1_000_000_000);
+    let terms = RenewalTerms { not_before: after(-365 * 86_400), not_after: after(seconds), added_names: &[] };
+    keys[0].renew(&certificates[0], &certificates[1], terms).expect("the CA has signed it").to_pem()
 }

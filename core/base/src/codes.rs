@@ -85,6 +85,7 @@ pub const STORE_DENIED: &str = "store_denied";
 pub const STORE_MISSING: &str = "store_missing";
 pub const TIMEOUT: &str = "timeout";
 pub const TIME_UNKNOWN: &str = "time_unknown";
+pub const TLS: &str = "tls";
 pub const TLS_CERTIFICATE: &str = "tls_certificate";
 pub const TLS_CLIENT_CERTIFICATE_REJECTED: &str = "tls_client_certificate_rejected";
 pub const TLS_CLIENT_CERTIFICATE_REQUIRED: &str = "tls_client_certificate_required";

@@ -8,7 +8,7 @@ const QUORUM: &[RefusalCode] = &[NoQuorum, ServerWouldRefuse];
 const MEMBERS: &[RefusalCode] =
     &[MemberNotReached, QuorumAtRisk, CorruptAlarm, StalePlan, BadTransferee, PeerLinkDown, VersionSkew];
 const DOWNTIME: &[RefusalCode] = &[OthersUnhealthy, OthersLagging, DiskFull];
-const LINKS: &[RefusalCode] = &[PeerSchemeDiffers, PeerCertExpired, CertNameMismatch, PeerUrlUnreachable];
+const LINKS: &[RefusalCode] = &[PeerSchemeDiffers, PeerCertExpired, CertNameMismatch, CertInvalid, PeerUrlUnreachable];
 const JOIN: &[RefusalCode] = &[PeerUrlInUse, PeerUrlLocal, NameInUse];
 const RESTART: &[RefusalCode] = &[NotRestarted, UnitChanged, ForceNewCluster, DataMissing, UpgradeBlocked];
 const REPLACE: &[RefusalCode] =
@@ -51,6 +51,7 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
             &[MemberHealthy, NotAMember, NotAVoter, HistoriesDiffer, WritesMissing, CheckFailed],
         ],
         "rolling-restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART],
+        "cert renew" => &[MEMBERS, DOWNTIME, LINKS, RESTART, &[DataInUse]],
         "defrag" => &[MEMBERS, DOWNTIME, LINKS, RESTART, DEFRAGMENT],
         "space recover" => &[MEMBERS, DOWNTIME, DEFRAGMENT, &[SpaceNotFree, NoSnapshot]],
         "cluster recover" => &[MEMBERS, DOWNTIME, LINKS, JOIN, RESTART, REPLACE, DEFRAGMENT, RECOVER],

@@ -4,11 +4,12 @@
 use etcdsh_base::error::Result;
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::MemberId;
+use etcdsh_base::member::Member;
 use etcdsh_base::value::Value;
 use etcdsh_base::version::VersionSpec;
 use etcdsh_observe::call::context::CallContext;
-use etcdsh_observe::diagnosis::checks::run_checks;
 use etcdsh_observe::diagnosis::checks::upgrade::refuse_version;
+use etcdsh_observe::diagnosis::checks::{check_tls, run_checks};
 use etcdsh_observe::diagnosis::facts::inspection::inspect_cluster;
 use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, PeerPort, gather_ports, parse_peer_urls, probe_peer_url};
@@ -95,10 +96,43 @@ pub(crate) fn refuse_by_findings(facts: &ClusterFacts, plan: &ChangePlan) -> Vec
     run_checks(facts).into_iter().filter_map(to_refusal).collect()
 }
 
+/// Returns the faults in the certificates of some members as refusals.
+pub fn refuse_by_tls_files(facts: &ClusterFacts, is_affected: impl Fn(&Member) -> bool) -> Vec<StepRefusal> {
+    let to_refusal = |found: ClusterFinding| {
+        let (code, _) = found.refusal?;
+        let member = &facts.view.get(found.member_id?)?.member;
+        let message = format!("{}: {}", member.display_name(), found.message);
+        is_affected(member).then_some(StepRefusal { code, message, remedy: found.remedy })
+    };
+    check_tls(facts).into_iter().filter_map(to_refusal).collect()
+}
+
+/// Returns the faults with which a member would run, but never serve. A file that etcd cannot load shows at once in a start.
+pub fn refuse_futile_starts(facts: &ClusterFacts, is_started: impl Fn(&Member) -> bool) -> Vec<StepRefusal> {
+    let mut refusals = Vec::new();
+    for found in check_tls(facts).into_iter().filter(|found| found.code != FindingCode::CERT_FILE_INVALID) {
+        if let Some((code, RefusedPlans::OwnStart | RefusedPlans::NewLinks)) = found.refusal
+&& let Some(MemberView { member, .. }) = found.member_id.and_then(|id| facts.view.get(id))
+&& is_started(member)
+// The member list may have old addresses, and the only member has no peers.
+&& code != RefusalCode::CertNameMismatch
+&& (code != RefusalCode::PeerCertExpired || facts.members.len() > 1)
+        {
+            let message = format!("{}: {}", member.display_name(), found.message);
+            refusals.push(StepRefusal { code, message, remedy: found.remedy });
+        }
+    }
+    refusals
+}
+
 fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans: RefusedPlans) -> bool {
     let is_removed =
         list_actions(view, plan).any(|action| *action == ChangeAction::from(RemoveMember { id: member.member.id }));
     list_actions(view, plan).any(|action| match (action, plans) {
+        (
+            ChangeAction::RestartMember(RestartMember { name, .. }) | ChangeAction::AddMember(AddMember { name, .. }),
+            RefusedPlans::OwnStart,
+        ) => *name == member.member.name,
         (ChangeAction::RestartMember(_), _) if view.members.len() == 1 => false,
         (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::OwnRestart) => *id == member.member.id,
         // A member that is down has no peer connections to lose.

@@ -94,6 +94,7 @@ fn derive_facts(recording: &Recording, member: &mut MemberView) -> MemberFacts {
                 client_port: known.client_port.clone(),
                 peer_port: known.peer_port.clone().filter(|port| !matches!(port, PeerPort::Failed(_))),
                 machine: known.machine.clone(),
+                tls: known.tls.clone(),
                 ..unknown
             }
         }

@@ -27,7 +27,7 @@ pub(crate) fn find_completed_plan(
 }
 
 /// Returns the actions that were begun, with their outcomes, newest first.
-pub(crate) fn list_begun(resumed: &ResumeState) -> impl Iterator<Item = (ChangeAction, Option<&str>)> {
+pub fn list_begun(resumed: &ResumeState) -> impl Iterator<Item = (ChangeAction, Option<&str>)> {
     resumed.steps.iter().filter_map(|(step, outcome)| Some((ChangeAction::deserialize(step).ok()?, outcome.as_deref())))
 }
 

@@ -10,7 +10,7 @@ use etcdsh_observe::refusal::StepRefusal;
 
 use crate::actions::{
     AddMember, ArchiveData, CompactHistory, DeleteKeys, EditKeys, GrantLease, MoveLeader, PutKey, RemoveMember,
-    RestoreKeys, SaveSnapshot, StartMember,
+    ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember,
 };
 use crate::report::{ChangeReport, StepReport};
 use crate::step_words::{describe_step, find_words, shorten_target};
@@ -62,6 +62,11 @@ impl ChangeReport {
             self.steps.iter().any(|it| it.step == word && shorten_target(&it.target) == target)
         };
         let mut effects: Vec<(&str, Vec<String>)> = Vec::new();
+        let certificates = self.list_done().filter(|step| step.step == ReplaceCertificate::WORD).count();
+        if certificates > 0 {
+            let words = if self.operation == "change undo" { "restored {}" } else { "renewed {}" };
+            effects.push((words, vec![format_count(certificates, "certificate")]));
+        }
         for step in self.list_done() {
             let target = shorten_target(&step.target);
             let has_joined = has_step(AddMember::WORD, target) && has_step(StartMember::WORD, target);

@@ -13,6 +13,7 @@ pub mod kubectl;
 pub mod location;
 pub mod profile;
 pub mod rpc;
+pub mod signing;
 
 use etcdsh_base::*;
 use etcdsh_storage::format;

@@ -12,6 +12,7 @@ use etcdsh_base::member::StartConfiguration;
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
 use crate::machine::EtcdProcess;
 use crate::settings::EtcdSettings;
+use crate::tls_files::TlsSource;
 use crate::{
     DATA_KEPT, DataOwner, EtcdProgram, HostProcessState, HostWork, JoinMethod, MemberSite, find_owner_of_missing_dir,
 };
@@ -109,6 +110,11 @@ pub trait ProcessControl: MemberLocation {
     /// Returns the settings that etcd would start with, as far as they are known. Directories are paths on the host.
     async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
         Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
+    }
+
+    /// Returns where the member's certificates come from.
+    async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
+        Ok(TlsSource::Files { settings: self.read_settings(ctx).await?, mounts: Vec::new() })
     }
 
     /// Returns the user that etcd runs as, in the syntax of `chown`, if that is certain.

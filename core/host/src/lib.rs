@@ -28,6 +28,7 @@ pub mod sandbox;
 mod settings;
 pub mod statefulset;
 mod stored_state;
+pub mod tls_files;
 mod wal_tail;
 
 use std::ops::Deref;

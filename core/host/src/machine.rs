@@ -168,7 +168,7 @@ impl HostMachine {
     }
 
     /// Runs a command that changes something, with this standard input.
-    async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
+    pub(crate) async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
         // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
         let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.timeout / 6).as_secs().to_string());
         let is_limited = !matches!(self.transport, Transport::Local) && words.first() != Some(&"systemctl");

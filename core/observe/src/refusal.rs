@@ -144,6 +144,8 @@ etcdsh_base::choice! {
         AddressesChanged = "addresses_changed",
         /// A restore would give the leader key of Patroni to a former leader.
         LeaderDiffers = "leader_differs",
+        /// A certificate, key, CA or revocation list on a host would keep a member from serving.
+        CertInvalid = "cert_invalid",
     }
 }
 

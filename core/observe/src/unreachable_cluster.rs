@@ -127,7 +127,7 @@ pub async fn view_of_hosts(ctx: &CallContext<'_>) -> Result<Option<ClusterView>>
 }
 
 /// Without a member list on any disk, a diagnosis `may_assume` one. A change must not.
-async fn read_view(ctx: &CallContext<'_>, may_assume: bool) -> Result<Option<ClusterView>> {
+pub(crate) async fn read_view(ctx: &CallContext<'_>, may_assume: bool) -> Result<Option<ClusterView>> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.view_of_hosts());
     }

@@ -323,7 +323,7 @@ impl OperationRunner {
                 (None, Some(Arc::new(profile)), None)
             }
             Some(DataSource::Cluster(profile)) => {
-                let cluster = self.connect(profile, usage)?;
+                let cluster = self.connect_for(&entry.spec, profile, usage)?;
                 if let Some(message) =
                     cluster.profile().describe_plaintext().filter(|message| self.is_new_warning(message))
                 {
@@ -381,6 +381,16 @@ impl OperationRunner {
     /// The profile has an invalid endpoint or certificate.
     pub fn get_or_connect(&self, profile: Profile) -> Result<Arc<Cluster>> {
         self.connect(profile, ConnectionUse::Shared)
+    }
+
+    fn connect_for(&self, spec: &OperationSpec, profile: Profile, usage: ConnectionUse) -> Result<Arc<Cluster>> {
+        match self.connect(profile.clone(), usage) {
+            Err(error) if spec.runs_after_expiry && error.code() == codes::TLS_FILE_EXPIRED => {
+                let profile = self.block_on(profile.prepare())?;
+                Cluster::new_after_expiry(profile).map(Arc::new)
+            }
+            connected => connected,
+        }
     }
 
     fn connect(&self, profile: Profile, usage: ConnectionUse) -> Result<Arc<Cluster>> {

@@ -9,11 +9,13 @@ use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::checks::upgrade::list_upgrade_obstacles;
+use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::{self, BackupFacts, ClusterFacts};
 use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
 use etcdsh_observe::diagnosis::{DoctorRow, FindingCode, checks, samples};
 use etcdsh_observe::replay::{Recording, Replay};
 use etcdsh_observe::revision_samples::record_revision;
+use etcdsh_observe::state::evidence::is_tls_failure;
 use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
 use etcdsh_observe::unreachable_cluster::is_no_response;
 use tokio::time::timeout;
@@ -74,9 +76,8 @@ impl Operation for DoctorOperation {
     async fn run(ctx: &CallContext<'_>, Args { ignore, sample, backups, all }: Args) -> Result<Vec<DoctorRow>> {
         let ClusterExamination { mut findings, facts, mut reading } =
             examine_cluster(ctx, check_sample(sample)?, backups).await?;
-        // An expired client certificate cannot be ignored, because it prevents all other checks.
-        let is_ignored =
-            |code| ignore.contains(&code) && (facts.is_some() || code != FindingCode::CLIENT_CERT_EXPIRING);
+        // A certificate cannot be ignored if it prevents all other checks.
+        let is_ignored = |code| ignore.contains(&code) && (facts.is_some() || reading.is_unreachable);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
         findings.sort_by_key(|found| (found.severity, found.code));
         ctx.show(explain_findings(&escape_word(&reading.cluster), facts.as_ref(), &findings, all));
@@ -123,10 +124,12 @@ pub(super) async fn examine_cluster(
     let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
     let own = settings.tls.read_own_certificates();
     let mut gauges: Vec<_> = own.first().into_iter().flat_map(|own| describe_certificate("client", "", own)).collect();
-    let cluster = match Cluster::new(settings) {
+    let cluster = match Cluster::new(settings.clone()) {
         Ok(cluster) => Arc::new(cluster),
+        Err(error) if error.code() != codes::TLS_FILE_EXPIRED => return Err(error),
         Err(error) => {
-            let findings = vec![explain_expired_certificate(error)?];
+            let ctx = ctx.with_cluster(Arc::new(Cluster::new_after_expiry(settings)?));
+            let findings = examine_tls_files(&ctx).await.unwrap_or_else(|| vec![explain_expired_file(&error)]);
             return Ok(ClusterExamination { findings, facts: None, reading: build_reading(name, gauges) });
         }
     };
@@ -149,6 +152,12 @@ pub(super) async fn examine_cluster(
                 has_queried_all_members(cluster),
                 cluster.profile().hosts.is_some(),
             )]
+        }
+        Err(error)
+            if is_handshake_failure(&error)
+                && let Some(findings) = examine_tls_files(ctx).await =>
+        {
+            findings
         }
         Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
             refused if refused.is_empty() => return Err(error),
@@ -192,10 +201,7 @@ fn list_gauges(facts: &ClusterFacts) -> Vec<ReadingGauge> {
         }
     }
     gauges.extend(facts.own_certificates.first().into_iter().flat_map(|own| describe_certificate("client", "", own)));
-    // A CA that was renewed under the same name yields duplicate series. Only the first is used, so the newest comes
-    // first.
-    let mut authorities = checks::list_used_cas(facts);
-    authorities.sort_by_key(|authority| std::cmp::Reverse(authority.not_after));
+    let authorities = checks::list_used_cas(facts);
     gauges.extend(authorities.into_iter().flat_map(|authority| describe_certificate("authority", "", authority)));
     gauges
 }
@@ -308,14 +314,36 @@ async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Pr
     })
 }
 
-/// Turns an error about the caller's expired certificate into a finding. Other invalid settings stay errors.
-fn explain_expired_certificate(error: Error) -> Result<ClusterFinding> {
-    if error.code() != codes::TLS_FILE_EXPIRED || error.argument_name() != Some("cert") {
-        return Err(error);
+/// etcd ends the handshake without a reason if it cannot load its own certificate.
+pub(super) fn is_handshake_failure(error: &Error) -> bool {
+    is_tls_failure(error.code()) || error.code() == codes::TLS
+}
+
+/// Checks the files on the hosts while TLS keeps this client out. Returns none unless they can explain that.
+pub(super) async fn examine_tls_files(ctx: &CallContext<'_>) -> Option<Vec<ClusterFinding>> {
+    ctx.require_settings().ok()?.hosts.as_ref()?;
+    let facts = Box::pin(gather_tls_files(ctx)).await.ok()?;
+    let mut findings = checks::check_tls(&facts);
+    let is_rejected = facts.view.members.iter().any(|it| it.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED]));
+    // The version of etcd is unknown here.
+    for found in findings.iter_mut().filter(|found| is_rejected && found.code == FindingCode::CRL_FORMAT_OLD) {
+        found.severity = ReleaseSeverity::Error;
     }
+    findings.iter().any(|found| found.severity == ReleaseSeverity::Error).then_some(findings)
+}
+
+/// Turns an error about an expired file of the profile into a finding.
+fn explain_expired_file(error: &Error) -> ClusterFinding {
     let message = format!("cannot query any member: {}", error.to_single_line());
-    let remedy = "renew the client certificate; `cert list` then shows whether those of the members have expired too";
-    Ok(ClusterFinding::new(ReleaseSeverity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, remedy))
+    if error.argument_name() == Some("cacert") {
+        return ClusterFinding::new(
+            ReleaseSeverity::Error,
+            FindingCode::AUTHORITY_EXPIRING,
+            message,
+            error.help().unwrap_or_default(),
+        );
+    }
+    ClusterFinding::new(ReleaseSeverity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, checks::RENEW_WITHOUT_HOSTS)
 }
 
 /// Returns whether the endpoints are those of the members, and not a load balancer in front of them.

@@ -49,6 +49,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     reads_backup: false,
     read_at: &[],
     checks_backup: false,
+    runs_after_expiry: false,
     runs_until_stopped: false,
     multi_cluster: None,
     examples: &[],

@@ -1,10 +1,16 @@
 //! The operation `rolling-restart`.
 
+use etcdsh_base::codes;
 use etcdsh_base::units::ClosureId;
+use etcdsh_change::actions::certificates::run_replacements;
+use etcdsh_change::actions::reload_ca::CaOutage;
 use etcdsh_change::actions::{MoveLeader, RestartMember};
 use etcdsh_change::hosts::NoHostDriver;
-use etcdsh_change::refusals::EXPECTED_VERSION;
-use etcdsh_change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep};
+use etcdsh_change::refusals::{EXPECTED_VERSION, refuse_by_tls_files};
+use etcdsh_change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep, complete_plan};
+use etcdsh_host::HostProcessState;
+use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
+use etcdsh_observe::unreachable_cluster::is_no_response;
 
 use crate::ops::prelude::*;
 
@@ -77,6 +83,12 @@ impl ClusterChange for RollingRestart {
         if args.args.restart.is_some() {
             return Err(no_response);
         }
+        if let Some((mut plan, view)) =
+            ctx.run_cancellable(Box::pin(plan_ca_reload(ctx, &args.args, &no_response))).await?
+        {
+            complete_plan(&mut plan, &view, args.given, &args.options);
+            return run_replacements(ctx, plan, &view, &args.options).await;
+        }
         let choose = |view: &ClusterView, args: Args| {
             Ok(order_members(view, args.members.as_deref())?.into_iter().map(|m| m.member.clone()).collect())
         };
@@ -102,6 +114,43 @@ impl ClusterChange for RollingRestart {
         }
         Ok(plan)
     }
+}
+
+/// Plans the restart of members that accept no client, because they have not loaded their renewed CA.
+async fn plan_ca_reload(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    error: &Error,
+) -> Result<Option<(ChangePlan, ClusterView)>> {
+    let may_be_ca = error.code() == codes::TLS_CLIENT_CERTIFICATE_REJECTED || is_no_response(error);
+    let has_files = ctx.require_settings().is_ok_and(|profile| profile.hosts.is_some() && profile.tls.is_set());
+    if !may_be_ca || !has_files || args.expect_version.is_some() {
+        return Ok(None);
+    }
+    let Ok(facts) = gather_tls_files(ctx).await else { return Ok(None) };
+    let view = &facts.view;
+    let unloaded = facts.members.iter().filter(|known| known.find_tls_files().is_some_and(|tls| tls.has_unloaded_ca()));
+    let mut members: Vec<_> = unloaded.map(|known| known.id).collect();
+    if members.is_empty() || ctx.resume_state().is_some_and(|state| state.cluster_id != view.cluster_id) {
+        return Ok(None);
+    }
+    members.extend(
+        view.members
+            .iter()
+            .filter(|m| view.process_state(&m.member.name) == Some(HostProcessState::Stopped))
+            .map(|m| m.member.id),
+    );
+    if args.members.is_some() {
+        let named = order_members(view, args.members.as_deref())?;
+        members.retain(|id| named.iter().any(|m| m.member.id == *id));
+    }
+    let steps = CaOutage::examine(ctx, &facts).await?.plan_restarts(view, &members);
+    let plan = ChangePlan {
+        steps,
+        refusals: refuse_by_tls_files(&facts, |_| true),
+        ..ChangePlan::new(RollingRestart::SPEC.name, view)
+    };
+    Ok((!plan.steps.is_empty()).then_some((plan, facts.view)))
 }
 
 /// Returns the selected members in order: the member that an interrupted run took down, stopped members, learners, followers,

@@ -383,8 +383,8 @@ args! {
         /// Member name.
         member: SandboxMemberName,
     ) {
-        /// Failure to simulate: killed, restarted, frozen, wiped, stale-data, bad-disk, bad-wal, changed-value or
-        /// own-cluster.
+        /// Failure to simulate: killed, restarted, frozen, wiped, stale-data, bad-disk, bad-wal, changed-value,
+        /// own-cluster or expired-cert.
         how: Breakage,
         /// Leave the member stopped after its data is broken. The other members then need no quorum.
         leave_stopped: bool,
@@ -408,6 +408,7 @@ impl Operation for SandboxBreak {
                   After changed-value and own-cluster, the member runs with wrong data. changed-value changes one \
                   byte of the newest value in its database; if there are no keys, one is written first. own-cluster \
                   archives the data directory, and bootstraps a new cluster of one member on the same ports.\n\n\
+                  expired-cert gives the member an expired certificate, and restarts it. `cert renew` repairs that.\n\n\
                   wiped, stale-data and bad-disk are refused if the other members would have no quorum, unless you \
                   pass `--leave-stopped`. Even then, stale-data must write its keys, so use it before you break the \
                   quorum.\n\n\

@@ -37,7 +37,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 7] = [
     (
         "they come from findings, which tests/it/diagnosis/remedies.rs has",
         "peer_url_unreachable peer_cert_expired cert_name_mismatch force_new_cluster member_not_reached peer_scheme_differs \
-         upgrade_blocked peer_link_down",
+         upgrade_blocked peer_link_down cert_invalid",
     ),
     (
         "it says what to look at, wait for or pass, and has no command that changes something",

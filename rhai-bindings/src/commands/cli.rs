@@ -261,8 +261,8 @@ impl FromArgMatches for ConnectionFlags {
 /// The flag `--allow`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AllowFlag {
-    /// Capabilities of the script in addition to read access: snapshot, maintain, write, repair, membership, auth, restore,
-    /// sandbox, exec, files, env, or all. Each webhook host needs its own webhook=HOST. The interactive shell and `eval` have all
+    /// Capabilities of the script in addition to read access: snapshot, maintain, write, repair, membership, auth, certificates,
+    /// restore, sandbox, exec, files, env, or all. Each webhook host needs its own webhook=HOST. The interactive shell and `eval` have all
     /// capabilities.
     #[arg(long, value_delimiter = ',', value_name = "CAPABILITY,…", value_parser = capability)]
     allow: Vec<AllowValue>,

@@ -40,6 +40,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         reads_backup: false,
         read_at: &[],
         checks_backup: false,
+        runs_after_expiry: false,
         runs_until_stopped: false,
         multi_cluster: None,
         examples: &[],

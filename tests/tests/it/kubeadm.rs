@@ -4,6 +4,7 @@ mod statefulset;
 
 use std::time::Instant;
 
+use etcdsh_tests::certs::set_expiry;
 use etcdsh_tests::kubeadm::KubeadmCluster;
 use etcdsh_tests::{ProgramOutput, find_program, run_command};
 
@@ -154,4 +155,40 @@ fn one_node_survives_its_outages() {
 #[ignore = "slow"]
 fn three_nodes_survive_their_outages() {
     run_outages(3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn expired_certificates_are_renewed() {
+    let Some(mut outage) = KubeadmOutage::boot(1) else { return };
+    outage.create_object("kept");
+    let cluster = &outage.cluster;
+    let ca = cluster.run_shell(1, "cd /etc/kubernetes/pki/etcd && cat ca.crt ca.key");
+    for row in cluster.read_result("cert list").as_array().unwrap().iter().filter(|row| row["usage"] != "ca") {
+        let file = row["file"].as_str().unwrap();
+        if row["member"].is_null() {
+            std::fs::write(file, set_expiry(&(std::fs::read_to_string(file).unwrap() + &ca), -60)).unwrap();
+        } else {
+            let expired = set_expiry(&format!("{}\n{ca}", cluster.run_shell(1, &format!("cat {file}"))), -60);
+            cluster.run_shell(1, &format!("printf %s '{expired}' > {file}"));
+        }
+    }
+    let count_dates = |left: &str| {
+        let table = cluster.run_shell(1, "kubeadm certs check-expiration");
+        println!("{table}");
+        table.lines().filter(|line| line.contains("etcd-ca") && line.contains(left)).count()
+    };
+    // Open connections would outlive the expiry.
+    cluster.cut_power(1);
+    cluster.power_on(1);
+    cluster.wait_for_shell(1, "grep -q 'certificate has expired' /var/log/pods/kube-system_kube-apiserver-*/*/*.log");
+    cluster.wait_for_shell(1, "! kubectl get configmap kept");
+    assert!(outage.try_etcdsh("doctor").stdout.contains("cert renew`"));
+    let renewal = outage.try_etcdsh("cert renew --valid-for 500d");
+    assert!(renewal.status.success() && renewal.stdout.contains("front-proxy-client"));
+    outage.check_objects();
+    let expiry = cluster.read_result("cert list")[0]["expires"].as_str().unwrap().to_owned();
+    let expiry = chrono::DateTime::parse_from_rfc3339(&expiry).unwrap();
+    assert!(expiry > chrono::Utc::now() + chrono::TimeDelta::days(499));
+    assert_eq!(count_dates(&expiry.format("%b %d, %Y").to_string()), 4);
 }

@@ -48,7 +48,7 @@ fn list_prerequisites(host: HostAbilities) -> Vec<Prerequisite> {
         (true, "rustfmt", &["rustfmt"], "checks the formatting"),
         (true, "clippy", &["clippy"], "checks the lints"),
         (!host.has_nu_releases, "npm", &["npm"], "downloads the releases of Nushell"),
-        (true, "openssl", &["openssl"], "converts certificates"),
+        (true, "openssl", &["openssl"], "issues and checks certificates"),
         (is_linux, "procps", &["ps", "kill", "pgrep", "pkill"], "finds and stops processes"),
         (is_linux, "util-linux", &["nsenter", "prlimit", "setsid", "unshare"], "isolates processes"),
         (is_linux, "mount", &["mount"], "simulates full disks"),

@@ -3,6 +3,7 @@
 pub mod access;
 pub(crate) mod add_member;
 pub(crate) mod archive_data;
+pub mod certificates;
 pub mod check_space;
 pub mod checks;
 pub(crate) mod compact;
@@ -14,6 +15,7 @@ pub(crate) mod grant_lease;
 pub(crate) mod move_leader;
 pub(crate) mod promote_member;
 pub mod recover_cluster;
+pub mod reload_ca;
 pub(crate) mod remove_member;
 pub(crate) mod renew_lease;
 pub mod restart_member;
@@ -127,6 +129,9 @@ list_actions! {
     grant_lease::GrantLease = "grant_lease",
     renew_lease::RenewLease = "renew_lease",
     revoke_lease::RevokeLease = "revoke_lease",
+    certificates::ReplaceCertificate = "replace_certificate",
+    certificates::CheckCertificates = "check_certificates",
+    reload_ca::ReloadCa = "reload_ca",
     // Each of the following is an enum, whose variants have their own words.
     ;
     Access(AccessChange),

@@ -163,7 +163,7 @@ fn find_id(view: &ClusterView, name: &str) -> Option<MemberId> {
         .map(|it| it.member.id)
 }
 
-fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
+pub(super) fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
     let leader =
         view.find_leader().map(|it| it.member.id).filter(|id| serving.contains(id)).or(serving.first().copied());
     let known = view.statuses().max_by_key(|status| status.raft_index).cloned();

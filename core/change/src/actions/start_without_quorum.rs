@@ -11,6 +11,7 @@ use etcdsh_base::value::Record;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files_of;
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::unreachable_cluster::{has_running_quorum, is_no_response, is_process_running, view_of_hosts};
@@ -23,6 +24,7 @@ use crate::engine::lock::write_while;
 use crate::engine::{ClusterChanged, Executor, RunningStep, StepEffect, run_on_hosts};
 use crate::guard::check_action;
 use crate::hosts::{check_still_running, require_driver, to_refusal};
+use crate::refusals::refuse_futile_starts;
 use crate::report::ChangeReport;
 use crate::{ChangeOptions, ChangePlan, complete_plan};
 
@@ -61,6 +63,14 @@ pub(crate) async fn start_stopped(
     fit.map_err(Error::mark_not_sent)?;
     let loaded = join_all(hosts.iter().map(|host| host.check_unit_loaded(ctx))).await;
     plan.refusals.extend(loaded.iter().filter_map(|checked| to_refusal(checked.as_ref().err()?)));
+    if !hosts.is_empty() {
+        let facts = ctx
+            .run_cancellable(gather_tls_files_of(ctx, &view, |it| {
+                hosts.iter().any(|host| host.member_name() == it.member.name)
+            }))
+            .await?;
+        plan.refusals.extend(refuse_futile_starts(&facts, |_| true));
+    }
     run_on_hosts(ctx, plan, &view, &options, None).await
 }
 

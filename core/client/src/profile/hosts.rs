@@ -326,7 +326,10 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
     let HostSettings { log, peer_urls, file_check, sudo, start, stop, state, config_file, .. } = settings;
     let runs = match driver {
         None => {
-            return Err(missing_setting("driver", "set driver to systemd, static_pod, command, statefulset or sandbox"));
+            return Err(missing_setting(
+                "driver",
+                "set driver to systemd, static_pod, command, statefulset or sandbox",
+            ));
         }
         Some(driver @ (DriverKind::Sandbox | DriverKind::StatefulSet)) => {
             let help = format!("set the {driver} driver for all members, directly under hosts");

@@ -41,7 +41,7 @@ pub struct CertificateFacts {
     pub not_before: UtcTimestamp,
     /// Expiry time.
     pub not_after: UtcTimestamp,
-    der: CertificateDer<'static>,
+    pub(crate) der: CertificateDer<'static>,
 }
 
 /// A recording has the certificate itself, which is public, in hex.
@@ -87,7 +87,7 @@ impl CertificateFacts {
     }
 
     /// Returns the common name, which etcd takes for the name of a user.
-    pub(super) fn common_name(&self) -> Option<String> {
+    pub fn common_name(&self) -> Option<String> {
         let (_, parsed) = X509Certificate::from_der(&self.der).ok()?;
         parsed.subject().iter_common_name().last()?.as_str().ok().map(str::to_owned)
     }
@@ -160,8 +160,9 @@ enum TlsFileProblem {
     OtherKey { cert: PathBuf },
     #[error("contains a certificate that expired on {on}")]
     #[info(code = "tls_file_expired")]
-    #[help("renew the certificate")]
-    Expired { on: String },
+    #[help(if *is_ca, "get the renewed CA; `cert renew --ca` extends that of a cluster")]
+    #[help("renew it, together with those of the members, with `cert renew`")]
+    Expired { on: String, is_ca: bool },
     #[error("contains a certificate that is not valid before {from}; the local time is {now}")]
     #[info(code = "tls_file_expired")]
     #[help("correct the clock of this host, or of the host that issued the certificate")]
@@ -169,6 +170,12 @@ enum TlsFileProblem {
     #[error("requires the setting {setting}")]
     #[help("pass `--{setting}` too")]
     MissingPartner { setting: &'static str },
+}
+
+impl TlsFileError {
+    pub(super) fn is_about_dates(&self) -> bool {
+        matches!(self.problem, TlsFileProblem::Expired { .. } | TlsFileProblem::NotYetValid { .. })
+    }
 }
 
 /// TLS file with the name of its setting, for error messages.
@@ -250,7 +257,9 @@ impl TlsFile<'_> {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Ok(()) };
         let (from, on) = (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp());
         if now > on {
-            return Err(self.file_error(TlsFileProblem::Expired { on: format_unix_time(on) }));
+            return Err(
+                self.file_error(TlsFileProblem::Expired { on: format_unix_time(on), is_ca: self.setting == "cacert" })
+            );
         }
         if now < from {
             return Err(self
@@ -332,7 +341,13 @@ impl TlsSettings {
         self.read_facts("cacert", self.cacert.as_deref())
     }
 
+    /// A pipe is empty after the connection has read it, and opening it again may block.
+    pub(super) fn can_read_again(&self, path: &Path) -> bool {
+        path.is_file() || self.in_memory.contains_key(path)
+    }
+
     fn read_facts(&self, setting: &'static str, path: Option<&Path>) -> Vec<CertificateFacts> {
+        let path = path.filter(|path| self.can_read_again(path));
         let certificates = path.and_then(|path| TlsFile { setting, path, tls: self }.read_certificates().ok());
         certificates.iter().flatten().filter_map(CertificateFacts::from_der).collect()
     }

@@ -101,7 +101,31 @@ impl Cluster {
     /// A TLS file or an endpoint cannot be used.
     pub fn new(profile: Profile) -> Result<Self> {
         profile.check_password()?;
-        let tls = TlsSetup::new(&profile.tls)?;
+        Self::with_tls(TlsSetup::new(&profile.tls)?, profile)
+    }
+
+    /// Like [`Cluster::new`], but accepts a certificate or CA that has expired. That is not used until its file is renewed.
+    ///
+    /// # Errors
+    /// An endpoint cannot be used, or a TLS file has another fault.
+    pub fn new_after_expiry(profile: Profile) -> Result<Self> {
+        profile.check_password()?;
+        Self::with_tls(TlsSetup::read(&profile.tls, true)?, profile)
+    }
+
+    /// Returns the error that [`Cluster::new_after_expiry`] has left out.
+    ///
+    /// # Errors
+    /// A TLS file of the profile has expired.
+    pub fn check_not_expired(&self) -> Result<()> {
+        let tls = &self.profile().tls;
+        if [&tls.cacert, &tls.cert, &tls.key].into_iter().flatten().all(|path| tls.can_read_again(path)) {
+            TlsSetup::new(tls)?;
+        }
+        Ok(())
+    }
+
+    fn with_tls(tls: TlsSetup, profile: Profile) -> Result<Self> {
         for endpoint in &profile.endpoints {
             check_endpoint(endpoint, &profile)?;
         }

@@ -57,12 +57,28 @@ impl ServerTrust {
 impl TlsSetup {
     /// Reads and checks the TLS files and settings.
     pub(super) fn new(tls: &TlsSettings) -> Result<Self> {
+        Self::read(tls, false)
+    }
+
+    /// With `awaits_renewal`, a file that has expired counts as empty until it is renewed.
+    pub(super) fn read(tls: &TlsSettings, awaits_renewal: bool) -> Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let pin = tls.pin.as_deref().map(|text| parse_pin(text).ok_or(TlsSettingError::Pin)).transpose()?;
         // The file is checked even if the pin makes it unnecessary, so that a wrong path is reported.
-        let file = tls.cacert.as_deref().map(|path| ServerTrust::read_file(tls, path)).transpose()?;
+        let read_trust = |path: &Path| match ServerTrust::read_file(tls, path) {
+            Err(error) if awaits_renewal && error.is_about_dates() => Ok(ServerTrust::File {
+                roots: Arc::new(RootCertStore::empty()),
+                certificates: Vec::new(),
+                path: path.display().to_string(),
+            }),
+            read => read,
+        };
+        let file = tls.cacert.as_deref().map(read_trust).transpose()?;
         let trust = pin.map(ServerTrust::Pin).or(file).unwrap_or(ServerTrust::System);
-        let identity = read_client_certificate(tls, &provider, unix_now())?;
+        let identity = match read_client_certificate(tls, &provider, unix_now()) {
+            Err(error) if awaits_renewal && error.is_about_dates() => None,
+            read => read?,
+        };
         let parse_name =
             |name: &String| parse_server_name(name).ok_or_else(|| TlsSettingError::ServerName { name: name.clone() });
         let server_name = tls.server_name.as_ref().map(parse_name).transpose()?;
@@ -457,7 +473,7 @@ pub(super) enum TlsFailure {
     CaKeyMismatch { issuer: String, trusted: TrustSource },
     #[error("the server's certificate expired on {on} (the local time is {now})")]
     #[info(code = "tls_expired")]
-    #[help("renew the server's certificate, or correct this host's clock")]
+    #[help("renew the server's certificate with `cert renew`, or correct this host's clock")]
     Expired { on: String, now: String },
     #[error("the server's certificate is not valid before {from} (the local time is {now})")]
     #[info(code = "tls_expired")]
@@ -485,7 +501,10 @@ pub(super) enum TlsFailure {
     /// The server rejected the client certificate.
     #[error("{}", describe_rejection(reason.as_deref()))]
     #[info(code = "tls_client_certificate_rejected")]
-    #[help("pass a client certificate with `--cert` that was issued by the CA in the servers' --trusted-ca-file")]
+    #[help(
+        "pass a client certificate with `--cert` that was issued by the CA in the servers' --trusted-ca-file; with `hosts` in the \
+         profile, `doctor` checks the servers' files"
+    )]
     ClientCertificateRejected { reason: Option<String> },
     #[error("the TLS handshake failed: {why}")]
     #[info(code = "tls")]

@@ -86,35 +86,35 @@ impl NodeAccess {
 
 /// The files that an etcd sees.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FileView {
-    pub(super) working_dir: String,
+pub(crate) struct FileView {
+    pub(crate) working_dir: String,
     /// Each mount point with its path on the node, if it has one. Without mounts, etcd sees the node's files.
-    pub(super) mounts: Vec<(PathBuf, Option<PathBuf>)>,
+    pub(crate) mounts: Vec<(PathBuf, Option<PathBuf>)>,
 }
 
 impl FileView {
     /// Returns the path on the node for a path that etcd sees. A container can put links into its mounts, which the
     /// node would follow to files that the container cannot read.
-    pub(super) async fn locate(
+    pub(crate) async fn locate(
         &self,
         ctx: &CallerContext<'_>,
-        node: &NodeAccess,
+        machine: &HostMachine,
         path: &str,
     ) -> Result<Result<String, DiscoveryError>> {
-        let outside = DiscoveryError::OutsideMounts { place: node.machine.machine_name(), path: path.to_owned() };
+        let outside = DiscoveryError::OutsideMounts { place: machine.machine_name(), path: path.to_owned() };
         let Some(located) = self.map_path(path) else { return Ok(Err(outside)) };
         if self.mounts.is_empty() {
             return Ok(Ok(located));
         }
         let mut words = vec!["readlink", "-m", "-z", "--", &located];
         words.extend(self.mounts.iter().filter_map(|(_, from)| from.as_ref()?.to_str()));
-        let resolved = node.machine.read_output(ctx, &words).await?;
+        let resolved = machine.read_output(ctx, &words).await?;
         let mut resolved = resolved.split_terminator('\0').map(Path::new);
         let is_inside = resolved.next().is_some_and(|real| resolved.any(|mount| real.starts_with(mount)));
         Ok(if is_inside { Ok(located) } else { Err(outside) })
     }
 
-    fn map_path(&self, path: &str) -> Option<String> {
+    pub(crate) fn map_path(&self, path: &str) -> Option<String> {
         let mut path = normalize_path(&Path::new("/").join(&self.working_dir).join(path));
         if !self.mounts.is_empty() {
             let covering = self.mounts.iter().filter(|(at, _)| path.starts_with(at));

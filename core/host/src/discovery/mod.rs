@@ -3,9 +3,9 @@
 //! Any pod can run a process named etcd as root, so settings come only from sources that root or the caller controls:
 //! system units and their processes, manifests that root owns, and the caller's own processes outside containers.
 
-mod files;
+pub(crate) mod files;
 mod kubernetes;
-mod processes;
+pub(crate) mod processes;
 mod tls;
 mod units;
 
@@ -189,16 +189,16 @@ impl FoundEtcd {
                 Err(problem) => return Ok(FoundEtcd { problem: Some(problem), ..etcd }),
             }
         }
-        etcd.data_dir = etcd.view.locate(ctx, node, &etcd.settings.data_dir()).await?.ok();
+        etcd.data_dir = etcd.view.locate(ctx, &node.machine, &etcd.settings.data_dir()).await?.ok();
         if let Some(path) = etcd.get("wal-dir") {
-            etcd.wal_dir = etcd.view.locate(ctx, node, path).await?.ok();
+            etcd.wal_dir = etcd.view.locate(ctx, &node.machine, path).await?.ok();
         }
         Ok(etcd)
     }
 
     /// Reads a file by the path that etcd sees. Returns its path on the node, and its text.
     async fn read_file(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Result<(String, String), DiscoveryError>> {
-        Ok(match self.view.locate(ctx, &self.node, path).await? {
+        Ok(match self.view.locate(ctx, &self.node.machine, path).await? {
             Ok(path) => self.node.read_file(ctx, &path).await?.map(|text| (path, text)),
             Err(problem) => Err(problem),
         })

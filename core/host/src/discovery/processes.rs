@@ -84,7 +84,7 @@ fn is_sandbox(settings: &EtcdSettings) -> bool {
 }
 
 /// Finds each mount of a process among those of the node; see proc_pid_mountinfo(5).
-fn map_mounts(process: &str, node: &str) -> Vec<(PathBuf, Option<PathBuf>)> {
+pub(crate) fn map_mounts(process: &str, node: &str) -> Vec<(PathBuf, Option<PathBuf>)> {
     let parse = |line: &str| {
         let mut fields = line.split(' ').skip(2).map(|field| field.replace(r"\040", " "));
         Some((fields.next()?, PathBuf::from(fields.next()?), PathBuf::from(fields.next()?)))

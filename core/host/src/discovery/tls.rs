@@ -122,7 +122,7 @@ impl FoundEtcd {
                 _ => continue,
             };
             let Some(leaf) = cert.chain.first().filter(|leaf| leaf.is_for_clients()) else { continue };
-            match self.view.locate(ctx, &self.node, &key).await? {
+            match self.view.locate(ctx, &self.node.machine, &key).await? {
                 Err(outside) => problem = problem.or(Some(outside)),
                 Ok(key) if !self.node.machine.is_true(ctx, &["test", "-r", &key]).await? => {
                     problem = problem.or(self.node.find_denial(ctx, &key).await?);
@@ -142,7 +142,7 @@ impl FoundEtcd {
     async fn list_pairs(&self, ctx: &CallerContext<'_>) -> Result<Vec<(String, String)>> {
         let server = self.server_certificate_path();
         let (directory, own) = split_path(&server);
-        let mut names = match self.view.locate(ctx, &self.node, directory).await? {
+        let mut names = match self.view.locate(ctx, &self.node.machine, directory).await? {
             Ok(directory) => self.node.machine.list_dir(ctx, &directory).await?.ok().flatten().unwrap_or_default(),
             Err(_) => Vec::new(),
         };

@@ -28,6 +28,7 @@ use crate::settings::{
     find_fixed_variable, find_flag, flag_for_variable, is_container_engine, join_only_variable, parse_env_file,
     set_in_config_file, set_in_env_file, split_script, variable_for_flag, with_flag_in_config_file,
 };
+use crate::tls_files::TlsSource;
 use crate::{
     DataOwner, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, SHOWN_LOG_LINES, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress,
@@ -163,6 +164,21 @@ impl ProcessControl for CommandDriver {
                 )),
             (state, process) => Ok(state == Some(true) || process.is_some()),
         }
+    }
+
+    /// Without a process, the flags of the start script count too, unless it chooses among several.
+    async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
+        let mut settings = self.read_settings(ctx).await?;
+        if self.find_process(ctx).await?.is_none() {
+            let flags = EtcdSettings::new(&split_words(&self.read_start_script(ctx).await?), &[]).all;
+            settings.all.extend(
+                flags
+                    .iter()
+                    .filter(|flag| flags.iter().all(|it| it.name != flag.name || it.value == flag.value))
+                    .cloned(),
+            );
+        }
+        Ok(TlsSource::Files { settings, mounts: Vec::new() })
     }
 
     /// Without a process, the settings are read from the files that the profile names.

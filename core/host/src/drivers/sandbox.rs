@@ -12,6 +12,7 @@ use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, read_local_owner};
 use crate::machine::{EtcdProcess, HostMachine};
 use crate::sandbox::{MemberHandle, MemberRow, ProcessState, Sandbox};
 use crate::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
+use crate::tls_files::TlsSource;
 use crate::{
     DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, SafetyGuards, StartConfiguration,
@@ -106,6 +107,12 @@ impl ProcessControl for SandboxDriver {
 
     async fn process_id(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
         Ok(self.member_row()?.and_then(|row| row.pid).map(|pid| pid.to_string()))
+    }
+
+    async fn find_tls_source(&self, _: &CallerContext<'_>) -> Result<TlsSource> {
+        let flags = self.sandbox.list_flags(&self.site.member)?;
+        let settings = EtcdSettings::new(&flags.iter().map(String::as_str).collect::<Vec<_>>(), &[]).with_last_flags();
+        Ok(TlsSource::Files { settings, mounts: Vec::new() })
     }
 
     async fn read_settings(&self, _: &CallerContext<'_>) -> Result<EtcdSettings> {

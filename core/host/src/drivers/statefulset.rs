@@ -19,6 +19,7 @@ use crate::machine::{EtcdProcess, HostMachine, READ_LOG_LINES, split_path};
 use crate::settings::EtcdSettings;
 use crate::statefulset::session::{READ_INTERVAL, SetSession};
 use crate::statefulset::{EtcdPod, SetObjects, bitnami};
+use crate::tls_files::{TlsOwner, TlsSource};
 use crate::{
     DATA_KEPT, DataOwner, DiskAccess, EtcdProgram, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod,
     MemberLocation, MemberSite, ProcessControl, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
@@ -57,6 +58,10 @@ impl MemberLocation for PodDriver {
 
 #[async_trait(?Send)]
 impl ProcessControl for PodDriver {
+    async fn find_tls_source(&self, _: &CallerContext<'_>) -> Result<TlsSource> {
+        Ok(TlsSource::Platform(TlsOwner::Secret))
+    }
+
     fn join_method(&self) -> JoinMethod {
         JoinMethod::Wal
     }

@@ -26,6 +26,7 @@ use crate::settings::{
     CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, START_FLAGS, flag_for_variable, join_only_variable,
     set_in_config_file,
 };
+use crate::tls_files::TlsSource;
 use crate::{
     DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress, wait_until_stable,
@@ -220,6 +221,11 @@ impl ProcessControl for StaticPodDriver {
             ctx.send_event(&OperationEvent::Warning { message });
         }
         Ok(())
+    }
+
+    async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
+        let (settings, mounts) = self.read_container(ctx, &self.read_manifest(ctx).await?).await;
+        Ok(TlsSource::Files { settings, mounts: mounts.into_paths() })
     }
 
     async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {

@@ -21,6 +21,7 @@ use crate::settings::{
     find_fixed_variable, find_flag, is_container_engine, join_only_variable, parse_env_file, set_in_config_file,
     set_in_env_file, split_assignments, split_script, variable_for_flag, with_flag_in_config_file,
 };
+use crate::tls_files::TlsSource;
 use crate::{
     DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
@@ -181,6 +182,20 @@ impl ProcessControl for SystemdDriver {
         }
         let Some(process) = self.find_process(ctx).await? else { return Ok(false) };
         Err(self.site.stray_process_error(&process.pid, &format!("the unit {}", self.unit)))
+    }
+
+    async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
+        let (state, settings) = self.read_setup(ctx).await?;
+        let line = state.expand_command_line();
+        let mut paths: Vec<_> =
+            state.bind_paths().chain(parse_volumes(&line.split_whitespace().collect::<Vec<_>>())).collect();
+        if !paths.is_empty() {
+            paths.insert(0, ("/", "/"));
+        }
+        Ok(TlsSource::Files {
+            settings,
+            mounts: paths.into_iter().map(|(from, to)| (to.into(), Some(from.into()))).collect(),
+        })
     }
 
     async fn read_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use etcdsh_base::args::BadArgument;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
@@ -18,7 +19,7 @@ use futures_util::future::join_all;
 use super::Sandbox;
 use super::error::{SandboxError, io_error, with_state_left};
 use super::session::LockedSandbox;
-use super::state::{copy_dir, data_dir, delete_path};
+use super::state::{copy_dir, data_dir, delete_path, expire_certificate};
 
 etcdsh_base::choice! {
     /// The kind of failure to simulate.
@@ -41,6 +42,8 @@ etcdsh_base::choice! {
         ChangedValue = "changed-value",
         /// The data directory is lost, and the member bootstraps a cluster of its own on the same ports.
         OwnCluster = "own-cluster",
+        /// The certificate has expired, and the member is started again, so that it has no open connections.
+        ExpiredCert = "expired-cert",
     }
 }
 
@@ -68,6 +71,11 @@ impl Sandbox {
     pub async fn break_member(&self, name: &str, breakage: Breakage, leaves_stopped: bool) -> Result<super::MemberRow> {
         let mut session = self.lock_and_load().await?;
         session.member(name)?;
+        if breakage == Breakage::ExpiredCert && !session.state.tls {
+            return Err(
+                BadArgument::invalid("how", "needs certificates", "start the test cluster without `--no-tls`").into()
+            );
+        }
         let find_writers = async {
             match (breakage, leaves_stopped) {
                 (Breakage::StaleData | Breakage::Wiped | Breakage::BadDisk, false) => {
@@ -104,6 +112,11 @@ impl LockedSandbox<'_> {
             }
             Breakage::ChangedValue => {
                 self.change_value(name, &files.join("snap/db")).await?;
+                return if leaves_stopped { Ok(()) } else { self.start_running(name).await };
+            }
+            Breakage::ExpiredCert => {
+                expire_certificate(&self.sandbox.directory, name)?;
+                self.kill_members(&names).await?;
                 return if leaves_stopped { Ok(()) } else { self.start_running(name).await };
             }
             Breakage::OwnCluster => {

@@ -9,7 +9,10 @@ use std::path::{Path, PathBuf};
 use chrono::{Datelike, Utc};
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
+use etcdsh_base::units::UtcTimestamp;
 use etcdsh_client::profile::{HostsConfig, Profile, SANDBOX_PROFILE, SecretText, TlsSettings, UserCredentials};
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_client::signing::{PrivateKey, RenewalTerms};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -230,6 +233,12 @@ impl Sandbox {
         })
     }
 
+    /// Returns the flags with which a member starts.
+    pub(crate) fn list_flags(&self, member: &str) -> Result<Vec<String>> {
+        let state = self.load_state()?;
+        Ok(state.etcd_flags(&self.directory, self.find_member(&state, member)?))
+    }
+
     /// Writes the file that `--profile NAME` reads. Paths in it are relative to the file.
     pub(super) fn write_profile(&self, state: &SandboxState) -> Result<()> {
         let text = toml::Value::String;
@@ -307,6 +316,21 @@ fn issue_certificate(
     let certificate = params.signed_by(&key, &issuer)?;
     write_private(&directory.join(cert_path(name)), certificate.pem().as_bytes())?;
     write_private(&directory.join(key_path(name)), key.serialize_pem().as_bytes())
+}
+
+/// Makes a member's certificate one that was valid for a year, and expired yesterday. Its key stays.
+pub(super) fn expire_certificate(directory: &Path, member: &str) -> Result<()> {
+    const DAY: i64 = 86_400_000_000_000;
+    let path = directory.join(cert_path(member));
+    let own = CertificateFacts::parse_pem(&read_text(&path)?);
+    let ca = CertificateFacts::parse_pem(&read_text(&directory.join(CA_CERT))?);
+    let keys = PrivateKey::parse_pem(read_text(&directory.join(CA_KEY))?.as_bytes()).unwrap_or_default();
+    let end = UtcTimestamp::now().0 - DAY;
+    let terms =
+        RenewalTerms { not_before: UtcTimestamp(end - 365 * DAY), not_after: UtcTimestamp(end), added_names: &[] };
+    let expired = keys.first().and_then(|key| key.renew(own.first()?, ca.first()?, terms));
+    let expired = expired.ok_or_else(|| Error::internal("the sandbox's CA has not signed the certificate"))?;
+    Ok(write_private(&path, expired.to_pem().as_bytes())?)
 }
 
 fn ca_params() -> CertificateParams {

@@ -24,6 +24,8 @@ pub struct OperationSpec {
     pub read_at: &'static [&'static str],
     /// True if it checks a backup, so that it must not read a copy from an earlier call.
     pub checks_backup: bool,
+    /// True if it also runs while the certificate or the CA of the profile has expired.
+    pub runs_after_expiry: bool,
     /// It runs until Ctrl-C, which is then a normal exit.
     pub runs_until_stopped: bool,
     /// How it runs on multiple clusters in one call; `None` if it cannot.
@@ -117,6 +119,8 @@ etcdsh_base::choice! {
         Membership = "membership",
         /// Changing users, roles and authentication.
         Auth = "auth",
+        /// Signing certificates with the key of the CA, and replacing their files.
+        Certificates = "certificates",
         /// Restoring a data directory or a cluster from saved data.
         Restore = "restore",
         /// Starting, breaking and stopping local test clusters.

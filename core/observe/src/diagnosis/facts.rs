@@ -16,7 +16,9 @@ use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::units::{UtcTimestamp, escape_text};
 use etcdsh_base::wait::sleep_cancellable;
+use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency};
+use etcdsh_host::tls_files::TlsFiles;
 use etcdsh_host::{MachineFacts, MemberDriver, StartSetting, parse_command_line};
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
@@ -260,6 +262,9 @@ pub struct MemberFacts {
     pub outage: Option<String>,
     /// The path of its manifest, if that is parked.
     pub parked_manifest: Option<String>,
+    /// The TLS files on its host; none without `hosts` or without TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Fact<TlsFiles>>,
 }
 
 impl MemberFacts {
@@ -278,6 +283,7 @@ impl MemberFacts {
             outage: None,
             parked_manifest: None,
             machine: None,
+            tls: None,
         }
     }
 
@@ -286,6 +292,10 @@ impl MemberFacts {
         let Some(PeerPort::Tls(presented)) = &self.peer_port else { return None };
         let leaf = presented.chain.first()?;
         (leaf.subject != "O=etcd" || leaf.issuer != leaf.subject).then_some(presented)
+    }
+
+    pub fn find_tls_files(&self) -> Option<&TlsFiles> {
+        self.tls.as_ref()?.as_ref().ok()
     }
 
     pub(crate) fn newest_metrics(&self) -> Option<&MemberMetrics> {
@@ -341,6 +351,17 @@ impl ClusterFacts {
             endpoints: Vec::new(),
             last_seen_revision: None,
             leftovers: Vec::new(),
+        }
+    }
+
+    /// Returns the facts that one view and the profile have.
+    fn from_profile(profile: &Profile, view: &ClusterView) -> Self {
+        ClusterFacts {
+            own_certificates: profile.tls.read_own_certificates(),
+            authorities: profile.tls.read_authorities(),
+            has_server_name: profile.tls.server_name.is_some(),
+            has_hosts: profile.hosts.is_some(),
+            ..ClusterFacts::from_view(view)
         }
     }
 
@@ -418,18 +439,19 @@ pub async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut ClusterVie
     Ok(())
 }
 
-/// Gathers what decides whether members find each other after a start: their flags and their peer ports.
+/// Gathers what decides whether members find each other after a start: their flags, their peer ports and their TLS files.
 pub async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.gather_facts(view));
     }
     let cluster = ctx.require_cluster()?;
-    let mut facts = ClusterFacts { has_hosts: cluster.profile().hosts.is_some(), ..ClusterFacts::from_view(view) };
+    let mut facts = ClusterFacts::from_profile(cluster.profile(), view);
     let samplings = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
         if member.known_status().is_some() {
             known.settings = read_flags(cluster, member).await;
         }
-        known.peer_port = read_peer_port(cluster, view, member, known).await;
+        (known.peer_port, known.tls) =
+            join(read_peer_port(cluster, view, member, known), certificates::read_tls_files(ctx, view, member)).await;
     });
     join_all(samplings).await;
     Ok(facts)
@@ -513,10 +535,6 @@ pub async fn sample_cluster(
         window,
         members: samplings.into_iter().map(|sampling| sampling.facts).collect(),
         now,
-        own_certificates: profile.tls.read_own_certificates(),
-        authorities: profile.tls.read_authorities(),
-        has_server_name: profile.tls.server_name.is_some(),
-        has_hosts: profile.hosts.is_some(),
         is_auth_enabled,
         earlier_runs: read_doctor_samples(ctx.caller_dirs(), view.cluster_id, newest_counters(newest, now)),
         own_elections: Vec::new(),
@@ -525,9 +543,8 @@ pub async fn sample_cluster(
         last_seen_revision,
         leftovers: Box::pin(etcdsh_host::list_leftovers(ctx, profile)).await.unwrap_or_default(),
         endpoints: seeds.into_iter().map(|(endpoint, answer)| (endpoint, find_seed_failure(&view, answer))).collect(),
-        upgrade_obstacles: Vec::new(),
         later,
-        view,
+        ..ClusterFacts::from_profile(profile, &view)
     })
 }
 
@@ -594,7 +611,9 @@ async fn take_first_sample(
         facts.settings = settings;
         facts.lists = [list, None];
     };
-    let (client_port, host, ()) = futures_util::join!(port, host, pages);
+    let (client_port, host, tls, ()) =
+        futures_util::join!(port, host, certificates::read_tls_files(ctx, view, member), pages);
+    facts.tls = tls;
     (facts.client_port, facts.has_metrics_address) = (client_port, has_own_metrics(cluster, member));
     add_host_facts(&mut facts, host);
     if matches!(facts.machine, Some(Ok(_))) {
@@ -681,7 +700,7 @@ fn parse_tls_url(url: &str) -> Option<Endpoint> {
 }
 
 /// Returns the endpoint whose certificate clients see.
-fn client_port(cluster: &Cluster, member: &MemberView) -> Option<Endpoint> {
+pub fn client_port(cluster: &Cluster, member: &MemberView) -> Option<Endpoint> {
     let is_seed = |endpoint: &&Endpoint| cluster.seed_endpoints().contains(endpoint);
     let used = member.endpoint.as_ref().filter(is_seed).filter(|endpoint| endpoint.uses_tls()).cloned();
     used.or_else(|| member.member.client_urls.iter().find_map(|url| parse_tls_url(url)))

@@ -138,6 +138,8 @@ pub struct ClusterFinding {
 pub enum RefusedPlans {
     /// Plans that restart this member.
     OwnRestart,
+    /// Plans that restart this member, even if it is the only one, or add a member on its host.
+    OwnStart,
     /// Plans that add a member.
     Joins,
     /// Plans that restart or add any member, which then has to open new peer connections.

@@ -10,6 +10,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::report::{ForwardedReport, OperationOutput};
 use etcdsh_base::units::ClosureId;
 use etcdsh_base::value::to_value;
+use etcdsh_change::actions::CheckCertificates;
 use etcdsh_change::actions::check_space::SpaceNotFreed;
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
 use etcdsh_observe::call::context::ResumeState;
@@ -20,6 +21,7 @@ use etcdsh_observe::local_history::runs::{
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::to_i64;
 
+use super::cert::renew::CertRenew;
 use super::prelude::*;
 use super::recover::ClusterRecover;
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
@@ -209,9 +211,11 @@ impl<L: OperationList> Operation for ChangeResume<L> {
                   looked up in the journal. Refusals that the original run overrode stay overridden.\n\n\
                   The journal exists only on the host that started the change. From any other host, run the \
                   original command again.\n\n\
-                  To resume a restore, a script needs the capability restore instead of membership.",
+                  To resume a restore, a script needs the capability restore instead of membership, and for a \
+                  renewal, certificates.",
         search: &["continue", "retry", "crash", "interrupted", "recover"],
         reads_backup: true,
+        runs_after_expiry: true,
         examples: &[
             example!("Show the remaining steps", id = "20261126T031500Z-member-replace", dry_run = true),
             example!("Resume a change", id = "20261126T031500Z-member-replace"),
@@ -222,9 +226,14 @@ impl<L: OperationList> Operation for ChangeResume<L> {
     type Args = ChangeArgs<ChangeResumeArgs>;
     type Report = ForwardedReport<ChangeReport>;
 
-    /// Resuming a restore needs the same capability as starting one.
+    /// Resuming a restore or a renewal needs the same capability as starting one.
     fn find_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
         let run = find_last_resume(&dirs.state, find_run(&dirs.state, args.get("id")?.as_text()?).ok()?);
+        let is_check =
+            |step: &serde_json::Value| step.get("action").is_some_and(|word| word == CheckCertificates::WORD);
+        if run.operation == CertRenew::SPEC.name || run.planned.iter().any(is_check) {
+            return Some(Capability::Certificates);
+        }
         (is_restore(&run) || run.operation == ClusterRecover::SPEC.name).then_some(Capability::Restore)
     }
 
@@ -241,6 +250,9 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change() || is_restore(&run));
         let entry =
             entry.ok_or_else(|| UnknownRunOperation { id: run.id.clone(), operation: run.operation.clone() })?;
+        if !entry.spec.runs_after_expiry {
+            ctx.cluster.iter().try_for_each(|cluster| cluster.check_not_expired())?;
+        }
         let mut record = restore_arguments(entry, &run, args.closure, &options)?;
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
         resumed.run_cancellable(Box::pin(open_points_in_time(entry, &resumed, &mut record))).await?;

@@ -1,11 +1,14 @@
 //! The operation `change undo`.
 
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_change::actions::edit_keys::{hash_value, list_keys};
 use etcdsh_change::actions::write_keys::{KeysChanged, read_revision};
 use etcdsh_change::actions::{DeleteKeys, EditKeys, PutKey, RestoreKeys};
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
+use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeReport};
 use etcdsh_client::rpc::KeyEdit;
+use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::edits::{DifferenceBuilder, EditFile, SentMarks};
 use etcdsh_observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
@@ -15,6 +18,8 @@ use etcdsh_observe::local_history::runs::{RunName, RunRecord, find_last_resume, 
 use etcdsh_observe::local_history::snapshots::find_final_path;
 use serde::Deserialize;
 
+use crate::ops::cert::renew::CertRenew;
+use crate::ops::cert::undo::undo_renewal;
 use crate::ops::prelude::*;
 
 args! {
@@ -29,15 +34,16 @@ args! {
 
 pub(crate) struct ChangeUndo;
 
-impl ClusterChange for ChangeUndo {
+impl Operation for ChangeUndo {
     const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
-        summary: "Restore the keys that a change overwrote or deleted.",
-        details: "The command reverts a run of `put`, `edit`, `delete` or `import`; other changes cannot be undone. Keys that another \
-                  client has modified since the run are left unchanged.\n\n\
+        summary: "Restore the keys or certificates that a change overwrote or deleted.",
+        details: "The command reverts a run of `put`, `edit`, `delete`, `import` or `cert renew`; other changes cannot be undone. \
+                  Keys that another client has modified since the run are left unchanged.\n\n\
                   The old values are read from etcd's history, which keeps them until the next compaction. A run \
                   with `--snapshot-first` can be reverted as long as its snapshot exists.",
         search: &["revert", "restore", "undelete", "rollback"],
+        runs_after_expiry: true,
         examples: &[
             example!("Show what would be restored", id = "20261126T031500Z-delete", dry_run = true),
             example!("Restore the deleted keys", id = "20261126T031500Z-delete"),
@@ -45,6 +51,40 @@ impl ClusterChange for ChangeUndo {
         value_names: &[("id", "RUN-ID")],
         ..changes(Capability::Write)
     };
+    type Args = ChangeArgs<Args>;
+    type Report = ChangeReport;
+
+    fn find_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
+        find_renewal(dirs, args.get("id")?.as_text()?).map(|_| Capability::Certificates)
+    }
+
+    async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
+        if let Some(run) = find_renewal(ctx.caller_dirs(), &args.args.id.0) {
+            return Box::pin(undo_renewal(ctx, &run, args.given, &args.options)).await;
+        }
+        ctx.cluster.iter().try_for_each(|cluster| cluster.check_not_expired())?;
+        ChangeOperation::<KeyUndo>::run(ctx, args).await
+    }
+
+    fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
+        Some(report.build_screen())
+    }
+
+    fn finish_report(report: ChangeReport) -> ChangeReport {
+        report.join_summary()
+    }
+}
+
+/// Loads a run of `cert renew`, with the runs that resumed it.
+fn find_renewal(dirs: &CallerDirs, id: &str) -> Option<ResumeState> {
+    let run = find_last_resume(&dirs.state, find_run(&dirs.state, id).ok()?);
+    (run.operation == CertRenew::SPEC.name).then(|| ResumeState::load(&dirs.state, &run))
+}
+
+struct KeyUndo;
+
+impl ClusterChange for KeyUndo {
+    const SPEC: OperationSpec = ChangeUndo::SPEC;
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
@@ -316,7 +356,7 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
 #[error("run {id} has no write that can be undone")]
 #[info(code = "nothing_to_undo", argument = "id", sent = SendState::Never)]
 #[help(
-    "only completed runs of `put`, `edit`, `delete` and `import` can be undone; `change show {id}` shows the steps of this run. To \
+    "only completed runs of `put`, `edit`, `delete`, `import` and `cert renew` can be undone; `change show {id}` shows the steps of this run. To \
      restore other deleted keys, use `undelete`"
 )]
 struct NothingToUndo {

@@ -3,6 +3,7 @@
 
 mod arguments;
 mod backups;
+mod certificates;
 mod disk_writes;
 mod interrupted;
 mod known_history;
@@ -62,6 +63,7 @@ impl Operation for ClusterRecover {
             "rebuild",
         ],
         reads_backup: true,
+        runs_after_expiry: true,
         examples: &[
             example!("Show the state of each member and the plan", dry_run = true),
             example!("Recover the cluster"),
@@ -80,6 +82,9 @@ impl Operation for ClusterRecover {
                 "a recording does not contain the members' disks".to_owned(),
             )
             .into());
+        }
+        if let Err(error) = ctx.require_cluster()?.check_not_expired() {
+            return Err(certificates::explain_handshake(ctx, error).await);
         }
         let mut hosts =
             etcdsh_host::MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;

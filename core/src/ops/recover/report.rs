@@ -18,6 +18,7 @@ use etcdsh_observe::diagnosis::finding::is_nearly_full;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::local_history::snapshots::find_final_path;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::state::MemberState;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ClusterEvidence;
 use etcdsh_observe::state::gather::{EvidenceDepth, UNKNOWN_CLUSTER};
@@ -27,6 +28,7 @@ use etcdsh_observe::state::states::MemberState::{NoData, Stopped, Unknown, Waiti
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use futures_util::future::join_all;
 
+use super::certificates;
 use super::round::{PlannedRound, RoundInput};
 use super::{ClusterRecover, RecoveryRun};
 use crate::ops::prelude::*;
@@ -130,7 +132,15 @@ impl RecoveryRun {
             };
             format!("{} is not repaired, because {}: {remedy}", member.name, member.reason)
         };
-        let mut problems: Vec<_> = left_alone().map(describe).collect();
+        // Before the steps, the refusals have these faults.
+        let faults = if recovery.steps.is_empty() { certificates::list_faults(round).await } else { Vec::new() };
+        // A known fault replaces the guesses about the network.
+        let has_cause = faults.iter().any(|found| found.refusal.is_some());
+        let mut problems = certificates::describe_faults(faults, diagnosis.evidence.view.members.len());
+        if recovery.left_alone.is_empty() {
+            problems.drain(..).for_each(|line| ctx.warn(line));
+        }
+        problems.extend(left_alone().filter(|it| !has_cause || it.state != MemberState::Waiting).map(describe));
         problems.extend(
             left_alone()
                 .any(|it| needs_steps_by_hand(diagnosis, it))

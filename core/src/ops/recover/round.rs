@@ -25,7 +25,8 @@ use super::arguments::check_source_usable;
 use super::report::{
     describe_new_cluster, join_lost, report_refusal, report_silence, report_unread_disks, warn_of_lost,
 };
-use super::{ClusterRecover, RecoveryRun, backups, interrupted, new_cluster};
+use super::{ClusterRecover, RecoveryRun, backups, certificates, interrupted, new_cluster};
+use crate::ops::doctor::is_handshake_failure;
 use crate::ops::prelude::*;
 
 /// The errors after which another diagnosis knows more.
@@ -116,6 +117,9 @@ impl RecoveryRun {
             match gather_evidence(outer, choice, pinned, &self.joining, self.depth).await.map_err(Error::mark_not_sent)
             {
                 Err(error) if is_no_response(&error) => return report_silence(outer, error, self).map(Some),
+                Err(error) if is_handshake_failure(&error) => {
+                    return Err(certificates::explain_handshake(outer, error).await);
+                }
                 gathered => gathered?,
             };
         let evidence = &gathered.evidence;
@@ -231,6 +235,7 @@ impl RecoveryRun {
         if new.is_none() {
             ctx.run_cancellable(add_refusals(ctx, view, &mut plan, is_dry)).await?;
         }
+        plan.refusals.extend(certificates::refuse_starts(round).await?);
         check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
         // A run that fails or is killed has no result.
         if !is_dry {

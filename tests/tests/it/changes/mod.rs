@@ -1,5 +1,6 @@
 //! Changes of members and of their databases, with faults, crashes and load.
 
+mod certificates;
 pub(crate) mod crash_points;
 mod cut_links;
 mod downgrade;

@@ -21,7 +21,11 @@ use crate::changes::procedure_faults::{list_member_ids, start_cluster, wait_unti
 use crate::diagnosis::doctor::{examine_quickly, find, replace_certificate};
 
 /// The findings whose remedy no test carries out, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 8] = [
+const NOT_CARRIED_OUT: [(&str, &str); 9] = [
+    (
+        "changes/certificates.rs carries it out",
+        "server_cert_expiring peer_cert_expiring client_cert_expiring authority_expiring authority_not_loaded crl_format_old",
+    ),
     ("the tests in recover/ carry it out", "database_deleted"),
     (
         "the tests in backup/rules/ carry it out",
@@ -30,16 +34,13 @@ const NOT_CARRIED_OUT: [(&str, &str); 8] = [
     ("it needs machines, so the tests in hosts/ carry it out", "old_data unit_changed manifest_parked"),
     (
         "it names what to look at or to edit, and has no command that changes something",
-        "foreign_cluster endpoint_unreachable member_not_reached force_new_cluster peer_link_down server_cert_expiring \
-         peer_cert_expiring client_cert_expiring disk_almost_full member_lagging leader_unstable heartbeats_late proposals_failing \
+        "foreign_cluster endpoint_unreachable member_not_reached force_new_cluster peer_link_down cert_file_invalid \
+         cert_rejected disk_almost_full member_lagging leader_unstable heartbeats_late proposals_failing \
          applies_slow cpu_full memory_short peer_slow clock_off backup_folder_missing metrics_unreadable host_unreadable \
          version_faulty version_unsupported versions_differ upgrade_unfinished upgrade_blocked settings_unfit client_port_open \
          traffic_unencrypted values_large many_watchers_or_leases corruption_checks_off not_checked changes_gap",
     ),
-    (
-        "its restart only applies a setting that the user edits first",
-        "fsync_off authority_expiring clients_near_limit settings_differ",
-    ),
+    ("its restart only applies a setting that the user edits first", "fsync_off clients_near_limit settings_differ"),
     (
         "the user has to choose a member, an address or a machine",
         "data_differs member_lists_differ cert_name_mismatch no_tolerance voters_on_one_host url_only_local even_voters \

@@ -118,7 +118,15 @@ fn suggest_for_quorum(view: &ClusterView) -> String {
 
 /// Names the finding that keeps members from connecting to each other.
 fn suggest_for_links(causes: &[ClusterFinding]) -> Option<String> {
-    let code = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks))))?.code;
+    let is_cause = |it: &&ClusterFinding| match it.refusal {
+        Some((_, plans)) => plans == RefusedPlans::NewLinks || it.code == FindingCode::AUTHORITY_EXPIRING,
+        None => false,
+    };
+    let cause = causes.iter().find(is_cause)?;
+    let code = cause.code;
+    if [FindingCode::PEER_CERT_EXPIRING, FindingCode::AUTHORITY_EXPIRING].contains(&code) {
+        return Some(format!("the finding {code} is the cause: {}", cause.remedy));
+    }
     let names: Vec<_> = causes.iter().filter(|it| it.code == code).filter_map(|it| it.member.as_deref()).collect();
     let names = names.join(", ");
     Some(format!(

@@ -2,16 +2,19 @@
 //! all, and reports what could not be checked.
 
 mod backups;
+mod certificates;
 mod load;
 mod lost_data;
 mod members;
 mod network;
 mod settings;
 mod storage;
+mod tls_files;
 pub mod upgrade;
 
+pub use certificates::{RENEW_WITHOUT_HOSTS, check_endpoints, list_used_cas};
 pub use lost_data::list_lost_backups;
-pub use network::{REACH_ALL, check_endpoints, diagnose_no_response, list_used_cas};
+pub use network::{REACH_ALL, diagnose_no_response};
 
 use etcdsh_host::releases::ReleaseSeverity::{Info, Warning};
 
@@ -30,6 +33,8 @@ finding_codes! {
 pub(super) const SUBJECTS: &[&[FindingCode]] = &[
     members::CODES,
     network::CODES,
+    certificates::CODES,
+    tls_files::CODES,
     storage::CODES,
     backups::CODES,
     lost_data::CODES,
@@ -42,6 +47,7 @@ pub(super) const SUBJECTS: &[&[FindingCode]] = &[
 pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     let mut found = Vec::new();
     network::check_subject(facts, &mut found);
+    found.extend(check_tls(facts));
     storage::check_subject(facts, &mut found);
     found.extend(lost_data::check_lost_revisions(facts));
     backups::check_subject(facts, &mut found);
@@ -52,6 +58,26 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     // The advice for a member depends on the causes that were found.
     members::check_subject(facts, &mut found);
     found.iter_mut().for_each(|finding| finding.remedy = add_conditions(&facts.view, &finding.remedy));
+    found
+}
+
+/// Runs the checks of certificates, which need no response from a member.
+pub fn check_tls(facts: &ClusterFacts) -> Vec<ClusterFinding> {
+    let mut found = Vec::new();
+    certificates::check_subject(facts, &mut found);
+    tls_files::check_subject(facts, &mut found);
+    let unread = describe_problems(&facts.each_member().collect::<Vec<_>>(), |known| match known.tls.as_ref()? {
+        Ok(tls) => tls.files.iter().find_map(|file| file.unread.as_ref()),
+        Err(why) => Some(why),
+    });
+    if let Some(missing) = unread {
+        let message = format!("TLS files were not checked for {missing}");
+        let remedy = "make sure that the user under `hosts` in the profile can read them";
+        found.push(ClusterFinding {
+            unchecked: Some("TLS files"),
+            ..ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy)
+        });
+    }
     found
 }
 

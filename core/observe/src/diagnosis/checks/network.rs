@@ -1,11 +1,10 @@
-//! Network checks: endpoints, peer URLs, certificates, peer connections, elections and clocks.
+//! Network checks: endpoints, peer URLs, peer connections, elections and clocks.
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::id::MemberId;
-use etcdsh_base::units::{ElapsedTime, UtcTimestamp, escape_word, format_minutes};
-use etcdsh_client::rpc::{CertificateFacts, PresentedCertificates};
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
+use etcdsh_base::units::{ElapsedTime, escape_word};
+use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
@@ -22,11 +21,6 @@ finding_codes! {
     100 PEER_URL_UNREACHABLE = "peer_url_unreachable",
     120 MEMBER_NOT_REACHED = "member_not_reached",
     170 PEER_LINK_DOWN = "peer_link_down",
-    180 SERVER_CERT_EXPIRING = "server_cert_expiring",
-    190 PEER_CERT_EXPIRING = "peer_cert_expiring",
-    200 CLIENT_CERT_EXPIRING = "client_cert_expiring",
-    210 CERT_NAME_MISMATCH = "cert_name_mismatch",
-    220 AUTHORITY_EXPIRING = "authority_expiring",
     320 LEADER_UNSTABLE = "leader_unstable",
     400 PEER_SLOW = "peer_slow",
     410 CLOCK_OFF = "clock_off",
@@ -34,7 +28,6 @@ finding_codes! {
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_addresses(facts, found);
-    check_certificates(facts, found);
     check_network(facts, found);
 }
 
@@ -169,175 +162,6 @@ fn allow_scheme(facts: &ClusterFacts, member: &MemberView, url: &Endpoint) -> &'
     let is_used =
         others.flat_map(|other| &other.member.peer_urls).any(|other| other.starts_with("https") == url.uses_tls());
     if is_used || facts.members.len() == 1 { "" } else { " --allow peer_scheme_differs" }
-}
-
-const DAY: i64 = 86_400_000_000_000;
-
-fn check_certificates(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    for (member, known) in facts.each_member() {
-        if let Some(Ok(presented)) = &known.client_port {
-            found.extend(check_client_dates(facts, presented).map(|f| f.for_member(member)));
-            found.extend(check_client_name(facts, member, presented).map(|f| f.for_member(member)));
-        }
-        if let Some(presented) = known.peer_certificates() {
-            found.extend(check_peer_dates(facts, presented).map(|f| f.for_member(member)));
-            found.extend(check_peer_name(member, presented).map(|f| f.for_member(member)));
-        }
-    }
-    found.extend(check_own_certificate(facts));
-    check_cas(facts, found);
-}
-
-/// Checks the certificates of endpoints that this host rejects, which prevents all other checks.
-pub fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<ClusterFinding> {
-    let assess = |(endpoint, presented): &(Endpoint, PresentedCertificates)| {
-        let leaf = presented.chain.first()?;
-        let (severity, end) = assess_validity(leaf, UtcTimestamp::now())?;
-        let message = format!("the certificate of {endpoint} {end}");
-        let finding = ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER);
-        Some(add_expiry(finding, leaf))
-    };
-    presented.iter().filter_map(assess).collect()
-}
-
-const RENEW_SERVER: &str = "replace the certificate file with a renewed one; etcd reloads it for the next connection";
-
-/// Returns the severity of a certificate's expiry, and a description. Short-lived certificates are renewed shortly
-/// before they expire.
-fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(ReleaseSeverity, String)> {
-    let (from, until) = (certificate.not_before.0, certificate.not_after.0);
-    let (lifetime, left) = (until.saturating_sub(from), until.saturating_sub(now.0));
-    let (error, warning) = if lifetime < 90 * DAY { (lifetime / 20, lifetime * 3 / 20) } else { (7 * DAY, 30 * DAY) };
-    if now.0 < from {
-        return Some((Error, format!("is not valid before {}", format_minutes(from))));
-    }
-    if left <= 0 {
-        return Some((Error, format!("expired on {}", format_minutes(until))));
-    }
-    let severity = if left <= error {
-        Error
-    } else if left <= warning {
-        Warning
-    } else {
-        return None;
-    };
-    Some((severity, format!("expires in {}, on {}", ElapsedTime(left).to_words(), format_minutes(until))))
-}
-
-fn add_expiry(finding: ClusterFinding, certificate: &CertificateFacts) -> ClusterFinding {
-    let subject = escape_word(&certificate.subject);
-    finding
-        .with_evidence("not_after", etcdsh_base::value::Value::Time(certificate.not_after.0))
-        .with_evidence("subject", subject)
-}
-
-fn check_client_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
-    let leaf = presented.chain.first()?;
-    let (severity, end) = assess_validity(leaf, facts.now)?;
-    let message = format!("the server certificate {end}");
-    Some(add_expiry(ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, RENEW_SERVER), leaf))
-}
-
-fn check_peer_dates(facts: &ClusterFacts, presented: &PresentedCertificates) -> Option<ClusterFinding> {
-    let leaf = presented.chain.first()?;
-    let (severity, end) = assess_validity(leaf, facts.now)?;
-    let message = format!("the peer certificate {end}");
-    let remedy = if facts.view.accepts_writes() {
-        "renew the certificate in --peer-cert-file before restarting any member: with an invalid certificate, open peer connections keep working, but new ones are rejected"
-    } else {
-        "renew the certificate in --peer-cert-file, and check the one in --cert-file; etcd reads them without a restart"
-    };
-    let finding = add_expiry(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
-    let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
-    Some(if is_valid { finding } else { finding.refuse_plans(RefusalCode::PeerCertExpired, RefusedPlans::NewLinks) })
-}
-
-/// Returns the first host in these URLs that a certificate is not valid for.
-fn find_other_name(urls: &[String], certificate: &CertificateFacts) -> Option<String> {
-    let hosts = urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()).filter(Endpoint::uses_tls);
-    hosts.map(|endpoint| endpoint.host().to_owned()).find(|host| !certificate.is_valid_for(host))
-}
-
-fn describe_names(certificate: &CertificateFacts) -> String {
-    let names: Vec<String> = certificate.names.iter().map(|name| escape_word(name)).collect();
-    if names.is_empty() { "no name".to_owned() } else { names.join(", ") }
-}
-
-fn check_client_name(
-    facts: &ClusterFacts,
-    member: &MemberView,
-    presented: &PresentedCertificates,
-) -> Option<ClusterFinding> {
-    // Behind a load balancer, the certificate may be that of another member.
-    let is_own = member.is_reached_directly() || facts.view.list_not_reached().is_empty();
-    let leaf = presented.chain.first().filter(|_| is_own && !facts.has_server_name)?;
-    let host = find_other_name(&member.member.client_urls, leaf)?;
-    let message = format!(
-        "clients expect the name {}, but the server certificate is valid for {}",
-        escape_word(&host),
-        describe_names(leaf)
-    );
-    let remedy = "issue a certificate for the expected name, or correct --advertise-client-urls";
-    Some(ClusterFinding::new(Warning, FindingCode::CERT_NAME_MISMATCH, message, remedy).with_evidence("expected", host))
-}
-
-fn check_peer_name(member: &MemberView, presented: &PresentedCertificates) -> Option<ClusterFinding> {
-    let leaf = presented.chain.first()?;
-    let host = find_other_name(&member.member.peer_urls, leaf)?;
-    let message = format!(
-        "other members expect the name {}, but the peer certificate is valid for {}; peer connections will fail after the next restart",
-        escape_word(&host),
-        describe_names(leaf)
-    );
-    let remedy = format!(
-        "issue a certificate for the expected name, or correct the URL with `member update {} --peer-urls URL`",
-        member.member.command_name()
-    );
-    let finding = ClusterFinding::new(Error, FindingCode::CERT_NAME_MISMATCH, message, remedy);
-    Some(finding.with_evidence("expected", host).refuse_plans(RefusalCode::CertNameMismatch, RefusedPlans::NewLinks))
-}
-
-fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    let own = facts.own_certificates.first()?;
-    let (severity, end) = assess_validity(own, facts.now)?;
-    let message = format!("the configured client certificate {end}");
-    let remedy = "renew the client certificate; if it is configured, `profile show` lists its file as cert";
-    Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
-}
-
-/// Lists the CAs that signed a certificate that was seen. A bundle may also contain old CAs that are no longer used.
-pub fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
-    let ports = facts
-        .members
-        .iter()
-        .flat_map(|member| [member.client_port.iter().flatten().next(), member.peer_certificates()]);
-    let chains: Vec<&[CertificateFacts]> = ports.flatten().map(|presented| presented.chain.as_slice()).collect();
-    let issuers: Vec<&str> = chains.iter().flat_map(|chain| chain.iter()).map(|c| c.issuer.as_str()).collect();
-    let sent = chains.iter().flat_map(|chain| chain.iter().skip(1));
-    sent.chain(&facts.authorities).filter(|authority| issuers.contains(&authority.subject.as_str())).collect()
-}
-
-fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    let mut seen: Vec<&str> = Vec::new();
-    for authority in list_used_cas(facts) {
-        let left = authority.not_after.0.saturating_sub(facts.now.0);
-        // The CA may have been renewed under the same name.
-        let is_renewed = facts.authorities.iter().any(|other| {
-            other.subject == authority.subject && other.not_after.0.saturating_sub(facts.now.0) > 365 * DAY
-        });
-        if left > 365 * DAY || is_renewed || seen.contains(&authority.subject.as_str()) {
-            continue;
-        }
-        seen.push(&authority.subject);
-        let severity = if left <= 30 * DAY { Error } else { Warning };
-        let (subject, end) = (escape_word(&authority.subject), format_minutes(authority.not_after.0));
-        let message = format!("the CA {subject}, which signed certificates that are in use, expires on {end}");
-        let remedy = "add the new CA to the trusted CA file of every member, then run `rolling-restart`; etcd reads this file only at startup";
-        found.push(add_expiry(
-            ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy),
-            authority,
-        ));
-    }
 }
 
 fn check_network(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

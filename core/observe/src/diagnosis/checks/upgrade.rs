@@ -13,10 +13,11 @@ use etcdsh_host::releases::{
 };
 
 use super::run_checks;
+use super::tls_files::check_crl_format;
 use crate::diagnosis::FindingCode as Code;
 use crate::diagnosis::facts::ClusterFacts;
 use crate::diagnosis::facts::inspection::{ClusterInspection, V2Leftovers};
-use crate::diagnosis::finding::ClusterFinding;
+use crate::diagnosis::finding::{ClusterFinding, RefusedPlans};
 use crate::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::view::{ClusterView, MemberView};
 
@@ -50,6 +51,7 @@ pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluster
             check_minor_upgrade(view, to.cluster_version(), inspection, &mut findings);
         }
         check_known_bugs(facts, to, &mut findings);
+        check_revocation_lists(facts, to, &mut findings);
     }
     findings.sort_by_key(|finding| finding.severity);
     let first_error = findings.first().filter(|finding| finding.severity == ReleaseSeverity::Error);
@@ -84,6 +86,7 @@ pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluste
         return to_refusals(RefusalCode::VersionSkew, findings);
     }
     check_known_bugs(facts, to, &mut findings);
+    check_revocation_lists(facts, to, &mut findings);
     to_refusals(RefusalCode::UpgradeBlocked, findings)
 }
 
@@ -224,6 +227,16 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
     )
 }
 
+/// Reports the revocation lists that a member reads now, but not with the target version.
+fn check_revocation_lists(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+    for (member, known) in facts.each_member() {
+        let find_error = |version| check_crl_format(known, version).filter(|found| found.severity == Error);
+        if find_error(member.etcd_version()).is_none() {
+            findings.extend(find_error(Some(to.version)).map(|found| convert_finding(found).for_member(member)));
+        }
+    }
+}
+
 /// Reports known bugs of the running releases and of the target release.
 fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
     let view = &facts.view;
@@ -299,7 +312,13 @@ pub fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
                 (Error, found.code)
             }
             Code::DATA_DIFFERS | Code::MEMBER_WAITING => (Error, Code::MEMBER_UNHEALTHY),
-            code if found.refusal.is_some() && facts.members.len() > 1 => (found.severity, code),
+            code if found
+                .refusal
+                .is_some_and(|(_, plans)| plans == RefusedPlans::OwnStart || facts.members.len() > 1) =>
+            {
+                (found.severity, code)
+            }
+            Code::AUTHORITY_NOT_LOADED | Code::CERT_REJECTED => (found.severity, found.code),
             Code::MEMBER_LAGGING | Code::HOST_UNREADABLE => (Warning, found.code),
             _ => return None,
         };

@@ -1,14 +1,30 @@
 //! The certificates of a cluster, without its other facts.
 
-use etcdsh_base::codes;
-use etcdsh_base::error::{Error, Result};
-use etcdsh_client::rpc::CertificateFacts;
-use futures_util::future::{join, join_all};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::{ClusterFacts, Fact, PeerPort, client_port, gather_ports, read_endpoints, read_port};
+use etcdsh_base::codes;
+use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_host::tls_files::{TlsFiles, TlsRole};
+use futures_util::future::{join, join_all};
+use tokio::time::timeout;
+
+use super::{
+    ClusterFacts, Fact, PeerPort, UNRESPONSIVE_HOST_TIMEOUT, client_port, gather_ports, read_endpoints, read_port,
+};
 use crate::call::context::CallContext;
-use crate::unreachable_cluster::{is_no_response, view_of_earlier_run, view_of_hosts};
+use crate::hosts::{find_driver, observe_hosts};
+use crate::state::evidence::is_tls_failure;
+use crate::state::gather::UNKNOWN_CLUSTER;
+use crate::unreachable_cluster::{read_view, view_of_earlier_run};
+use crate::view::{MemberVerdict, MemberView};
 use crate::{ClusterView, ObserveDepth, observe_members};
+
+/// The time after which the hosts are asked for the members.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for all TLS files of a member.
+const FILES_TIMEOUT: Duration = Duration::from_secs(30);
 
 etcdsh_base::choice! {
     /// What a certificate is used for.
@@ -17,112 +33,216 @@ etcdsh_base::choice! {
         Server = "server",
         /// A member presents it at its peer port.
         Peer = "peer",
-        /// This client presents it.
+        /// This client presents it, or one on the host of a member.
         Client = "client",
-        /// This client trusts it, or it is part of a presented chain.
+        /// This client or a member trusts it, or it is part of a presented chain.
         Authority = "ca",
     }
 }
 
-/// The name of a member, the use of a certificate, and the certificate or the reason why it is unknown.
-type FoundCertificate = (Option<String>, CertificateUse, Fact<CertificateFacts>);
-
-/// Adds the first certificate of a chain, and its CAs.
-fn add_chain(
-    found: &mut Vec<FoundCertificate>,
-    owner: Option<String>,
-    usage: CertificateUse,
-    chain: Fact<&[CertificateFacts]>,
-) {
-    let leaf = chain
-        .clone()
-        .and_then(|chain| chain.first().cloned().ok_or_else(|| "the server presents no certificate".to_owned()));
-    found.push((owner, usage, leaf));
-    add_authorities(found, chain.unwrap_or_default().iter().skip(1));
+/// Reads the TLS files of a member, if it has a host and may use TLS.
+pub(super) async fn read_tls_files(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    member: &MemberView,
+) -> Option<Fact<TlsFiles>> {
+    if view.is_host_unresponsive(member) {
+        return None;
+    }
+    // Without a driver's word on the process, the host may hang as well.
+    let may_hang = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive)
+        && view.process_state(&member.member.name).is_none_or(|it| it == etcdsh_host::HostProcessState::Unknown);
+    read_tls_files_within(ctx, member, if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { FILES_TIMEOUT }).await
 }
 
-fn add_authorities<'c>(found: &mut Vec<FoundCertificate>, authorities: impl Iterator<Item = &'c CertificateFacts>) {
-    for authority in authorities.map(|it| (None, CertificateUse::Authority, Ok(it.clone()))) {
-        if !found.contains(&authority) {
-            found.push(authority);
+async fn read_tls_files_within(ctx: &CallContext<'_>, member: &MemberView, limit: Duration) -> Option<Fact<TlsFiles>> {
+    let may_use_tls = |urls: &[String]| urls.is_empty() || urls.iter().any(|url| url.contains("s://"));
+    let for_clients = may_use_tls(&member.member.client_urls);
+    let for_peers = may_use_tls(&member.member.peer_urls);
+    if !member.member.has_started() || !for_clients && !for_peers {
+        return None;
+    }
+    let host = find_driver(ctx, &member.member.name).ok()??;
+    Some(match timeout(limit, Box::pin(host.read_tls_files(ctx))).await {
+        Ok(Ok(mut tls)) => {
+            // etcd ignores the files of a port without TLS.
+            tls.files.retain(|file| if file.role.is_for_peers() { for_peers } else { for_clients });
+            Ok(tls)
         }
-    }
+        Ok(Err(error)) => Err(error.to_single_line()),
+        Err(_) => Err(format!("{} did not respond within {} s", host.machine_name(), limit.as_secs())),
+    })
 }
 
-fn list_of_members(facts: &ClusterFacts) -> Vec<FoundCertificate> {
-    let mut found = Vec::new();
-    for (member, known) in facts.each_member() {
-        let client = known.client_port.as_ref().map(|port| port.as_ref().map_err(String::clone));
-        let peer = match &known.peer_port {
-            Some(PeerPort::Tls(presented)) => Some(Ok(presented)),
-            Some(PeerPort::Failed(failure)) if member.member.peer_urls.iter().any(|url| url.starts_with("https")) => {
-                Some(Err(failure.message.clone()))
+/// Observes the members. If they cannot be asked, for whatever reason, their hosts list them.
+async fn observe_despite_tls(ctx: &CallContext<'_>) -> Result<ClusterView> {
+    let cluster = ctx.require_cluster()?;
+    // A connection of an earlier call would hide an expiry.
+    cluster.close_connections();
+    let hurried = Arc::new(cluster.with_timeout(RESPONSE_TIMEOUT));
+    let first = if cluster.profile().hosts.is_some() { &hurried } else { cluster };
+    let error = match observe_members(&ctx.with_cluster(Arc::clone(first)), ObserveDepth::Reads).await {
+        Err(error) if ![codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&error.code()) => error,
+        observed => return observed,
+    };
+    let mut view = read_view(ctx, true).await?.ok_or(error)?;
+    // Only a rejection of valid files says something about the member.
+    if cluster.check_not_expired().is_ok() {
+        let asks = view.members.iter_mut().map(async |member| {
+            if let Some(node) = client_port(cluster, member).and_then(|endpoint| cluster.node(&endpoint).ok())
+                && let Err(error) = node.member_status(hurried.call_deadline()).await
+                && is_tls_failure(error.code())
+            {
+                member.status = Some(Err(error.into()));
             }
-            _ => None,
-        };
-        for (usage, read) in [(CertificateUse::Server, client), (CertificateUse::Peer, peer)] {
-            if let Some(read) = read {
-                add_chain(&mut found, Some(member.member.display_name()), usage, read.map(|it| &it.chain[..]));
-            }
-        }
+        });
+        join_all(asks).await;
     }
-    found
+    Ok(view)
 }
 
-fn add_own(
-    mut found: Vec<FoundCertificate>,
-    own: &[CertificateFacts],
-    authorities: &[CertificateFacts],
-) -> Vec<FoundCertificate> {
-    if !own.is_empty() {
-        add_chain(&mut found, None, CertificateUse::Client, Ok(own));
-    }
-    add_authorities(&mut found, authorities.iter());
-    found
-}
-
-/// Reads the certificates of the members and of this client.
+/// Gathers the members with their hosts and TLS files. No member has to respond.
 ///
 /// # Errors
-/// No member presents a certificate or responds.
-pub async fn gather_certificates(ctx: &CallContext<'_>) -> Result<Vec<FoundCertificate>> {
-    if let Some(replay) = ctx.replay() {
-        let facts = replay.lock().facts.clone();
-        return Ok(add_own(list_of_members(&facts), &facts.own_certificates, &facts.authorities));
+/// Neither the cluster nor a host lists the members.
+pub async fn gather_tls_files(ctx: &CallContext<'_>) -> Result<ClusterFacts> {
+    let mut view = Box::pin(observe_despite_tls(ctx)).await?;
+    if view.hosting == crate::HostAccess::None {
+        let names = view.members.iter().filter(|it| it.member.has_started()).map(|it| it.member.name.clone());
+        view.hosting = observe_hosts(ctx, &names.collect::<Vec<_>>()).await?;
     }
-    let cluster = ctx.require_cluster()?;
-    let found = match observe_members(ctx, ObserveDepth::Status).await {
-        Ok(view) => read_members(ctx, &view).await?,
-        Err(error) => read_without_response(ctx, error).await?,
-    };
-    let tls = &cluster.profile().tls;
-    Ok(add_own(found, &tls.read_own_certificates(), &tls.read_authorities()))
+    gather_tls_files_of(ctx, &view, |_| true).await
 }
 
-async fn read_members(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Vec<FoundCertificate>> {
+/// Gathers the TLS files of some members of a view.
+pub async fn gather_tls_files_of(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    is_wanted: impl Fn(&MemberView) -> bool,
+) -> Result<ClusterFacts> {
+    let mut facts = ClusterFacts::from_profile(ctx.require_cluster()?.profile(), view);
+    let wanted = view.members.iter().zip(&mut facts.members).filter(|(member, _)| is_wanted(member));
+    join_all(wanted.map(async |(member, known)| known.tls = read_tls_files_within(ctx, member, FILES_TIMEOUT).await))
+        .await;
+    Ok(facts)
+}
+
+pub struct FoundCertificate {
+    pub member: Option<String>,
+    pub usage: CertificateUse,
+    pub certificate: Fact<CertificateFacts>,
+    pub file: Option<String>,
+}
+
+/// The certificates of a cluster, each once for each member and use.
+#[derive(Default)]
+struct CertificateList(Vec<FoundCertificate>);
+
+impl CertificateList {
+    fn add(&mut self, new: FoundCertificate) {
+        let mut same_use = self.0.iter().filter(|it| it.member == new.member && it.usage == new.usage);
+        // The file stands in for a port that does not respond.
+        if !same_use.any(|it| it.certificate == new.certificate || new.certificate.is_err() && new.file.is_none()) {
+            self.0.push(new);
+        }
+    }
+
+    fn add_chain(
+        &mut self,
+        member: Option<&str>,
+        usage: CertificateUse,
+        chain: Fact<&[CertificateFacts]>,
+        file: Option<&str>,
+    ) {
+        let read = chain.map_or_else(|why| vec![Err(why)], |chain| chain.iter().cloned().map(Ok).collect());
+        for (at, certificate) in read.into_iter().enumerate() {
+            let usage = if at == 0 { usage } else { CertificateUse::Authority };
+            let is_shared = usage == CertificateUse::Authority && certificate.is_ok();
+            let member = if is_shared { None } else { member.map(str::to_owned) };
+            self.add(FoundCertificate { member, usage, certificate, file: file.map(str::to_owned) });
+        }
+    }
+
+    fn add_members(&mut self, facts: &ClusterFacts) {
+        for (member, known) in facts.each_member() {
+            let name = member.member.display_name();
+            for file in known.find_tls_files().iter().flat_map(|tls| &tls.files) {
+                let usage = match file.role {
+                    TlsRole::Server => CertificateUse::Server,
+                    TlsRole::Peer | TlsRole::PeerClient => CertificateUse::Peer,
+                    TlsRole::Gateway | TlsRole::Client => CertificateUse::Client,
+                    TlsRole::ClientCa | TlsRole::PeerCa => CertificateUse::Authority,
+                    TlsRole::ClientCrl | TlsRole::PeerCrl | TlsRole::Kubernetes => continue,
+                };
+                let chain = match &file.fault {
+                    Some(why) if file.certificates.is_empty() => Err(why.clone()),
+                    _ => Ok(&file.certificates[..]),
+                };
+                self.add_chain(Some(&name), usage, chain, Some(&file.link));
+            }
+            let client = known.client_port.as_ref().map(|port| port.as_ref().map_err(String::clone));
+            let peer = match &known.peer_port {
+                Some(PeerPort::Tls(presented)) => Some(Ok(presented)),
+                Some(PeerPort::Failed(failure))
+                    if member.member.peer_urls.iter().any(|url| url.starts_with("https")) =>
+                {
+                    Some(Err(failure.message.clone()))
+                }
+                _ => None,
+            };
+            for (usage, read) in [(CertificateUse::Server, client), (CertificateUse::Peer, peer)] {
+                if let Some(read) = read {
+                    self.add_chain(Some(&name), usage, read.map(|it| &it.chain[..]), None);
+                }
+            }
+        }
+    }
+}
+
+/// Reads the certificates of the members and of this client, and returns them with the facts for their checks.
+///
+/// # Errors
+/// No member presents a certificate or responds, and no host can be read.
+pub async fn gather_certificates(ctx: &CallContext<'_>) -> Result<(Vec<FoundCertificate>, ClusterFacts)> {
+    let mut list = CertificateList::default();
+    let facts = match ctx.replay() {
+        Some(replay) => replay.lock().facts.clone(),
+        None => match Box::pin(observe_despite_tls(ctx)).await {
+            Ok(view) => read_members(ctx, &view).await?,
+            Err(error) => read_without_hosts(ctx, error, &mut list).await?,
+        },
+    };
+    list.add_members(&facts);
+    let tls = ctx.require_settings().map(|profile| profile.tls.clone()).unwrap_or_default();
+    let [cert, cacert] = [&tls.cert, &tls.cacert].map(|path| path.as_deref()?.to_str());
+    list.add_chain(None, CertificateUse::Client, Ok(&facts.own_certificates), cert);
+    list.add_chain(None, CertificateUse::Authority, Ok(&facts.authorities), cacert);
+    Ok((list.0, facts))
+}
+
+async fn read_members(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
     let cluster = ctx.require_cluster()?;
     let ports = join_all(view.members.iter().map(|member| read_port(cluster, client_port(cluster, member))));
     let (facts, ports) = join(gather_ports(ctx, view), ports).await;
     let mut facts = facts?;
     facts.members.iter_mut().zip(ports).for_each(|(known, port)| known.client_port = port);
-    Ok(list_of_members(&facts))
+    Ok(facts)
 }
 
 /// An expired certificate may keep the members from being listed. Until a started member has a quorum, only its peer port presents one.
-async fn read_without_response(ctx: &CallContext<'_>, error: Error) -> Result<Vec<FoundCertificate>> {
-    let why = error.to_single_line();
-    if is_no_response(&error)
-        && let Some(view) = view_of_hosts(ctx).await?.or_else(|| view_of_earlier_run(ctx, &error))
-    {
-        let found = read_members(ctx, &view).await?;
-        if found.iter().any(|(.., read)| read.is_ok()) {
+async fn read_without_hosts(ctx: &CallContext<'_>, error: Error, list: &mut CertificateList) -> Result<ClusterFacts> {
+    let cluster = ctx.require_cluster()?;
+    if let Some(view) = view_of_earlier_run(ctx, &error) {
+        let facts = read_members(ctx, &view).await?;
+        if facts.members.iter().any(|known| matches!(known.peer_port, Some(PeerPort::Tls(_)))) {
             ctx.warn(
                 "no member responds; etcd presents its server certificate only once it has had a quorum".to_owned(),
             );
-            return Ok(found);
+            return Ok(facts);
         }
     }
-    let endpoints = read_endpoints(ctx.require_cluster()?).await;
+    let error = cluster.check_not_expired().err().unwrap_or(error);
+    let endpoints = read_endpoints(cluster).await;
     if endpoints.is_empty() && error.code() == codes::HANDSHAKE_TIMEOUT {
         return Err(error.with_help(
             "a member that waits for a quorum presents a certificate only at its peer port; pass the peer URLs with `--endpoints`",
@@ -131,10 +251,9 @@ async fn read_without_response(ctx: &CallContext<'_>, error: Error) -> Result<Ve
     if endpoints.is_empty() {
         return Err(error);
     }
-    ctx.warn(format!("only the endpoints were read, because the members cannot be listed: {why}"));
-    let mut found = Vec::new();
+    ctx.warn(format!("only the endpoints were read, because the members cannot be listed: {}", error.to_single_line()));
     for (endpoint, presented) in &endpoints {
-        add_chain(&mut found, Some(endpoint.to_string()), CertificateUse::Server, Ok(&presented.chain));
+        list.add_chain(Some(&endpoint.to_string()), CertificateUse::Server, Ok(&presented.chain), None);
     }
-    Ok(found)
+    Ok(ClusterFacts::from_profile(cluster.profile(), &ClusterView::unconfirmed(UNKNOWN_CLUSTER, Vec::new())))
 }

@@ -1,14 +1,21 @@
-//! The operation `cert list`.
+//! The operations on certificates. `cert list` is in this file.
+
+mod error;
+mod files;
+pub(crate) mod renew;
+mod signer;
+pub(super) mod undo;
 
 use etcdsh_base::units::escape_text;
-use etcdsh_observe::diagnosis::facts::certificates::{CertificateUse, gather_certificates};
+use etcdsh_observe::diagnosis::checks::check_tls;
+use etcdsh_observe::diagnosis::facts::certificates::{CertificateUse, FoundCertificate, gather_certificates};
 
 use super::prelude::*;
 
 record! {
     /// A certificate.
     pub struct CertificateRow {
-        /// The member that presents it, or the endpoint if the members cannot be listed; null for a file of this client.
+        /// The member that has it, or the endpoint if the members cannot be listed; null for a CA and for this client.
         member: Option<String>,
         /// What it is used for.
         usage: CertificateUse,
@@ -29,6 +36,9 @@ record! {
         valid_from: Option<UtcTimestamp>,
         /// Why the certificate could not be read.
         error: Option<String>,
+        /// Path of its file; null if only a port presents it.
+        #[role(Detail)]
+        file: Option<String>,
     }
 }
 
@@ -38,8 +48,10 @@ impl Operation for CertList {
     const SPEC: OperationSpec = OperationSpec {
         name: "cert list",
         summary: "List the certificates of the members and of this client, with their expiry.",
-        details: "The certificates of the members are read from their client and peer ports, so they are the ones in use, and not \
-                  those on their disks. The first one to expire is listed first. `doctor` warns of an expiry.",
+        details: "The certificates of the members are read from their client and peer ports. With `hosts` in the profile, their \
+                  files are read too, even if no member responds, and other faults in them are shown as warnings. The first \
+                  certificate to expire is listed first. `cert renew` renews them.",
+        runs_after_expiry: true,
         search: &["certificate", "tls", "expire", "expiry", "x509", "ca"],
         multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         examples: &[example!("List the certificates")],
@@ -51,7 +63,13 @@ impl Operation for CertList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<CertificateRow>> {
         let now = ctx.replay().map_or_else(UtcTimestamp::now, |replay| replay.now());
         let mut rows = Vec::new();
-        for (member, usage, read) in gather_certificates(ctx).await? {
+        let (certificates, facts) = gather_certificates(ctx).await?;
+        // The rows have the dates.
+        for found in check_tls(&facts).iter().filter(|found| !found.code.word().ends_with("_expiring")) {
+            let member = found.member.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+            ctx.warn(format!("{member}{}; {}", found.message, found.remedy));
+        }
+        for FoundCertificate { member, usage, certificate: read, file } in certificates {
             let found = read.as_ref().ok();
             rows.push(CertificateRow {
                 member,
@@ -63,6 +81,7 @@ impl Operation for CertList {
                 names: found.iter().flat_map(|it| &it.names).map(|name| escape_text(name)).collect(),
                 valid_from: found.map(|it| it.not_before),
                 error: read.err(),
+                file: file.as_deref().map(escape_text),
             });
         }
         rows.sort_by_key(|row| row.expires);

@@ -1,0 +1,205 @@
+//! Replaces certificates in their files, and checks that the members serve them. Neither needs the cluster.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use etcdsh_base::codes;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{Error, ErrorInfo, Result};
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::escape_word;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_host::tls_files::TlsHost;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::view::{ClusterView, MemberView};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::actions::recover_cluster::predict_quorum;
+use crate::actions::{Action, ActionTraits};
+use crate::engine::{RunningStep, StepEffect, describe_health, execute_plan};
+use crate::hosts::{check_hosts_ready, find_foreign_data, require_driver};
+use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, guard, refusals, report_dry_run};
+
+/// The time for which a restarted member must serve, as in `rolling-restart`.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// Checks a plan that replaces certificates, and executes it unless it is a dry run. Its own refusals judge the new files.
+pub async fn run_replacements(
+    ctx: &CallContext<'_>,
+    mut plan: ChangePlan,
+    view: &ClusterView,
+    options: &ChangeOptions,
+) -> Result<ChangeReport> {
+    let of_new_files = std::mem::take(&mut plan.refusals);
+    ctx.run_cancellable(refusals::add_refusals(ctx, view, &mut plan, options.dry_run)).await?;
+    let of_files = [RefusalCode::PeerCertExpired, RefusalCode::CertNameMismatch, RefusalCode::CertInvalid];
+    plan.refusals.retain(|refusal| !of_files.contains(&refusal.code));
+    plan.refusals.extend(of_new_files);
+    check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
+    if options.dry_run {
+        return Ok(report_dry_run(plan, view, &options.allow).with_summary(&ctx.name_source()));
+    }
+    let approved = guard::approve_after_catch_up(plan, view, &options.allow)?;
+    let closures = HostClosures { settle: SETTLE_TIME, ..HostClosures::default() };
+    execute_plan(ctx, approved, view, options.wait.to_duration().max(Duration::from_secs(1)), closures, None).await
+}
+
+/// Returns the host of a member, or without one, the host of the profile's files.
+pub fn find_tls_host(ctx: &CallContext<'_>, member: Option<&str>) -> Result<TlsHost> {
+    match member {
+        Some(name) => Ok(TlsHost::of_member(&require_driver(ctx, name)?)),
+        None => Ok(TlsHost::local(ctx.caller_dirs())),
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceCertificate {
+    /// None for a file of the profile.
+    pub member: Option<String>,
+    pub path: String,
+    /// The path under which the old file is kept.
+    pub backup: String,
+    /// The fingerprints.
+    pub old: String,
+    pub new: String,
+    /// The new certificate. A resumed run signs its own.
+    #[serde(skip)]
+    pub certificate: Option<Box<CertificateFacts>>,
+}
+
+#[async_trait(?Send)]
+impl Action for ReplaceCertificate {
+    /// No member goes down, and a file is replaced only if it has the old certificate, so no lock is needed.
+    fn traits(&self) -> ActionTraits {
+        ActionTraits { needs_lock: false, ..ActionTraits::ON_HOSTS }
+    }
+
+    fn target_label(&self, _: &ClusterView) -> String {
+        let owner = self.member.as_deref().map_or_else(|| "the profile".to_owned(), escape_word);
+        format!("{} of {owner}", escape_word(&self.path))
+    }
+
+    async fn check_host(&self, ctx: &CallContext<'_>, _: &ClusterView, _: &[RefusalCode]) -> Result<()> {
+        find_tls_host(ctx, self.member.as_deref())?.precheck_replacement(ctx, &self.path).await
+    }
+
+    fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        if let Some(host) = self.member.as_ref().and_then(|name| view.hosting.find_host(name))
+            && let Some(foreign) = find_foreign_data(view, &host.view)
+        {
+            refusals.push(StepRefusal { remedy: "check the hosts and endpoints in the profile".to_owned(), ..foreign });
+        }
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        let new = self.certificate.as_ref().ok_or_else(|| Error::internal("the step has no certificate"))?;
+        let host = find_tls_host(step.ctx, self.member.as_deref())?;
+        if !host.replace_certificate(&step.ctx.without_cancellation(), &self.path, &self.backup, &self.old, new).await?
+        {
+            return Ok(StepEffect::already("the file has the new certificate"));
+        }
+        let detail = format!("the old file is {}", escape_word(&self.backup));
+        let expires = etcdsh_base::value::Value::Time(new.not_after.0);
+        Ok(StepEffect::with_fields(detail, [("backup", self.backup.clone().into()), ("expires", expires)]))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckCertificates {
+    /// The URLs of the running members, each with the fingerprint that it should present.
+    pub ports: Vec<(Endpoint, String)>,
+    /// The fingerprints of all members. A load balancer may present any of them.
+    pub known: Vec<String>,
+    /// The members that should serve again, if the plan ends an outage.
+    pub returning: Vec<MemberId>,
+}
+
+#[async_trait(?Send)]
+impl Action for CheckCertificates {
+    fn traits(&self) -> ActionTraits {
+        ActionTraits { is_on_hosts: true, ..ActionTraits::READ }
+    }
+
+    fn predict(&self, view: &mut ClusterView) {
+        if !self.returning.is_empty() {
+            predict_quorum(view, &self.returning);
+        }
+    }
+
+    async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        // A member that has another fault does not make the renewal fail; the report has its state.
+        match wait_until_serving(step, &self.returning, step.settle_timeout()).await {
+            Err(error) if error.code() != codes::WAIT_TIMEOUT => return Err(error),
+            _ => {}
+        }
+        let served = join_all(self.ports.iter().map(|(url, _)| step.cluster.read_certificates(url))).await;
+        let mut unread = Vec::new();
+        for ((url, expected), served) in self.ports.iter().zip(served) {
+            match served.ok().and_then(|served| Some(served.chain.first()?.fingerprint())) {
+                Some(found) if found == *expected => {}
+                Some(found) if !self.known.contains(&found) => {
+                    return Err(CertificateNotServed { endpoint: url.clone() }.into());
+                }
+                _ => unread.push(url.to_string()),
+            }
+        }
+        if !unread.is_empty() {
+            step.ctx.warn(format!("the served certificates could not be compared at {}", unread.join(", ")));
+        }
+        let all = self.ports.len();
+        Ok(StepEffect::with_detail(format!(
+            "{} of {all} ports present the certificate in their file",
+            all - unread.len()
+        )))
+    }
+}
+
+/// Waits until these members serve, and keeps the last observation for the report.
+pub(super) async fn wait_until_serving(step: &RunningStep<'_>, members: &[MemberId], timeout: Duration) -> Result<()> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    poll_until(step.ctx, "the members are healthy", timeout, async || {
+        let view = match step.observe_members().await {
+            Ok(view) => view,
+            Err(error) => return Ok(WaitStatus::NotYet(error.to_single_line())),
+        };
+        let is_ready = view.confirmed && members.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving));
+        let status = if is_ready { WaitStatus::Ready(()) } else { WaitStatus::NotYet(describe_health(&view)) };
+        step.last_view.replace(view);
+        Ok(status)
+    })
+    .await
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{endpoint} presents another certificate than the one in the member's file")]
+#[info(code = "cert_not_served", endpoint)]
+#[help(
+    "`cert list` shows both; if etcd was started with other files than its settings name now, run `rolling-restart`"
+)]
+struct CertificateNotServed {
+    endpoint: Endpoint,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::exhaustive::ActionSamples;
+
+    impl ActionSamples for ReplaceCertificate {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            let [path, backup, old, new] = ["/a", "/b", "1", "2"].map(str::to_owned);
+            vec![ReplaceCertificate { member: None, path, backup, old, new, certificate: None }]
+        }
+    }
+
+    impl ActionSamples for CheckCertificates {
+        fn list_samples(_view: &ClusterView) -> Vec<Self> {
+            vec![CheckCertificates::default()]
+        }
+    }
+}

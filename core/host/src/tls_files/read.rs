@@ -1,0 +1,310 @@
+//! Finds and reads TLS files.
+
+use std::path::Path;
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::units::{UtcTimestamp, escape_word};
+use etcdsh_client::profile::TlsSettings;
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_client::signing::{KeyProblem, PrivateKey, RevocationList};
+use zeroize::Zeroizing;
+
+use super::{HostTlsFile, TlsFiles, TlsHost, TlsOwner, TlsRole, TlsSource};
+use crate::MemberDriver;
+use crate::discovery::files::FileView;
+use crate::discovery::processes::map_mounts;
+use crate::machine::{EtcdProcess, split_path};
+use crate::settings::EtcdSettings;
+
+const FILE_FLAGS: [(&str, TlsRole); 8] = [
+    ("cert-file", TlsRole::Server),
+    ("peer-cert-file", TlsRole::Peer),
+    ("peer-client-cert-file", TlsRole::PeerClient),
+    ("client-cert-file", TlsRole::Gateway),
+    ("trusted-ca-file", TlsRole::ClientCa),
+    ("peer-trusted-ca-file", TlsRole::PeerCa),
+    ("client-crl-file", TlsRole::ClientCrl),
+    ("peer-crl-file", TlsRole::PeerCrl),
+];
+const KUBERNETES_DIRS: [&str; 3] = ["/etc/kubernetes/pki", "/etc/kubernetes/ssl", "/var/lib/kubernetes"];
+const KUBERNETES_FILES: [&str; 7] = [
+    "apiserver.crt",
+    "apiserver-kubelet-client.crt",
+    "front-proxy-client.crt",
+    "apiserver.pem",
+    "kube-apiserver.crt",
+    "kube-apiserver.pem",
+    "kubernetes.pem",
+];
+/// The unit of the times in `/proc`, in nanoseconds.
+const TICK: i64 = 10_000_000;
+
+impl MemberDriver {
+    /// Reads the TLS files that the member uses, or would start with. There are none if its settings are not known.
+    pub async fn read_tls_files(&self, ctx: &CallerContext<'_>) -> Result<TlsFiles> {
+        let (settings, mounts) = match self.find_tls_source(ctx).await? {
+            TlsSource::Files { settings, mounts } => (settings, mounts),
+            TlsSource::Platform(owner) => return Ok(TlsFiles { owner: Some(owner), ..TlsFiles::default() }),
+        };
+        let host = TlsHost::of_member(self);
+        let process = self.find_process(ctx).await?;
+        let settings = host.complete_settings(ctx, settings, process.as_ref()).await;
+        let view = host.complete_view(ctx, FileView { working_dir: String::new(), mounts }, process.as_ref()).await?;
+        let allowed_names = settings.literal_value("peer-cert-allowed-cn").into_iter().flat_map(|it| it.split(','));
+        let mut tls = TlsFiles {
+            allowed_names: allowed_names.map(str::to_owned).collect(),
+            has_gateway: settings.get("enable-grpc-gateway").is_none() || settings.is_on("enable-grpc-gateway"),
+            ..TlsFiles::default()
+        };
+        for (flag, role) in FILE_FLAGS {
+            let Some(inside) = settings.get(flag).filter(|path| !path.is_empty()) else { continue };
+            let Some(path) = host.locate_file(ctx, &view, inside).await? else {
+                let unread = Some(format!("the path of {} on the host is not known", escape_word(inside)));
+                tls.files.push(HostTlsFile { unread, ..HostTlsFile::new(role, inside) });
+                continue;
+            };
+            let mut file = host.read_file(ctx, role, &path).await?;
+            file.is_mount = view.mounts.iter().any(|(at, _)| at == Path::new(inside) || at == Path::new(&file.path));
+            if role.is_leaf()
+                && let Some(key) = settings.get(&flag.replace("cert-file", "key-file"))
+                && let Some(key) = host.locate_file(ctx, &view, key).await?
+            {
+                host.check_key(ctx, &mut file, &key).await?;
+            }
+            tls.owner = tls.owner.or(TlsOwner::from_path(inside));
+            tls.files.push(file);
+        }
+        tls.owner = tls.owner.or(find_owner(&tls.files));
+        // The paths may be those of a container that does not exist now.
+        if process.is_none() && tls.files.iter().all(|file| file.certificates.is_empty()) {
+            tls.files.clear();
+        }
+        host.add_kubernetes_files(ctx, &mut tls, if self.is_sandbox() { &[] } else { &KUBERNETES_DIRS }).await?;
+        host.compare_times(ctx, &mut tls, process.as_ref()).await?;
+        Ok(tls)
+    }
+}
+
+fn find_owner(files: &[HostTlsFile]) -> Option<TlsOwner> {
+    files.iter().flat_map(|file| [&file.link, &file.path]).find_map(|path| TlsOwner::from_path(path))
+}
+
+impl HostTlsFile {
+    pub fn new(role: TlsRole, path: &str) -> Self {
+        HostTlsFile {
+            role,
+            path: path.to_owned(),
+            link: path.to_owned(),
+            certificates: Vec::new(),
+            revoked: None,
+            fault: None,
+            unread: None,
+            is_mount: false,
+            is_not_loaded: false,
+        }
+    }
+}
+
+impl TlsHost {
+    /// Reads the client certificate and the CAs of a profile.
+    pub async fn read_profile_files(&self, ctx: &CallerContext<'_>, settings: &TlsSettings) -> Result<TlsFiles> {
+        let view = self.complete_view(ctx, FileView::default(), None).await?;
+        let mut files = Vec::new();
+        for (role, path) in [(TlsRole::Client, &settings.cert), (TlsRole::ClientCa, &settings.cacert)] {
+            if let Some(path) = path.as_ref().filter(|path| path.is_file()) {
+                let mut file = self.read_file(ctx, role, &path.to_string_lossy()).await?;
+                file.is_mount = view.mounts.iter().any(|(at, _)| at == Path::new(&file.path));
+                files.push(file);
+            }
+        }
+        Ok(TlsFiles { owner: find_owner(&files), files, ..TlsFiles::default() })
+    }
+
+    /// Reads a file with certificates, or a revocation list.
+    pub async fn read_file(&self, ctx: &CallerContext<'_>, role: TlsRole, path: &str) -> Result<HostTlsFile> {
+        let mut file = HostTlsFile::new(role, path);
+        let name = escape_word(path);
+        let bytes = match self.read_bytes(ctx, path).await {
+            Ok(bytes) => bytes,
+            Err(_) if self.is_missing(ctx, path).await? => {
+                return Ok(HostTlsFile { fault: Some(format!("{name} does not exist")), ..file });
+            }
+            Err(error) => return Ok(HostTlsFile { unread: Some(error.to_single_line()), ..file }),
+        };
+        file.path = self.0.read_output(ctx, &["readlink", "-f", "--", path]).await?.trim_end_matches('\n').to_owned();
+        if matches!(role, TlsRole::ClientCrl | TlsRole::PeerCrl) {
+            file.revoked = RevocationList::parse(&bytes);
+            file.fault = file.revoked.is_none().then(|| format!("{name} is not a revocation list"));
+        } else {
+            file.certificates = CertificateFacts::parse_pem(&String::from_utf8_lossy(&bytes));
+            file.fault = file.certificates.is_empty().then(|| format!("{name} contains no certificate in PEM format"));
+        }
+        Ok(file)
+    }
+
+    /// Lists the files beside a CA file whose names are usual for its key.
+    pub async fn list_key_files(&self, ctx: &CallerContext<'_>, ca: &HostTlsFile) -> Result<Vec<String>> {
+        let mut paths = Vec::new();
+        for (directory, name) in [split_path(&ca.path), split_path(&ca.link)] {
+            for stem in [name.rsplit_once('.').map_or(name, |(stem, _)| stem), "ca"] {
+                paths
+                    .extend([".key", "-key.pem", ".key.pem", "_key.pem"].map(|end| format!("{directory}/{stem}{end}")));
+            }
+        }
+        self.list_existing(ctx, &paths).await
+    }
+
+    /// Reads private keys into memory.
+    pub async fn read_keys(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Result<Vec<PrivateKey>, KeyProblem>> {
+        Ok(PrivateKey::parse_pem(&self.read_bytes(ctx, path).await?))
+    }
+
+    /// The file of a certificate may contain its key too.
+    pub(super) async fn read_bytes(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Zeroizing<Vec<u8>>> {
+        self.0.read_bytes(ctx, &["cat", "--", path]).await.map(Zeroizing::new)
+    }
+
+    async fn is_missing(&self, ctx: &CallerContext<'_>, path: &str) -> Result<bool> {
+        // A link may exist without its target.
+        let target = self.query(ctx, &["readlink", "-m", "--", path]).await?;
+        Ok(matches!(self.0.list_dir(ctx, target.lines().next().unwrap_or(path)).await?, Ok(None)))
+    }
+
+    /// Returns the output of a program, whatever its exit code.
+    pub(super) async fn query(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<String> {
+        Ok(self.0.run_query(ctx, words).await?.stdout_text())
+    }
+
+    async fn list_existing(&self, ctx: &CallerContext<'_>, paths: &[String]) -> Result<Vec<String>> {
+        let words: Vec<_> = ["ls", "-d", "--"].into_iter().chain(paths.iter().map(String::as_str)).collect();
+        let mut found: Vec<_> = self.query(ctx, &words).await?.lines().map(str::to_owned).collect();
+        found.dedup();
+        Ok(found)
+    }
+
+    /// Adds the nested settings of a config file. If a script or a variable hides the paths, the process has them.
+    async fn complete_settings(
+        &self,
+        ctx: &CallerContext<'_>,
+        mut settings: EtcdSettings,
+        process: Option<&EtcdProcess>,
+    ) -> EtcdSettings {
+        let named: Vec<_> = FILE_FLAGS.iter().filter_map(|(flag, _)| settings.get(flag)).collect();
+        if let Some(process) = process
+            && (named.is_empty() || named.iter().any(|path| path.contains(['$', '%'])))
+        {
+            settings = process.settings.clone();
+        }
+        let Some(file) = settings.config_file.clone() else { return settings };
+        for path in process.map(|process| process.locate_file(&file)).into_iter().chain([file]) {
+            if let Ok(text) = self.0.read_text(ctx, &path).await {
+                return EtcdSettings::parse_config_file(&text).unwrap_or(settings);
+            }
+        }
+        settings
+    }
+
+    /// Adds the working directory of the process, and its mounts unless the driver knows them.
+    async fn complete_view(
+        &self,
+        ctx: &CallerContext<'_>,
+        mut view: FileView,
+        process: Option<&EtcdProcess>,
+    ) -> Result<FileView> {
+        let of_host = self.query(ctx, &["cat", "--", "/proc/self/mountinfo"]).await?;
+        let mut of_etcd = of_host.clone();
+        if let Some(EtcdProcess { pid, .. }) = process {
+            let directory = self.query(ctx, &["readlink", "--", &format!("/proc/{pid}/cwd")]).await?;
+            directory.trim_end_matches('\n').clone_into(&mut view.working_dir);
+            of_etcd = self.query(ctx, &["cat", "--", &format!("/proc/{pid}/mountinfo")]).await?;
+        }
+        if view.mounts.is_empty() {
+            // The root of a chroot is not listed. Otherwise the later entry applies.
+            view.mounts.push(("/".into(), Some("/".into())));
+            view.mounts.extend(map_mounts(&of_etcd, &of_host));
+        }
+        Ok(view)
+    }
+
+    async fn locate_file(&self, ctx: &CallerContext<'_>, view: &FileView, path: &str) -> Result<Option<String>> {
+        if path.contains(['$', '%']) || !path.starts_with('/') && view.working_dir.is_empty() {
+            return Ok(None);
+        }
+        let is_host_root = |(_, from): &(_, Option<std::path::PathBuf>)| from.as_deref() == Some(Path::new("/"));
+        if view.mounts.iter().rfind(|(at, _)| at == Path::new("/")).is_some_and(is_host_root) {
+            return Ok(view.map_path(path));
+        }
+        Ok(view.locate(ctx, &self.0, path).await?.ok())
+    }
+
+    /// Sets the fault of a certificate if its key is shown to be unusable.
+    async fn check_key(&self, ctx: &CallerContext<'_>, file: &mut HostTlsFile, key: &str) -> Result<()> {
+        let Some(leaf) = file.certificates.first() else { return Ok(()) };
+        let problem = match self.read_keys(ctx, key).await {
+            Ok(Ok(keys)) if !keys.iter().any(|key| key.belongs_to(leaf)) => {
+                format!("does not match the certificate {}", escape_word(&file.link))
+            }
+            Ok(Err(problem @ (KeyProblem::Encrypted | KeyProblem::Absent))) => problem.to_string(),
+            Err(_) if self.is_missing(ctx, key).await? => "does not exist".to_owned(),
+            _ => return Ok(()),
+        };
+        file.fault = Some(format!("the key {} {problem}", escape_word(key)));
+        Ok(())
+    }
+
+    /// Adds kubeadm's client certificates for etcd, and the certificates of an API server.
+    async fn add_kubernetes_files(&self, ctx: &CallerContext<'_>, tls: &mut TlsFiles, usual: &[&str]) -> Result<()> {
+        let Some(server) = tls.find(TlsRole::Server).filter(|file| file.unread.is_none()) else { return Ok(()) };
+        let directory = split_path(&server.link).0;
+        let parent = split_path(directory).0;
+        let clients = [format!("{directory}/healthcheck-client.crt"), format!("{parent}/apiserver-etcd-client.crt")];
+        let mut paths = clients.to_vec();
+        for place in [directory, parent].iter().chain(usual) {
+            paths.extend(KUBERNETES_FILES.map(|name| format!("{place}/{name}")));
+            if place.ends_with("/kubernetes/pki") {
+                paths.push(format!("{place}/ca.crt"));
+            }
+        }
+        for path in self.list_existing(ctx, &paths).await? {
+            let role = if clients.contains(&path) { TlsRole::Client } else { TlsRole::Kubernetes };
+            tls.files.push(self.read_file(ctx, role, &path).await?);
+        }
+        Ok(())
+    }
+
+    /// Reads the host's clock, and marks the CA files that are newer than the process.
+    async fn compare_times(
+        &self,
+        ctx: &CallerContext<'_>,
+        tls: &mut TlsFiles,
+        process: Option<&EtcdProcess>,
+    ) -> Result<()> {
+        let mut user = self.clone();
+        user.0.sudo = false;
+        let clocks = user.query(ctx, &["sh", "-c", "cat /proc/uptime; date +%s.%N"]).await?;
+        let mut clocks = clocks.lines().map(parse_seconds);
+        let (Some(Some(uptime)), Some(Some(now))) = (clocks.next(), clocks.next()) else { return Ok(()) };
+        tls.clock_offset = now - UtcTimestamp::now().0;
+        let Some(EtcdProcess { pid, .. }) = process else { return Ok(()) };
+        let status = self.query(ctx, &["cat", "--", &format!("/proc/{pid}/stat")]).await?;
+        // The field `starttime` of proc_pid_stat(5).
+        let ticks = status.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19)?.parse::<i64>().ok());
+        let Some(ticks) = ticks else { return Ok(()) };
+        let started = (now - uptime).saturating_add(ticks.saturating_add(2).saturating_mul(TICK));
+        for file in tls.files.iter_mut().filter(|file| file.role.is_ca() && !file.certificates.is_empty()) {
+            // A copy can keep the old modification time, so the time of the inode's last change is used.
+            let changed = self.query(ctx, &["stat", "-c", "%.9Z", "--", &file.link, &file.path]).await?;
+            // A platform writes all files whenever one of them changes.
+            let may_differ = tls.owner.is_none() || file.certificates.iter().any(|ca| ca.not_before.0 > started);
+            file.is_not_loaded = may_differ && changed.lines().filter_map(parse_seconds).any(|time| time > started);
+        }
+        Ok(())
+    }
+}
+
+/// Converts the seconds at the start of a line to nanoseconds.
+fn parse_seconds(line: &str) -> Option<i64> {
+    let seconds = line.split(' ').next()?.parse().ok()?;
+    std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()
+}

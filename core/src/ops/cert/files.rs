@@ -1,0 +1,170 @@
+//! The TLS files of a cluster and of its profile, and the replacements that are planned in them.
+
+use etcdsh_change::actions::certificates::find_tls_host;
+use etcdsh_change::actions::{CheckCertificates, ReplaceCertificate};
+use etcdsh_change::engine::ClusterChanged;
+use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::{PlanStep, add_resume_inputs};
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_host::HostProcessState;
+use etcdsh_host::tls_files::{HostTlsFile, TlsFiles, TlsHost, TlsRole};
+use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, client_port, parse_peer_urls};
+
+use super::error::RenewalError;
+use crate::ops::prelude::*;
+
+/// A file, with the member that uses it; none for the profile.
+#[derive(Debug, Clone)]
+pub(super) struct PlacedFile {
+    pub(super) member: Option<String>,
+    pub(super) host: TlsHost,
+    pub(super) file: HostTlsFile,
+}
+
+impl PlacedFile {
+    pub(super) fn describe(&self) -> String {
+        format!("{} on {}", escape_word(&self.file.link), self.host.machine_name())
+    }
+
+    pub(super) fn is_at(&self, host: &TlsHost, path: &str) -> bool {
+        self.file.path == path && self.host.machine_name() == host.machine_name()
+    }
+}
+
+pub(super) struct ClusterFiles {
+    /// The cluster before the change.
+    pub(super) facts: ClusterFacts,
+    /// All files, as the planned steps leave them. Those of the profile come last.
+    pub(super) files: Vec<PlacedFile>,
+    pub(super) steps: Vec<PlanStep>,
+    /// The file of each step, as it was before.
+    pub(super) replaced: Vec<PlacedFile>,
+}
+
+impl ClusterFiles {
+    pub(super) async fn read(ctx: &CallContext<'_>) -> Result<Self> {
+        let profile = ctx.require_cluster()?.profile();
+        let own = TlsHost::local(ctx.caller_dirs()).read_profile_files(ctx, &profile.tls).await?;
+        if profile.hosts.is_none() {
+            return Err(own.owner.map_or(RenewalError::NoHosts, |owner| RenewalError::Managed { owner }).into());
+        }
+        let mut facts = gather_tls_files(ctx).await?;
+        if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != facts.view.cluster_id) {
+            return Err(ClusterChanged { planned: other.cluster_id, found: facts.view.cluster_id }.into());
+        }
+        add_resume_inputs(&mut facts.view, ctx.resume_state());
+        let of_members =
+            facts.each_member().filter_map(|(it, known)| Some((Some(&it.member.name), known.find_tls_files()?)));
+        let mut files = Vec::new();
+        for (member, tls) in of_members.chain([(None, &own)]) {
+            let host = find_tls_host(ctx, member.map(String::as_str))?;
+            let place =
+                |file: &HostTlsFile| PlacedFile { member: member.cloned(), host: host.clone(), file: file.clone() };
+            files.extend(tls.files.iter().map(place));
+        }
+        Ok(ClusterFiles { facts, files, steps: Vec::new(), replaced: Vec::new() })
+    }
+
+    /// Checks that the files of these members are known, and may be changed.
+    pub(super) fn check_members(&self, names: &[String]) -> Result<()> {
+        for (view, known) in self.facts.each_member().filter(|(it, _)| names.contains(&it.member.name)) {
+            let member = view.member.display_name();
+            let why = match &known.tls {
+                None if !self.facts.view.hosting.can_control(&view.member.name) => {
+                    return Err(NoHostDriver { member }.into());
+                }
+                Some(Ok(TlsFiles { owner: Some(owner), .. })) => {
+                    return Err(RenewalError::Managed { owner: *owner }.into());
+                }
+                Some(Err(why)) => why.clone(),
+                Some(Ok(tls)) if tls.files.iter().any(|file| file.role.is_leaf()) => continue,
+                _ => return Err(RenewalError::NoFiles { member }.into()),
+            };
+            return Err(RenewalError::Unread { place: member, why }.into());
+        }
+        Ok(())
+    }
+
+    /// Plans to replace a certificate in a file, unless that is planned already: members may share a file.
+    pub(super) fn replace(
+        &mut self,
+        target: &PlacedFile,
+        old: &CertificateFacts,
+        new: &CertificateFacts,
+        reason: String,
+    ) {
+        let path = &target.file.path;
+        let same = self.files.iter_mut().filter(|it| it.is_at(&target.host, path));
+        let copies: Vec<_> = same.flat_map(|it| &mut it.file.certificates).filter(|it| *it == old).collect();
+        if copies.is_empty() {
+            return;
+        }
+        copies.into_iter().for_each(|copy| copy.clone_from(new));
+        let time = chrono::DateTime::from_timestamp_nanos(self.facts.now.0).format("%Y%m%dT%H%M%SZ");
+        let action = ReplaceCertificate {
+            member: target.member.clone(),
+            path: path.clone(),
+            backup: format!("{path}.before-{time}-{:.8}", old.fingerprint()),
+            old: old.fingerprint(),
+            new: new.fingerprint(),
+            certificate: Some(Box::new(new.clone())),
+        };
+        self.steps.push(PlanStep { action: action.into(), reason });
+        self.replaced.push(target.clone());
+    }
+
+    pub(super) fn is_replaced(&self, file: &PlacedFile) -> bool {
+        self.replaced.iter().any(|it| it.is_at(&file.host, &file.file.path))
+    }
+
+    /// Returns the facts with the files as the planned steps leave them.
+    pub(super) fn predict_facts(&self) -> ClusterFacts {
+        let mut facts = self.facts.clone();
+        let list = |member| self.files.iter().filter(move |it| it.member.as_ref() == member).map(|it| it.file.clone());
+        for (member, known) in self.facts.view.members.iter().zip(&mut facts.members) {
+            if let Some(Ok(tls)) = &mut known.tls {
+                tls.files = list(Some(&member.member.name)).collect();
+            }
+        }
+        for file in list(None) {
+            let own = if file.role.is_ca() { &mut facts.authorities } else { &mut facts.own_certificates };
+            *own = file.certificates;
+        }
+        facts
+    }
+
+    /// Returns the step that reads the ports of these members, after the plan has `started` some.
+    pub(super) fn plan_check(
+        &self,
+        cluster: &Cluster,
+        names: &[String],
+        started: &[MemberId],
+        ends_outage: bool,
+    ) -> PlanStep {
+        let facts = self.predict_facts();
+        let view = &facts.view;
+        let mut check = CheckCertificates::default();
+        for (member, known) in facts.each_member() {
+            let Member { id, name, peer_urls, .. } = &member.member;
+            let runs = started.contains(id) || view.process_state(name) == Some(HostProcessState::Running);
+            let peer_url = parse_peer_urls(member, peer_urls).into_iter().find(|url| url.uses_tls());
+            let mut is_valid = true;
+            for (role, url) in [(TlsRole::Server, client_port(cluster, member)), (TlsRole::Peer, peer_url)] {
+                let Some(leaf) = known.find_tls_files().and_then(|tls| tls.find_leaf(role)) else { continue };
+                is_valid &= leaf.is_valid_at(facts.now);
+                check.known.push(leaf.fingerprint());
+                if runs && names.contains(name) {
+                    check.ports.extend(url.map(|url| (url, leaf.fingerprint())));
+                }
+            }
+            if ends_outage && (member.is_serving() || runs && is_valid) {
+                check.returning.push(*id);
+            }
+        }
+        if view.voters().filter(|it| check.returning.contains(&it.member.id)).count() < view.quorum_size() {
+            check.returning.clear();
+        }
+        PlanStep { action: check.into(), reason: "etcd reads its certificates for each new connection".to_owned() }
+    }
+}

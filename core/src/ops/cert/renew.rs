@@ -1,0 +1,248 @@
+//! The operation `cert renew`.
+
+use etcdsh_base::units::format_minutes;
+use etcdsh_change::actions::certificates::run_replacements;
+use etcdsh_change::actions::reload_ca::CaOutage;
+use etcdsh_change::actions::{ReplaceCertificate, RestartMember};
+use etcdsh_change::refusals::refuse_by_tls_files;
+use etcdsh_change::resume::list_begun;
+use etcdsh_change::{ChangeArgs, ChangeReport, complete_plan};
+use etcdsh_client::signing::normalize_name;
+use etcdsh_host::tls_files::TlsRole;
+use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::refusal::RefusalCode;
+use serde::Deserialize;
+
+use super::files::{ClusterFiles, PlacedFile};
+use super::signer::CertificateSigner;
+use crate::ops::prelude::*;
+use crate::ops::rolling_restart::{order_members, plan_member_steps};
+
+args! {
+    pub struct Args() {
+        /// Members whose certificates are renewed; by default all. The profile's certificate is then renewed only in its last 30
+        /// days.
+        members: Option<Vec<MemberRef>>,
+        /// Renew only the certificates that expire within this time.
+        within: Option<ElapsedTime>,
+        /// Lifetime of the new certificates; by default that of the old ones, and at least a year. None outlives its CA.
+        valid_for: Option<ElapsedTime>,
+        /// Host names or IP addresses to add to the server and peer certificates.
+        add_san: Vec<String>,
+        /// Local file with the private key of the CA, or the keys of several; by default the key beside the CA's certificate on any
+        /// host.
+        ca_key: Option<PathBuf>,
+        /// Also extend the CA, by at least ten years and with its existing key, and restart the members.
+        ca: bool,
+    }
+}
+
+pub(crate) struct CertRenew;
+
+impl Operation for CertRenew {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "cert renew",
+        summary: "Renew the cluster's certificates, also after they have expired.",
+        details: "The command renews the server and peer certificates, the profile's client certificate, and kubeadm's two client \
+                  certificates for etcd. It signs the existing keys again, so no member restarts, and subjects and extensions \
+                  stay. It needs `hosts` in the profile and the CA's key, but no quorum.\n\n\
+                  All new certificates are verified before the first file is replaced. The old files are kept, and \
+                  `change undo` puts their certificates back. Files that belong to a platform such as k3s are left alone.",
+        search: &["certificate", "tls", "expired", "x509", "rotate", "kubeadm", "san"],
+        runs_after_expiry: true,
+        examples: &[
+            example!("Show the files and their new expiry", dry_run = true),
+            example!("Renew what expires within 30 days, for example from a timer", within = "30d"),
+            example!("Add an address to the certificates of a member", members = &["infra2"], add_san = &["10.0.0.7"]),
+            example!("Extend the CA too", ca = true),
+        ],
+        value_names: &[("ca_key", "FILE"), ("add_san", "NAME")],
+        ..changes(Capability::Certificates)
+    };
+    type Args = ChangeArgs<Args>;
+    type Report = ChangeReport;
+
+    async fn run(ctx: &CallContext<'_>, ChangeArgs { args, given, options }: Self::Args) -> Result<ChangeReport> {
+        let args = check_arguments(args)?;
+        let prepare = async {
+            let mut cluster = ClusterFiles::read(ctx).await?;
+            let plan = plan_renewal(ctx, &args, &mut cluster).await?;
+            warn_of_hard_links(ctx, &cluster).await?;
+            let advice = list_advice(ctx, &args, &cluster, &plan).await?;
+            Ok((cluster, plan, advice))
+        };
+        let (cluster, mut plan, advice) = ctx.run_cancellable(Box::pin(prepare)).await.map_err(Error::mark_not_sent)?;
+        complete_plan(&mut plan, &cluster.facts.view, given, &options);
+        let mut report = Box::pin(run_replacements(ctx, plan, &cluster.facts.view, &options)).await?;
+        let mut lines = vec![report.summary];
+        lines.extend(advice);
+        if report.changed && report.after.healthy_voters < report.after.voters {
+            let (healthy, voters) = (report.after.healthy_voters, report.after.voters);
+            lines.push(format!("{healthy} of {voters} voters are seen to be healthy; run `cluster recover`."));
+        }
+        report.summary = lines.join("\n");
+        Ok(report)
+    }
+
+    fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
+        Some(report.build_screen())
+    }
+
+    fn finish_report(report: ChangeReport) -> ChangeReport {
+        report.join_summary()
+    }
+}
+
+fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
+    if args.ca_key.as_ref().is_some_and(|path| path.to_string_lossy().contains("PRIVATE KEY-----")) {
+        return Err(BadArgument::invalid("ca_key", "is a private key, not a path", "pass the path of the key's file"));
+    }
+    // A number of days without its unit would be seconds, and stop the cluster.
+    if args.valid_for.is_some_and(|span| span.to_duration() < Duration::from_secs(12 * 3600)) {
+        return Err(BadArgument::invalid("valid_for", "is less than 12 hours", "pass a duration such as 365d"));
+    }
+    for name in &mut args.add_san {
+        let problem = format!("includes {name:?}, which is neither a host name nor an IP address");
+        *name = normalize_name(name).ok_or_else(|| {
+            BadArgument::invalid("add_san", problem, "pass names without a prefix, a scheme or a port")
+        })?;
+    }
+    args.add_san.sort();
+    args.add_san.dedup();
+    Ok(args)
+}
+
+/// Lists the replacements that a run, and those that it resumed, have begun, the newest first.
+pub(super) fn list_replacements(run: Option<&ResumeState>) -> Vec<ReplaceCertificate> {
+    let begun = run.into_iter().flat_map(list_begun);
+    begun
+        .filter_map(|(action, _)| if let ChangeAction::ReplaceCertificate(it) = action { Some(it) } else { None })
+        .collect()
+}
+
+async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterFiles) -> Result<ChangePlan> {
+    let view = &cluster.facts.view.clone();
+    let all = view.members.iter().filter(|it| it.member.has_started()).map(|it| MemberRef(it.member.name.clone()));
+    let members = order_members(view, Some(&args.members.clone().unwrap_or_else(|| all.collect())))?;
+    let names: Vec<_> = members.iter().map(|it| it.member.name.clone()).collect();
+    cluster.check_members(&names)?;
+    let resumed = list_replacements(ctx.resume_state()).into_iter().map(|step| step.new).collect();
+    CertificateSigner::new(ctx, args, cluster, resumed).plan_renewals(&names).await?;
+
+    let mut plan = ChangePlan { steps: cluster.steps.clone(), ..ChangePlan::new(CertRenew::SPEC.name, view) };
+    if plan.steps.is_empty() && ctx.resume_state().is_none() {
+        return Ok(plan);
+    }
+    let restarted: Vec<_> =
+        members.iter().filter(|it| needs_restart(ctx, cluster, it)).map(|it| it.member.id).collect();
+    plan.refusals =
+        refuse_by_tls_files(&cluster.predict_facts(), |it| names.contains(&it.name) || !restarted.is_empty());
+    if restarted.is_empty() {
+        // A missing name does no more harm after a renewal than before.
+        plan.refusals.retain(|refusal| refusal.code != RefusalCode::CertNameMismatch);
+    } else {
+        plan.steps.extend(CaOutage::examine(ctx, &cluster.facts).await?.plan_restarts(view, &restarted));
+    }
+    let reloaded: Vec<_> = plan.steps.iter().filter_map(|step| step.action.target_member()).collect();
+    let mut replaced = cluster.replaced.iter().flat_map(|it| &it.file.certificates);
+    let ends_outage = replaced.any(|old| !old.is_valid_at(cluster.facts.now))
+        || !reloaded.is_empty()
+        || ctx.resume_state().is_some() && !view.has_quorum();
+    plan.steps.push(cluster.plan_check(ctx.require_cluster()?, &names, &reloaded, ends_outage));
+    for member in members.iter().filter(|it| restarted.contains(&it.member.id) && !reloaded.contains(&it.member.id)) {
+        let restart = RestartMember::new(member.member.id, &member.member.name);
+        plan.steps.extend(plan_member_steps(view, member, restart.into(), "etcd reads its CA only at startup"));
+    }
+    Ok(plan)
+}
+
+/// Returns whether a member gets a new CA, or has got one from an interrupted run that did not restart it.
+fn needs_restart(ctx: &CallContext<'_>, cluster: &ClusterFiles, member: &MemberView) -> bool {
+    let is_restart = |it: &ChangeAction| it.traits().is_restart() && it.target_member() == Some(member.member.id);
+    let is_pending = |run: &ResumeState| {
+        run.planned.iter().filter_map(|it| ChangeAction::deserialize(it).ok()).any(|it| is_restart(&it))
+            && !list_begun(run).any(|(action, outcome)| is_restart(&action) && outcome == Some("done"))
+    };
+    let mut own = cluster.files.iter().filter(|it| it.member.as_ref() == Some(&member.member.name));
+    own.any(|it| it.file.role.is_ca() && cluster.is_replaced(it)) || ctx.resume_state().is_some_and(is_pending)
+}
+
+/// Warns before the first step, because the links can no longer be found after it.
+async fn warn_of_hard_links(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Result<()> {
+    for file in &cluster.replaced {
+        let mut links = file.host.list_hard_links(ctx, &file.file.path).await?;
+        links.retain(|link| {
+            !link.as_ref().is_some_and(|link| cluster.replaced.iter().any(|it| it.is_at(&file.host, link)))
+        });
+        let names: Vec<_> =
+            links.iter().map(|it| it.as_deref().map_or("one that was not found".into(), escape_word)).collect();
+        if !names.is_empty() {
+            ctx.warn(format!(
+                "{} has hard links, which keep the old certificate: {}",
+                file.describe(),
+                names.join(", ")
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Says what is left to the operator.
+async fn list_advice(
+    ctx: &CallContext<'_>,
+    args: &Args,
+    cluster: &ClusterFiles,
+    plan: &ChangePlan,
+) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    let is_etcd_leaf = |it: &&PlacedFile| it.file.role.is_leaf();
+    let first =
+        cluster.files.iter().filter(is_etcd_leaf).filter_map(|it| it.file.certificates.first()).map(|it| it.not_after);
+    lines.extend(first.min().map(|time| format!("The next certificate will expire on {}.", format_minutes(time.0))));
+    if plan.steps.is_empty() {
+        return Ok(lines);
+    }
+    lines.extend(advise_on_clients(ctx, cluster).await?);
+    lines.extend(advise_on_kubernetes(cluster));
+    if !args.add_san.is_empty() {
+        lines.push("If an installer has made the certificates, add the new names to its configuration too.".to_owned());
+    }
+    if ctx.require_settings()?.tls.pin.is_some() {
+        lines.push("Set `tls_pin` to the fingerprint of the new server certificate.".to_owned());
+    }
+    Ok(lines)
+}
+
+/// Says who needs an extended CA, and by when.
+async fn advise_on_clients(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Result<Option<String>> {
+    let earlier = list_replacements(ctx.resume_state());
+    for ca in cluster.files.iter().filter(|it| it.file.role == TlsRole::ClientCa) {
+        let before = match cluster.replaced.iter().find(|it| it.is_at(&ca.host, &ca.file.path)) {
+            Some(before) => before.file.clone(),
+            None if let Some(step) = earlier.iter().find(|it| it.member == ca.member && it.path == ca.file.path) => {
+                ca.host.read_file(ctx, ca.file.role, &step.backup).await?
+            }
+            None => continue,
+        };
+        let Some(old) = before.certificates.iter().find(|it| !ca.file.certificates.contains(it)) else { continue };
+        let date = format_minutes(old.not_after.0);
+        let when = if old.not_after < cluster.facts.now { "now".to_owned() } else { format!("before {date}") };
+        let has_kubernetes = cluster.files.iter().any(|it| it.file.role == TlsRole::Kubernetes);
+        let clients =
+            if has_kubernetes { "each Kubernetes API server and every other client" } else { "every other client" };
+        return Ok(Some(format!("Give {clients} the new CA {when}, and restart it. The CA is in {}.", ca.describe())));
+    }
+    Ok(None)
+}
+
+fn advise_on_kubernetes(cluster: &ClusterFiles) -> Option<String> {
+    // Only kubeadm's client certificates are on the members' hosts.
+    cluster.files.iter().find(|it| it.member.is_some() && it.file.role == TlsRole::Client)?;
+    let others = cluster.files.iter().filter(|it| it.file.role == TlsRole::Kubernetes);
+    let first = others.filter_map(|it| it.file.certificates.first()).map(|it| it.not_after).min();
+    let expiry = first.map(|time| format!(" (valid until {})", format_minutes(time.0))).unwrap_or_default();
+    Some(format!(
+        "Not renewed: apiserver, apiserver-kubelet-client and front-proxy-client{expiry}, and the kubeconfig files. They need \
+         `kubeadm certs renew` on each control plane node."
+    ))
+}

@@ -1,0 +1,273 @@
+//! Decides which certificates are due, and signs them again. The CA keys never leave this file.
+
+use etcdsh_base::units::format_minutes;
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_client::signing::{PrivateKey, RenewalTerms};
+use etcdsh_host::tls_files::{TlsOwner, TlsRole};
+use zeroize::Zeroizing;
+
+use super::error::RenewalError;
+use super::files::{ClusterFiles, PlacedFile};
+use super::renew::Args;
+use crate::ops::prelude::*;
+
+const DAY: i64 = 86_400_000_000_000;
+/// A certificate starts this much earlier, for clients whose clock is behind.
+const BACKDATING: i64 = 300_000_000_000;
+/// With `--members`, the files of the profile are renewed only this close to their expiry.
+const PROFILE_WITHIN: ElapsedTime = ElapsedTime(30 * DAY);
+
+pub(super) struct CertificateSigner<'s> {
+    ctx: &'s CallContext<'s>,
+    args: &'s Args,
+    cluster: &'s mut ClusterFiles,
+    /// The fingerprints of the certificates that an interrupted run has made.
+    resumed: Vec<String>,
+    keys: Vec<PrivateKey>,
+    /// Each old certificate with the new one, so that copies stay equal.
+    renewed: Vec<(CertificateFacts, CertificateFacts)>,
+    /// Set if the expiry of a CA has limited a certificate.
+    limit: Option<RenewalError>,
+}
+
+impl<'s> CertificateSigner<'s> {
+    pub(super) fn new(
+        ctx: &'s CallContext<'s>,
+        args: &'s Args,
+        cluster: &'s mut ClusterFiles,
+        resumed: Vec<String>,
+    ) -> Self {
+        CertificateSigner { ctx, args, cluster, resumed, keys: Vec::new(), renewed: Vec::new(), limit: None }
+    }
+
+    /// Plans the replacements in the files of these members and of the profile.
+    pub(super) async fn plan_renewals(mut self, members: &[String]) -> Result<()> {
+        let is_selected = |it: &PlacedFile| it.member.as_ref().is_none_or(|name| members.contains(name));
+        // Any member's list may revoke a certificate.
+        let is_list = |it: &PlacedFile| matches!(it.file.role, TlsRole::ClientCrl | TlsRole::PeerCrl);
+        let mut files: Vec<_> = self.list_files().filter(|it| is_selected(it) || is_list(it)).cloned().collect();
+        for PlacedFile { member, file, .. } in &files {
+            if let Some(why) = file.unread.as_ref().or(file.fault.as_ref())
+                && file.certificates.is_empty()
+            {
+                let place = member.as_deref().map_or_else(|| "the profile".to_owned(), escape_word);
+                return Err(RenewalError::Unread { place, why: why.clone() }.into());
+            }
+        }
+        if let Some(path) = &self.args.ca_key {
+            self.keys = self.read_named_keys(path)?;
+        }
+        if self.args.ca {
+            self.extend_cas(&files).await?;
+        }
+        files.retain(|it| it.file.role.is_leaf());
+        for file in &files {
+            self.renew_leaf(file).await?;
+        }
+        match self.limit {
+            // A timer must not report success while the expiry comes closer.
+            Some(limit) if self.cluster.steps.is_empty() => return Err(limit.into()),
+            Some(limit) => self.ctx.warn(format!("{limit}; `cert renew --ca` extends it")),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn list_files(&self) -> impl Iterator<Item = &PlacedFile> {
+        self.cluster.files.iter().filter(|it| it.file.role != TlsRole::Kubernetes)
+    }
+
+    fn list_cas(&self) -> impl Iterator<Item = &CertificateFacts> {
+        self.list_files().flat_map(|it| it.file.certificates.iter().skip(it.file.role.is_leaf().into()))
+    }
+
+    /// Finds the version of the issuer that expires last.
+    fn find_issuer(&self, certificate: &CertificateFacts) -> Option<CertificateFacts> {
+        let issuers = self.list_cas().filter(|ca| !ca.is_version_of(certificate) && certificate.is_signed_by(ca));
+        issuers.max_by_key(|ca| ca.not_after).cloned()
+    }
+
+    fn is_due(&self, file: &PlacedFile, certificate: &CertificateFacts) -> bool {
+        let now = self.cluster.facts.now;
+        let is_left_out = file.member.is_none() && self.args.members.is_some();
+        let within = self.args.within.or(is_left_out.then_some(PROFILE_WITHIN));
+        !certificate.is_valid_at(now)
+            || !self.resumed.contains(&certificate.fingerprint())
+                && within.is_none_or(|within| certificate.not_after.0 <= now.0.saturating_add(within.0))
+    }
+
+    async fn extend_cas(&mut self, files: &[PlacedFile]) -> Result<()> {
+        let leaves = files.iter().filter(|it| it.file.role.is_leaf()).filter_map(|it| it.file.certificates.first());
+        let mut issuers: Vec<_> = leaves.filter_map(|leaf| self.find_issuer(leaf)).collect();
+        issuers.sort_by_cached_key(CertificateFacts::fingerprint);
+        issuers.dedup();
+        for newest in &issuers {
+            for file in files {
+                let versions = file.file.certificates.iter().filter(|it| it.is_version_of(newest));
+                let Some(old) = versions.max_by_key(|it| it.not_after).filter(|it| self.is_due(file, it)) else {
+                    continue;
+                };
+                self.check_extensible(newest)?;
+                self.check_replaceable(file, old)?;
+                // Another host may have the extended CA already.
+                let new = if self.is_due(file, newest) {
+                    let lifetime =
+                        measure_lifetime(newest).max(3650 * DAY).max(self.args.valid_for.unwrap_or_default().0);
+                    self.sign(file, newest, newest, self.build_terms(lifetime, &[])).await?
+                } else {
+                    newest.clone()
+                };
+                self.cluster.replace(file, old, &new, format!("the CA {}", describe_dates(old, &new)));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_extensible(&self, ca: &CertificateFacts) -> Result<(), RenewalError> {
+        let others = self.cluster.files.iter().filter(|it| it.file.role == TlsRole::Kubernetes);
+        if ca.common_name().as_deref() == Some("kubernetes")
+            || others.flat_map(|it| &it.file.certificates).any(|it| it.is_signed_by(ca))
+        {
+            return Err(RenewalError::SharedCa { ca: escape_word(&ca.subject) });
+        }
+        if ca.issuer != ca.subject {
+            return Err(RenewalError::IntermediateCa { ca: escape_word(&ca.subject) });
+        }
+        Ok(())
+    }
+
+    fn check_replaceable(&self, file: &PlacedFile, old: &CertificateFacts) -> Result<(), RenewalError> {
+        if let Some(owner) = TlsOwner::from_path(&file.file.path) {
+            return Err(RenewalError::Managed { owner });
+        }
+        if file.file.is_mount {
+            return Err(RenewalError::Mounted { file: file.describe() });
+        }
+        if self.list_files().filter_map(|it| it.file.revoked.as_ref()).any(|list| list.contains(old)) {
+            return Err(RenewalError::Revoked { file: file.describe() });
+        }
+        Ok(())
+    }
+
+    async fn renew_leaf(&mut self, file: &PlacedFile) -> Result<()> {
+        let Some(old) = file.file.certificates.first() else { return Ok(()) };
+        // etcd checks the source address of a peer only against a certificate that has names.
+        let takes_names = matches!(file.file.role, TlsRole::Server | TlsRole::Peer)
+            || file.file.role == TlsRole::PeerClient && !old.names.is_empty();
+        let mut names = self.args.add_san.clone();
+        names.retain(|name| takes_names && !old.names.iter().any(|known| known.eq_ignore_ascii_case(name)));
+        if names.is_empty() && !self.is_due(file, old) {
+            return Ok(());
+        }
+        self.check_replaceable(file, old)?;
+        let ca = self.find_issuer(old).ok_or_else(|| RenewalError::UnknownIssuer { file: file.describe() })?;
+        let lifetime = self.args.valid_for.map_or(measure_lifetime(old).max(365 * DAY), |span| span.0);
+        let mut terms = self.build_terms(lifetime, &names);
+        let first_to_expire = self.find_issuer(&ca).filter(|root| root.not_after < ca.not_after).unwrap_or(ca.clone());
+        if first_to_expire.not_after < terms.not_after {
+            let now = self.cluster.facts.now;
+            terms.not_after = first_to_expire.not_after;
+            let on = format_minutes(terms.not_after.0);
+            let limit = RenewalError::CaExpires { ca: escape_word(&first_to_expire.subject), on };
+            if terms.not_after <= now {
+                return Err(limit.into());
+            }
+            let gains_nothing = names.is_empty() && old.is_valid_at(now) && terms.not_after <= old.not_after;
+            let is_skipped = gains_nothing && self.args.within.is_some();
+            if is_skipped || self.args.valid_for.is_some() || terms.not_after.0 - now.0 < 365 * DAY {
+                self.limit = Some(limit);
+            }
+            if is_skipped {
+                return Ok(());
+            }
+        }
+        let new = self.sign(file, old, &ca, terms).await?;
+        let added = if names.is_empty() { String::new() } else { format!("; it gets the names {}", names.join(", ")) };
+        self.cluster.replace(file, old, &new, format!("the certificate {}{added}", describe_dates(old, &new)));
+        Ok(())
+    }
+
+    /// Lists the current time on this host and on those of the members.
+    fn list_clocks(&self) -> impl Iterator<Item = UtcTimestamp> {
+        let facts = &self.cluster.facts;
+        let offsets = facts.members.iter().filter_map(|known| Some(known.find_tls_files()?.clock_offset));
+        offsets.chain([0]).map(|offset| UtcTimestamp(facts.now.0.saturating_add(offset)))
+    }
+
+    fn build_terms<'n>(&self, lifetime: i64, added_names: &'n [String]) -> RenewalTerms<'n> {
+        let now = self.cluster.facts.now;
+        let not_before = UtcTimestamp(self.list_clocks().min().unwrap_or(now).0 - BACKDATING);
+        RenewalTerms { not_before, not_after: UtcTimestamp(now.0.saturating_add(lifetime)), added_names }
+    }
+
+    async fn sign(
+        &mut self,
+        file: &PlacedFile,
+        old: &CertificateFacts,
+        ca: &CertificateFacts,
+        terms: RenewalTerms<'_>,
+    ) -> Result<CertificateFacts> {
+        if let Some((_, new)) = self.renewed.iter().find(|(known, _)| known == old) {
+            return Ok(new.clone());
+        }
+        let problem = match self.find_key(ca).await?.renew(old, ca, terms) {
+            None => "cannot be signed and verified",
+            Some(new) if !self.list_clocks().all(|now| new.is_valid_at(now)) => {
+                "would have expired by the clock of a host"
+            }
+            Some(new) if !terms.added_names.is_empty() && new.violates_constraints(ca) => {
+                "would have a name that the CA's name constraints forbid"
+            }
+            Some(new) => {
+                self.renewed.push((old.clone(), new.clone()));
+                return Ok(new);
+            }
+        };
+        Err(RenewalError::Unverified { file: file.describe(), problem }.into())
+    }
+
+    fn read_named_keys(&self, path: &Path) -> Result<Vec<PrivateKey>, RenewalError> {
+        let problem = match std::fs::read(path).map(|bytes| PrivateKey::parse_pem(&Zeroizing::new(bytes))) {
+            Ok(Ok(keys)) if self.list_cas().any(|ca| keys.iter().any(|key| key.belongs_to(ca))) => return Ok(keys),
+            Ok(Ok(_)) => "is not the key of any CA of this cluster".to_owned(),
+            Ok(Err(problem)) => problem.to_string(),
+            Err(error) => format!("cannot be read: {error}"),
+        };
+        Err(RenewalError::KeyUnusable { path: escape_word(&path.to_string_lossy()), problem })
+    }
+
+    /// Finds the key of a CA beside any copy of its certificate. One host is enough, and this one is tried first.
+    async fn find_key(&mut self, ca: &CertificateFacts) -> Result<PrivateKey> {
+        if let Some(key) = self.keys.iter().find(|key| key.belongs_to(ca)) {
+            return Ok(key.clone());
+        }
+        let has_ca =
+            |it: &&PlacedFile| it.file.role.is_ca() && it.file.certificates.iter().any(|it| it.is_version_of(ca));
+        let copies: Vec<_> = self.list_files().filter(has_ca).cloned().collect();
+        let mut details = String::new();
+        for PlacedFile { host, file, .. } in copies.iter().rev() {
+            for path in host.list_key_files(self.ctx, file).await? {
+                let problem = match &host.read_keys(self.ctx, &path).await {
+                    Ok(Ok(keys)) if let Some(key) = keys.iter().find(|key| key.belongs_to(ca)) => {
+                        self.keys.push(key.clone());
+                        return Ok(key.clone());
+                    }
+                    Ok(Ok(_)) => "is another key".to_owned(),
+                    Ok(Err(problem)) => problem.to_string(),
+                    Err(error) => format!("cannot be read: {}", error.to_single_line()),
+                };
+                details = format!(": {} on {} {problem}", escape_word(&path), host.machine_name());
+            }
+        }
+        Err(RenewalError::KeyMissing { ca: escape_word(&ca.subject), details }.into())
+    }
+}
+
+/// Returns whole days, so that the backdating does not add up.
+fn measure_lifetime(certificate: &CertificateFacts) -> i64 {
+    certificate.not_after.0.saturating_sub(certificate.not_before.0) / DAY * DAY
+}
+
+pub(super) fn describe_dates(old: &CertificateFacts, new: &CertificateFacts) -> String {
+    format!("will expire on {} instead of {}", format_minutes(new.not_after.0), format_minutes(old.not_after.0))
+}

@@ -1,0 +1,66 @@
+//! The faults in the members' TLS files, which a recovery names but does not repair.
+
+use etcdsh_change::actions::recover_cluster::RecoveryStep;
+use etcdsh_change::refusals::refuse_futile_starts;
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_observe::diagnosis::FindingCode;
+use etcdsh_observe::diagnosis::checks::check_tls;
+use etcdsh_observe::diagnosis::facts::ClusterFacts;
+use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files_of;
+use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
+use etcdsh_observe::refusal::StepRefusal;
+use etcdsh_observe::state::evidence::ProcessFact;
+
+use super::round::PlannedRound;
+use crate::ops::doctor::examine_tls_files;
+use crate::ops::prelude::*;
+
+/// Reads the files of the members that stay, if their hosts have responded.
+async fn read_files(round: &PlannedRound<'_>) -> Result<ClusterFacts> {
+    let diagnosis = round.input.diagnosis;
+    let is_wanted = |view: &MemberView| {
+        let name = &view.member.name;
+        !round.request.left_out.contains_key(name)
+            && diagnosis.members.iter().any(|it| it.name == *name && it.process != ProcessFact::Unknown)
+    };
+    round.input.ctx.run_cancellable(gather_tls_files_of(round.input.ctx, &diagnosis.evidence.view, is_wanted)).await
+}
+
+/// Refuses to start members that could not serve with their certificates.
+pub(super) async fn refuse_starts(round: &PlannedRound<'_>) -> Result<Vec<StepRefusal>> {
+    let starts = |action: &ChangeAction, name: &String| match action {
+        ChangeAction::Recovery(RecoveryStep::StartWithData { members, .. }) => members.contains(name),
+        _ => action.traits().starts_process && action.host_name() == Some(name),
+    };
+    Ok(refuse_futile_starts(&read_files(round).await?, |member| {
+        round.recovery.new_cluster.is_some()
+            || round.recovery.steps.iter().any(|step| starts(&step.action, &member.name))
+    }))
+}
+
+/// Lists the faults that keep members from serving, now or after their next start.
+pub(super) async fn list_faults(round: &PlannedRound<'_>) -> Vec<ClusterFinding> {
+    let mut findings = read_files(round).await.map(|facts| check_tls(&facts)).unwrap_or_default();
+    findings.retain(|found| found.refusal.is_some() || found.code == FindingCode::AUTHORITY_NOT_LOADED);
+    findings
+}
+
+pub(super) fn describe_faults(findings: Vec<ClusterFinding>, members: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut rows = build_rows(findings, members).into_iter().peekable();
+    while let Some(row) = rows.next() {
+        let member = row.member.map(|name| format!("{name}: ")).unwrap_or_default();
+        let is_repeated = rows.peek().is_some_and(|next| next.remedy == row.remedy);
+        let remedy = if is_repeated { String::new() } else { format!("; {}", row.remedy) };
+        lines.push(format!("{member}{}{remedy}", row.message));
+    }
+    lines
+}
+
+/// Says what the files on the hosts show about a failed handshake.
+pub(super) async fn explain_handshake(ctx: &CallContext<'_>, error: Error) -> Error {
+    let mut findings = examine_tls_files(ctx).await.unwrap_or_default();
+    findings.retain(|found| found.severity == ReleaseSeverity::Error);
+    describe_faults(findings, 0).into_iter().for_each(|line| ctx.warn(line));
+    error
+}
