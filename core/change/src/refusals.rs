@@ -40,6 +40,7 @@ pub async fn add_refusals(
     // Without a quorum, the guards refuse everything except starting members.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
         let facts = gather_ports(ctx, view).await?;
+        check_tls(&facts).into_iter().filter(|it| it.unchecked.is_some()).for_each(|it| ctx.warn(it.message));
         refusals.extend(refuse_by_findings(&facts, plan));
         refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
         refusals.extend(refuse_expected_version(ctx, &facts, plan).await?);

@@ -323,12 +323,7 @@ pub(super) fn is_handshake_failure(error: &Error) -> bool {
 pub(super) async fn examine_tls_files(ctx: &CallContext<'_>) -> Option<Vec<ClusterFinding>> {
     ctx.require_settings().ok()?.hosts.as_ref()?;
     let facts = Box::pin(gather_tls_files(ctx)).await.ok()?;
-    let mut findings = checks::check_tls(&facts);
-    let is_rejected = facts.view.members.iter().any(|it| it.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED]));
-    // The version of etcd is unknown here.
-    for found in findings.iter_mut().filter(|found| is_rejected && found.code == FindingCode::CRL_FORMAT_OLD) {
-        found.severity = ReleaseSeverity::Error;
-    }
+    let findings = checks::check_tls(&facts);
     findings.iter().any(|found| found.severity == ReleaseSeverity::Error).then_some(findings)
 }
 

@@ -166,9 +166,7 @@ fn expired_certificates_are_renewed() {
     let ca = cluster.run_shell(1, "cd /etc/kubernetes/pki/etcd && cat ca.crt ca.key");
     for row in cluster.read_result("cert list").as_array().unwrap().iter().filter(|row| row["usage"] != "ca") {
         let file = row["file"].as_str().unwrap();
-        if row["member"].is_null() {
-            std::fs::write(file, set_expiry(&(std::fs::read_to_string(file).unwrap() + &ca), -60)).unwrap();
-        } else {
+        if !row["member"].is_null() {
             let expired = set_expiry(&format!("{}\n{ca}", cluster.run_shell(1, &format!("cat {file}"))), -60);
             cluster.run_shell(1, &format!("printf %s '{expired}' > {file}"));
         }
@@ -183,6 +181,8 @@ fn expired_certificates_are_renewed() {
     cluster.power_on(1);
     cluster.wait_for_shell(1, "grep -q 'certificate has expired' /var/log/pods/kube-system_kube-apiserver-*/*/*.log");
     cluster.wait_for_shell(1, "! kubectl get configmap kept");
+    // Many operators need their first profile in this outage.
+    outage.run_etcdsh("profile init k8s --ssh root@10.99.0.1 --copy-key --force");
     assert!(outage.try_etcdsh("doctor").stdout.contains("cert renew`"));
     let renewal = outage.try_etcdsh("cert renew --valid-for 500d");
     assert!(renewal.status.success() && renewal.stdout.contains("front-proxy-client"));

@@ -131,10 +131,7 @@ impl Action for CheckCertificates {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         // A member that has another fault does not make the renewal fail; the report has its state.
-        match wait_until_serving(step, &self.returning, step.settle_timeout()).await {
-            Err(error) if error.code() != codes::WAIT_TIMEOUT => return Err(error),
-            _ => {}
-        }
+        allow_time_to_serve(step, &self.returning).await?;
         let served = join_all(self.ports.iter().map(|(url, _)| step.cluster.read_certificates(url))).await;
         let mut unread = Vec::new();
         for ((url, expected), served) in self.ports.iter().zip(served) {
@@ -154,6 +151,14 @@ impl Action for CheckCertificates {
             "{} of {all} ports present the certificate in their file",
             all - unread.len()
         )))
+    }
+}
+
+/// Gives members some seconds to serve. It is no error if they do not.
+pub(super) async fn allow_time_to_serve(step: &RunningStep<'_>, members: &[MemberId]) -> Result<()> {
+    match wait_until_serving(step, members, step.settle_timeout()).await {
+        Err(error) if error.code() == codes::WAIT_TIMEOUT => Ok(()),
+        waited => waited,
     }
 }
 

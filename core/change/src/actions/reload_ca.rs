@@ -10,7 +10,8 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::HostProcessState;
-use etcdsh_host::tls_files::TlsFiles;
+use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_host::tls_files::{TlsFiles, TlsRole};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::diagnosis::checks::check_tls;
@@ -21,7 +22,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::PlanStep;
-use crate::actions::certificates::wait_until_serving;
+use crate::actions::certificates::{allow_time_to_serve, wait_until_serving};
 use crate::actions::start_without_quorum::StartWithoutQuorum;
 use crate::actions::{Action, ActionTraits, ChangeAction, RestartMember, StartMember};
 use crate::engine::{RunningStep, StepEffect};
@@ -78,6 +79,9 @@ impl Action for ReloadCa {
         require_driver(step.ctx, &self.name)?.restart(&step.ctx.without_cancellation(), step.timeout).await?;
         if self.completes_quorum {
             wait_until_serving(step, &[self.id], step.copy_timeout()).await?;
+        } else {
+            // If the others accept it after all, the quorum is never lost.
+            allow_time_to_serve(step, &[self.id]).await?;
         }
         Ok(StepEffect::default())
     }
@@ -90,6 +94,8 @@ pub struct CaOutage {
     idle: Vec<MemberId>,
     /// The members that accept no new connection until they restart.
     locked: Vec<MemberId>,
+    /// True if they still accept other members, because only the CA for clients is affected.
+    has_peer_links: bool,
 }
 
 impl CaOutage {
@@ -101,11 +107,17 @@ impl CaOutage {
             sleep_cancellable(ctx, ELECTION_TIME).await?;
         }
         let findings = check_tls(facts);
-        let is_client_valid = facts.own_certificates.first().is_some_and(|own| own.is_valid_at(facts.now));
+        let is_client_valid = facts.own_certificates.first().is_some_and(|own| own.is_valid_at(facts.now))
+            && !findings
+                .iter()
+                .any(|it| it.code == FindingCode::CERT_REJECTED && it.severity == ReleaseSeverity::Error);
         let planned = ctx.resume_state().into_iter().flat_map(|state| &state.planned);
         let planned: Vec<_> = planned.filter_map(|action| ChangeAction::deserialize(action).ok()).collect();
         let idle = join_all(view.members.iter().map(|member| is_idle(cluster, view, member))).await;
-        let mut outage = CaOutage::default();
+        let mut peer_cas = facts.members.iter().filter_map(|known| known.find_tls_files()?.find(TlsRole::PeerCa));
+        let has_peer_links =
+            peer_cas.all(|it| !it.is_not_loaded && it.certificates.iter().all(|ca| ca.is_valid_at(facts.now)));
+        let mut outage = CaOutage { has_peer_links, ..CaOutage::default() };
         for ((member, known), is_idle) in facts.each_member().zip(idle) {
             let id = member.member.id;
             if is_idle {
@@ -135,18 +147,17 @@ impl CaOutage {
         left.sort_by_key(|it| (!self.idle.contains(&it.id), it.is_learner));
         let mut steps = Vec::new();
         for (at, member) in left.iter().enumerate() {
-            let is_ready = |voter: &&MemberView| match left.iter().position(|it| it.id == voter.member.id) {
-                Some(turn) => together || turn <= at,
-                None => {
-                    view.process_state(&voter.member.name) == Some(HostProcessState::Running)
-                        && !self.locked.contains(&voter.member.id)
-                }
+            let is_ready = |voter: &&MemberView| {
+                let id = voter.member.id;
+                let is_restarted = left.iter().position(|it| it.id == id).is_some_and(|turn| together || turn <= at);
+                let runs = view.process_state(&voter.member.name) == Some(HostProcessState::Running);
+                is_restarted || runs && (self.has_peer_links || !self.locked.contains(&id))
             };
             let completes_quorum = view.voters().filter(is_ready).count() >= view.quorum_size();
             let reason = if together {
                 "the cluster is down, so its members restart together"
             } else {
-                "open connections may still work, so the members restart in turn; writes pause until a quorum has the new CA"
+                "open connections may still work, so the members restart in turn; writes may pause until a quorum has the new CA"
             };
             let action = ReloadCa { id: member.id, name: member.name.clone(), together, completes_quorum }.into();
             steps.push(PlanStep { action, reason: reason.to_owned() });
@@ -201,7 +212,8 @@ mod tests {
     ) {
         let view = build_view((1..=3).map(|id| build_member(id, TestMemberState::Down, false, None, 0)).collect());
         let to_ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<Vec<_>>();
-        let steps = CaOutage { idle: to_ids(idle), locked: to_ids(locked) }.plan_restarts(&view, &to_ids(&[1, 2, 3]));
+        let steps = CaOutage { idle: to_ids(idle), locked: to_ids(locked), has_peer_links: false }
+            .plan_restarts(&view, &to_ids(&[1, 2, 3]));
         let describe = |step: &PlanStep| {
             let ChangeAction::ReloadCa(it) = &step.action else { unreachable!() };
             format!("{}{}{}", it.id.0, "&".repeat(it.together.into()), "!".repeat(it.completes_quorum.into()))

@@ -8,6 +8,7 @@ use etcdsh_base::units::{UtcTimestamp, escape_word};
 use etcdsh_client::profile::TlsSettings;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::{KeyProblem, PrivateKey, RevocationList};
+use futures_util::future::try_join_all;
 use zeroize::Zeroizing;
 
 use super::{HostTlsFile, TlsFiles, TlsHost, TlsOwner, TlsRole, TlsSource};
@@ -15,7 +16,7 @@ use crate::MemberDriver;
 use crate::discovery::files::FileView;
 use crate::discovery::processes::map_mounts;
 use crate::machine::{EtcdProcess, split_path};
-use crate::settings::EtcdSettings;
+use crate::settings::{CONFIG_FILE, EtcdSettings};
 
 const FILE_FLAGS: [(&str, TlsRole); 8] = [
     ("cert-file", TlsRole::Server),
@@ -57,24 +58,9 @@ impl MemberDriver {
             has_gateway: settings.get("enable-grpc-gateway").is_none() || settings.is_on("enable-grpc-gateway"),
             ..TlsFiles::default()
         };
-        for (flag, role) in FILE_FLAGS {
-            let Some(inside) = settings.get(flag).filter(|path| !path.is_empty()) else { continue };
-            let Some(path) = host.locate_file(ctx, &view, inside).await? else {
-                let unread = Some(format!("the path of {} on the host is not known", escape_word(inside)));
-                tls.files.push(HostTlsFile { unread, ..HostTlsFile::new(role, inside) });
-                continue;
-            };
-            let mut file = host.read_file(ctx, role, &path).await?;
-            file.is_mount = view.mounts.iter().any(|(at, _)| at == Path::new(inside) || at == Path::new(&file.path));
-            if role.is_leaf()
-                && let Some(key) = settings.get(&flag.replace("cert-file", "key-file"))
-                && let Some(key) = host.locate_file(ctx, &view, key).await?
-            {
-                host.check_key(ctx, &mut file, &key).await?;
-            }
-            tls.owner = tls.owner.or(TlsOwner::from_path(inside));
-            tls.files.push(file);
-        }
+        let reads = FILE_FLAGS.map(|(flag, role)| host.read_setting(ctx, &view, &settings, flag, role));
+        tls.files = try_join_all(reads).await?.into_iter().flatten().collect();
+        tls.owner = FILE_FLAGS.iter().find_map(|(flag, _)| TlsOwner::from_path(settings.get(flag)?));
         tls.owner = tls.owner.or(find_owner(&tls.files));
         // The paths may be those of a container that does not exist now.
         if process.is_none() && tls.files.iter().all(|file| file.certificates.is_empty()) {
@@ -91,7 +77,7 @@ fn find_owner(files: &[HostTlsFile]) -> Option<TlsOwner> {
 }
 
 impl HostTlsFile {
-    pub fn new(role: TlsRole, path: &str) -> Self {
+    fn new(role: TlsRole, path: &str) -> Self {
         HostTlsFile {
             role,
             path: path.to_owned(),
@@ -119,6 +105,31 @@ impl TlsHost {
             }
         }
         Ok(TlsFiles { owner: find_owner(&files), files, ..TlsFiles::default() })
+    }
+
+    /// Reads the file that a flag names, if it is set.
+    async fn read_setting(
+        &self,
+        ctx: &CallerContext<'_>,
+        view: &FileView,
+        settings: &EtcdSettings,
+        flag: &str,
+        role: TlsRole,
+    ) -> Result<Option<HostTlsFile>> {
+        let Some(inside) = settings.get(flag).filter(|path| !path.is_empty()) else { return Ok(None) };
+        let Some(path) = self.locate_file(ctx, view, inside).await? else {
+            let unread = Some(format!("the path of {} on the host is not known", escape_word(inside)));
+            return Ok(Some(HostTlsFile { unread, ..HostTlsFile::new(role, inside) }));
+        };
+        let mut file = self.read_file(ctx, role, &path).await?;
+        file.is_mount = view.mounts.iter().any(|(at, _)| at == Path::new(inside) || at == Path::new(&file.path));
+        if role.is_leaf()
+            && let Some(key) = settings.get(&flag.replace("cert-file", "key-file"))
+            && let Some(key) = self.locate_file(ctx, view, key).await?
+        {
+            self.check_key(ctx, &mut file, &key).await?;
+        }
+        Ok(Some(file))
     }
 
     /// Reads a file with certificates, or a revocation list.
@@ -196,7 +207,9 @@ impl TlsHost {
         {
             settings = process.settings.clone();
         }
-        let Some(file) = settings.config_file.clone() else { return settings };
+        let Some(file) = settings.config_file.as_deref().or(settings.get(CONFIG_FILE)).map(str::to_owned) else {
+            return settings;
+        };
         for path in process.map(|process| process.locate_file(&file)).into_iter().chain([file]) {
             if let Ok(text) = self.0.read_text(ctx, &path).await {
                 return EtcdSettings::parse_config_file(&text).unwrap_or(settings);
@@ -205,13 +218,16 @@ impl TlsHost {
         settings
     }
 
-    /// Adds the working directory of the process, and its mounts unless the driver knows them.
+    /// Adds the working directory and the mounts of the process, unless the driver knows its mounts.
     async fn complete_view(
         &self,
         ctx: &CallerContext<'_>,
         mut view: FileView,
         process: Option<&EtcdProcess>,
     ) -> Result<FileView> {
+        if !view.mounts.is_empty() {
+            return Ok(view);
+        }
         let of_host = self.query(ctx, &["cat", "--", "/proc/self/mountinfo"]).await?;
         let mut of_etcd = of_host.clone();
         if let Some(EtcdProcess { pid, .. }) = process {
@@ -219,11 +235,9 @@ impl TlsHost {
             directory.trim_end_matches('\n').clone_into(&mut view.working_dir);
             of_etcd = self.query(ctx, &["cat", "--", &format!("/proc/{pid}/mountinfo")]).await?;
         }
-        if view.mounts.is_empty() {
-            // The root of a chroot is not listed. Otherwise the later entry applies.
-            view.mounts.push(("/".into(), Some("/".into())));
-            view.mounts.extend(map_mounts(&of_etcd, &of_host));
-        }
+        // The root of a chroot is not listed. Otherwise the later entry applies.
+        view.mounts.push(("/".into(), Some("/".into())));
+        view.mounts.extend(map_mounts(&of_etcd, &of_host));
         Ok(view)
     }
 
@@ -266,10 +280,9 @@ impl TlsHost {
                 paths.push(format!("{place}/ca.crt"));
             }
         }
-        for path in self.list_existing(ctx, &paths).await? {
-            let role = if clients.contains(&path) { TlsRole::Client } else { TlsRole::Kubernetes };
-            tls.files.push(self.read_file(ctx, role, &path).await?);
-        }
+        let existing = self.list_existing(ctx, &paths).await?;
+        let find_role = |path: &String| if clients.contains(path) { TlsRole::Client } else { TlsRole::Kubernetes };
+        tls.files.extend(try_join_all(existing.iter().map(|path| self.read_file(ctx, find_role(path), path))).await?);
         Ok(())
     }
 

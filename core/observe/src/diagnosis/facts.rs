@@ -791,6 +791,9 @@ pub async fn add_process_facts(
     let Some(profile) = ctx.require_cluster().ok().filter(|_| is_asked).map(|cluster| cluster.profile()) else {
         return;
     };
+    if known.tls.is_none() && !member.is_serving() {
+        known.tls = certificates::read_tls_files(ctx, view, member).await;
+    }
     let has_leader = member.known_status().is_some_and(|status| status.leader.is_some());
     let read = async {
         let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &member.member.name)? else {

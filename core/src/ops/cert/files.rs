@@ -6,8 +6,8 @@ use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::hosts::NoHostDriver;
 use etcdsh_change::{PlanStep, add_resume_inputs};
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_host::HostProcessState;
-use etcdsh_host::tls_files::{HostTlsFile, TlsFiles, TlsHost, TlsRole};
+use etcdsh_host::tls_files::{HostTlsFile, TlsFiles, TlsHost, TlsRole, TlsSource};
+use etcdsh_host::{HostProcessState, MemberDriver};
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, client_port, parse_peer_urls};
 
@@ -48,6 +48,12 @@ impl ClusterFiles {
         let own = TlsHost::local(ctx.caller_dirs()).read_profile_files(ctx, &profile.tls).await?;
         if profile.hosts.is_none() {
             return Err(own.owner.map_or(RenewalError::NoHosts, |owner| RenewalError::Managed { owner }).into());
+        }
+        // A driver that knows the owner needs no member list for that.
+        if let Some(driver) = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?.first()
+            && let Ok(TlsSource::Platform(owner)) = driver.find_tls_source(ctx).await
+        {
+            return Err(RenewalError::Managed { owner }.into());
         }
         let mut facts = gather_tls_files(ctx).await?;
         if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != facts.view.cluster_id) {

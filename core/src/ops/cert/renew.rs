@@ -75,10 +75,13 @@ impl Operation for CertRenew {
         complete_plan(&mut plan, &cluster.facts.view, given, &options);
         let mut report = Box::pin(run_replacements(ctx, plan, &cluster.facts.view, &options)).await?;
         let mut lines = vec![report.summary];
+        if report.changed && !cluster.replaced.is_empty() {
+            lines.push("The old files are kept beside the new ones, as *.before-*.".to_owned());
+        }
         lines.extend(advice);
         if report.changed && report.after.healthy_voters < report.after.voters {
             let (healthy, voters) = (report.after.healthy_voters, report.after.voters);
-            lines.push(format!("{healthy} of {voters} voters are seen to be healthy; run `cluster recover`."));
+            lines.push(format!("Only {healthy} of {voters} voters serve this host; run `cluster recover`."));
         }
         report.summary = lines.join("\n");
         Ok(report)
@@ -199,6 +202,11 @@ async fn list_advice(
     let first =
         cluster.files.iter().filter(is_etcd_leaf).filter_map(|it| it.file.certificates.first()).map(|it| it.not_after);
     lines.extend(first.min().map(|time| format!("The next certificate will expire on {}.", format_minutes(time.0))));
+    if cluster.files.iter().any(|it| it.file.is_not_loaded)
+        && !plan.steps.iter().any(|it| it.action.traits().is_restart())
+    {
+        lines.push("A CA file was changed after etcd started; `rolling-restart` loads it.".to_owned());
+    }
     if plan.steps.is_empty() {
         return Ok(lines);
     }

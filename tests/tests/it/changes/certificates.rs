@@ -345,6 +345,7 @@ fn expiry_of_stopped_members_is_named_and_repaired() {
     cluster.kill_all();
     cluster.list_leaves()[..3].iter().for_each(|file| cluster.set_expiry(file, -60));
     cluster.check_advice("cert renew");
+    assert!(cluster.run_etcdsh("health").stdout.contains("cert renew"));
     for operation in ["cluster recover", "rolling-restart"] {
         assert_eq!(cluster.call(operation, json!({})).unwrap_err().code(), "peer_cert_expired");
     }

@@ -53,16 +53,15 @@ pub const RENEW_WITHOUT_HOSTS: &str =
 pub(super) fn suggest_renewal(facts: &ClusterFacts, is_for_ca: bool) -> String {
     let needs_ca =
         is_for_ca || list_used_cas(facts).iter().any(|ca| ca.not_after.0.saturating_sub(facts.now.0) <= 30 * DAY);
+    let has_hosts = facts.has_hosts || facts.members.iter().any(|known| known.tls.is_some());
     let remedy = match facts.members.iter().find_map(|known| known.find_tls_files()?.owner) {
         Some(owner) if needs_ca => return format!("the CA belongs to {}, so renew it there", owner.name()),
         Some(owner) => owner.suggest_renewal(),
-        None if needs_ca && facts.has_hosts => {
-            "run `cert renew --ca`, which also extends the CA and restarts the members"
-        }
+        None if needs_ca && has_hosts => "run `cert renew --ca`, which also extends the CA and restarts the members",
         None if needs_ca => {
             "renew the CA, and restart the members; with `hosts` from `profile init`, `cert renew --ca` does that"
         }
-        None if facts.has_hosts => "run `cert renew`, which needs no quorum and restarts nothing",
+        None if has_hosts => "run `cert renew`, which needs no quorum and restarts nothing",
         None => RENEW_WITHOUT_HOSTS,
     };
     remedy.to_owned()

@@ -240,6 +240,10 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
     {
         return remedy;
     }
+    let is_old_ca = |it: &&ClusterFinding| it.code == FindingCode::AUTHORITY_NOT_LOADED && it.severity == Error;
+    if let Some(cause) = causes.iter().filter(is_old_ca).find(|it| it.member_id == Some(member.member.id)) {
+        return cause.remedy.clone();
+    }
     match (facts.view.assess_member(member), &member.status) {
         // The member responds, and this host cannot use the response.
         (MemberVerdict::Degraded, Some(Err(failure))) => {

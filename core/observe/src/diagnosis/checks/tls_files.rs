@@ -11,7 +11,7 @@ use super::certificates::suggest_renewal;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::refusal::RefusalCode;
-use crate::view::MemberView;
+use crate::view::{MemberVerdict, MemberView};
 
 finding_codes! {
     175 CERT_FILE_INVALID = "cert_file_invalid",
@@ -27,17 +27,21 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
         let Some(tls) = known.find_tls_files() else { continue };
         let mut own = Vec::new();
         for file in tls.files.iter().filter(|file| !matches!(file.role, TlsRole::Client | TlsRole::Kubernetes)) {
-            own.extend(check_fault(file));
-            own.extend(check_loaded(member, file));
-            own.extend(check_ca(facts, file));
+            // A restart would not cure a wrong file.
+            own.extend(
+                check_fault(file).or_else(|| check_ca(facts, file)).or_else(|| check_loaded(facts, member, file)),
+            );
         }
-        own.extend(check_crl_format(known, member.etcd_version()));
+        // A member that rejects this client does not tell its version.
+        let assumed = rejects_client(member).then_some(FIRST_WITHOUT_OLD_CRLS);
+        own.extend(check_crl_format(known, member.etcd_version().or(facts.view.oldest_version()).or(assumed)));
+        own.extend(check_stopped_server(facts, member, tls));
         own.extend(check_usages(facts, tls));
         own.extend(check_peers(facts, tls));
         own.extend(check_revocations(facts, tls));
         for finding in own.into_iter().map(|finding| finding.for_member(member)) {
             // One file often serves both ports.
-            if !found.contains(&finding) {
+            if !found.iter().any(|it| it.member_id == finding.member_id && it.message.starts_with(&finding.message)) {
                 found.push(finding);
             }
         }
@@ -57,17 +61,26 @@ fn check_fault(file: &HostTlsFile) -> Option<ClusterFinding> {
     ))
 }
 
-fn check_loaded(member: &MemberView, file: &HostTlsFile) -> Option<ClusterFinding> {
+fn rejects_client(member: &MemberView) -> bool {
+    member.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED])
+}
+
+fn check_loaded(facts: &ClusterFacts, member: &MemberView, file: &HostTlsFile) -> Option<ClusterFinding> {
     if !file.is_not_loaded {
         return None;
     }
-    let is_rejected = member.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED]);
+    let is_rejected = file.role == TlsRole::ClientCa && rejects_client(member);
     let message = format!(
         "the CA file {} was changed after etcd started, and etcd still uses the old content{}",
         escape_word(&file.link),
         if is_rejected { ", with which it rejects this client" } else { "" }
     );
-    let remedy = "run `rolling-restart`; etcd reads this file only at startup";
+    let only = if is_rejected && facts.view.has_quorum() {
+        format!(" --members {}", member.member.command_name())
+    } else {
+        String::new()
+    };
+    let remedy = format!("run `rolling-restart{only}`; etcd reads this file only at startup");
     Some(ClusterFinding::new(
         if is_rejected { Error } else { Warning },
         FindingCode::AUTHORITY_NOT_LOADED,
@@ -115,6 +128,17 @@ fn check_ca(facts: &ClusterFacts, file: &HostTlsFile) -> Option<ClusterFinding> 
     let message = format!("the CA in {path} expired on {}", format_minutes(anchor.not_after.0));
     (anchor.not_after < facts.now)
         .then(|| build_obstacle(FindingCode::AUTHORITY_EXPIRING, message, &suggest_renewal(facts, true)))
+}
+
+/// Checks that this client would accept a member. For one that runs, the connection shows that.
+fn check_stopped_server(facts: &ClusterFacts, member: &MemberView, tls: &TlsFiles) -> Option<ClusterFinding> {
+    let file = tls.find(TlsRole::Server).filter(|file| !file.certificates.is_empty())?;
+    let is_unknown =
+        !facts.authorities.is_empty() && find_trust_anchor(&file.certificates, &facts.authorities).is_none();
+    let message =
+        format!("no CA in the profile's `cacert` has signed the server certificate {}", escape_word(&file.link));
+    (is_unknown && facts.view.assess_member(member) == MemberVerdict::Down)
+        .then(|| build_obstacle(FindingCode::CERT_REJECTED, message, ADD_CA))
 }
 
 const ADD_CA: &str = "add the right CA to that file, or replace the certificate, before the member starts again";

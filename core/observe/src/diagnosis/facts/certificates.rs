@@ -11,7 +11,8 @@ use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
 use super::{
-    ClusterFacts, Fact, PeerPort, UNRESPONSIVE_HOST_TIMEOUT, client_port, gather_ports, read_endpoints, read_port,
+    ClusterFacts, Fact, HOST_TIMEOUT, PeerPort, UNRESPONSIVE_HOST_TIMEOUT, client_port, gather_ports, read_endpoints,
+    read_port,
 };
 use crate::call::context::CallContext;
 use crate::hosts::{find_driver, observe_hosts};
@@ -23,7 +24,7 @@ use crate::{ClusterView, ObserveDepth, observe_members};
 
 /// The time after which the hosts are asked for the members.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit for all TLS files of a member.
+/// The time limit for all TLS files of a member, if the call depends on them.
 const FILES_TIMEOUT: Duration = Duration::from_secs(30);
 
 etcdsh_base::choice! {
@@ -52,7 +53,7 @@ pub(super) async fn read_tls_files(
     // Without a driver's word on the process, the host may hang as well.
     let may_hang = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive)
         && view.process_state(&member.member.name).is_none_or(|it| it == etcdsh_host::HostProcessState::Unknown);
-    read_tls_files_within(ctx, member, if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { FILES_TIMEOUT }).await
+    read_tls_files_within(ctx, member, if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT }).await
 }
 
 async fn read_tls_files_within(ctx: &CallContext<'_>, member: &MemberView, limit: Duration) -> Option<Fact<TlsFiles>> {
