@@ -118,7 +118,15 @@ fn suggest_for_quorum(view: &ClusterView) -> String {
 
 /// Names the finding that keeps members from connecting to each other.
 fn suggest_for_links(causes: &[ClusterFinding]) -> Option<String> {
-    let code = causes.iter().find(|cause| matches!(cause.refusal, Some((_, RefusedPlans::NewLinks))))?.code;
+    let is_cause = |it: &&ClusterFinding| match it.refusal {
+        Some((_, plans)) => plans == RefusedPlans::NewLinks || it.code == FindingCode::AUTHORITY_EXPIRING,
+        None => false,
+    };
+    let cause = causes.iter().find(is_cause)?;
+    let code = cause.code;
+    if [FindingCode::PEER_CERT_EXPIRING, FindingCode::AUTHORITY_EXPIRING].contains(&code) {
+        return Some(format!("the finding {code} is the cause: {}", cause.remedy));
+    }
     let names: Vec<_> = causes.iter().filter(|it| it.code == code).filter_map(|it| it.member.as_deref()).collect();
     let names = names.join(", ");
     Some(format!(
@@ -232,6 +240,10 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
         && let Some(remedy) = suggest_for_links(causes)
     {
         return remedy;
+    }
+    let is_old_ca = |it: &&ClusterFinding| it.code == FindingCode::AUTHORITY_NOT_LOADED && it.severity == Error;
+    if let Some(cause) = causes.iter().filter(is_old_ca).find(|it| it.member_id == Some(member.member.id)) {
+        return cause.remedy.clone();
     }
     match (facts.view.assess_member(member), &member.status) {
         // The member responds, and this host cannot use the response.
