@@ -66,6 +66,11 @@ pub trait ProcessControl: MemberLocation {
     /// error only with a start configuration, which it would ignore.
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()>;
 
+    /// Waits until a start script will not stop etcd again. That may take a quorum, and the member's promotion.
+    async fn wait_for_final_start(&self, _: &CallerContext<'_>, _timeout: Duration) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns whether `start` can pass a start configuration. If not, a new member gets a join WAL through [`DiskAccess`].
     fn join_method(&self) -> JoinMethod;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
+use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{MAX_LAG, RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, MemberView, quorum_of};
 use serde::{Deserialize, Serialize};
@@ -95,6 +96,16 @@ impl Action for PromoteMember {
         let id = self.who.find_member(step.view).ok_or(NoHealthyVoter)?.member.id;
         step.send(async |writer, deadline| writer.promote_member(id, deadline).await).await?;
         Ok(StepEffect::default())
+    }
+
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        if let MemberSelector::At { name, .. } = &self.who
+            && !step.closures.has_closure()
+            && let Some(host) = find_driver(step.ctx, name)?
+        {
+            host.wait_for_final_start(step.ctx, step.timeout).await?;
+        }
+        step.wait_until_shown(|view| self.find_done_reason(view).is_some()).await
     }
 }
 

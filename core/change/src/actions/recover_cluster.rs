@@ -194,6 +194,9 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
         }
         ctx.record_start(name);
         host.start(ctx, None, step.timeout).await?;
+        if step.view.voters().any(|voter| voter.member.name == *name) {
+            host.wait_for_final_start(ctx, step.timeout).await?;
+        }
         Ok((host.process_id(ctx).await?, host))
     };
     let started = run_on_all(members, start).await?;

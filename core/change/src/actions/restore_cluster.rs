@@ -354,7 +354,12 @@ impl ClusterRestore {
         revision_samples::record_cluster_start(step.ctx.caller_dirs(), self.cluster_id)?;
         self.members.iter().for_each(|member| step.ctx.record_start(&member.spec.name));
         let start = async |member: &RestoreMember| member.require_host()?.start(step.ctx, None, step.timeout).await;
-        run_on_all(&self.members, start).await.map(drop)
+        run_on_all(&self.members, start).await?;
+        run_on_all(&self.members, async |member| {
+            member.require_host()?.wait_for_final_start(step.ctx, step.timeout).await
+        })
+        .await
+        .map(drop)
     }
 
     async fn compare_members(&self, step: &RunningStep<'_>) -> Result<Vec<ClusterCheck>> {

@@ -119,7 +119,8 @@ impl ProcessControl for PodDriver {
     async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
         let pod = self.read_pod(ctx, Duration::ZERO).await?;
         if pod.find_held_image().is_some() || pod.find_container_id().is_none() {
-            return self.start(ctx, None, timeout).await;
+            self.start(ctx, None, timeout).await?;
+            return self.wait_for_final_start(ctx, timeout).await;
         }
         let check_order = async || {
             let awaited = self.read_objects(ctx).await?.find_awaited_pod(&pod);
@@ -127,7 +128,31 @@ impl ProcessControl for PodDriver {
         };
         poll_until(ctx, &format!("Kubernetes would create {} again", pod.name()), timeout, check_order).await?;
         self.delete_pod(ctx, &pod).await?;
-        self.wait_for_start(ctx, &pod, timeout).await
+        self.wait_for_start(ctx, &pod, timeout).await?;
+        self.wait_for_final_start(ctx, timeout).await
+    }
+
+    async fn wait_for_final_start(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
+        let check_log = async || {
+            let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+            if !pod.is_bitnami()
+                || self
+                    .read_container_log(&pod, "--limit-bytes=1000000")
+                    .await
+                    .is_ok_and(|log| bitnami::has_finished_setup(&log))
+            {
+                return Ok(WaitStatus::Ready(()));
+            }
+            sleep(2 * READ_INTERVAL).await;
+            Ok(WaitStatus::NotYet(pod.describe_problem().unwrap_or_else(|| "it may still stop etcd again".to_owned())))
+        };
+        poll_until(
+            ctx,
+            &format!("the start script of {} has finished", self.site.about),
+            timeout + bitnami::SETUP_TIME,
+            check_log,
+        )
+        .await
     }
 
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
@@ -172,7 +197,7 @@ impl ProcessControl for PodDriver {
             .read_container_log(&pod, &format!("--tail={READ_LOG_LINES}"))
             .await?
             .lines()
-            .map(str::to_owned)
+            .map(strip_ansi_escapes::strip_str)
             .collect())
     }
 
@@ -388,7 +413,9 @@ impl PodDriver {
                 return Ok(StartProgress::Waiting("Kubernetes has not created the pod yet".to_owned()));
             };
             if pod.has_started_since(before) {
-                return Ok(self.read_start_progress(pod).await);
+                return Ok(pod
+                    .find_container_id()
+                    .map_or(StartProgress::Exited, |id| StartProgress::Running(id.to_owned())));
             }
             if start.elapsed() > timeout
                 && let Some(why) = pod.find_pull_failure()
@@ -407,17 +434,5 @@ impl PodDriver {
         };
         let started = wait_until_stable(self, ctx, timeout + MAX_BACK_OFF, read_progress).await;
         started.map_err(with_state_left(|| format!("Kubernetes is starting {}", self.site.about)))
-    }
-
-    async fn read_start_progress(&self, pod: &EtcdPod) -> StartProgress {
-        let Some(id) = pod.find_container_id() else { return StartProgress::Exited };
-        if pod.is_bitnami() {
-            sleep(READ_INTERVAL).await;
-            let log = self.read_container_log(pod, "--limit-bytes=1000000").await;
-            if !log.is_ok_and(|log| log.contains(bitnami::START_MESSAGE)) {
-                return StartProgress::Waiting("the start script of its image is running".to_owned());
-            }
-        }
-        StartProgress::Running(id.to_owned())
     }
 }

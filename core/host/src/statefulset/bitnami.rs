@@ -1,5 +1,7 @@
 //! Bitnami's image starts etcd with a script, which deletes the data directory of a member that seems to be removed or broken.
 
+use std::time::Duration;
+
 use etcdsh_base::error::Result;
 
 use super::EtcdPod;
@@ -9,8 +11,13 @@ use crate::machine::{current_timestamp, split_path};
 
 /// The user of its images.
 pub(super) const USER_ID: u64 = 1001;
-/// The script logs this before etcd's real start. Until then, it may start etcd and stop it again.
-pub(crate) const START_MESSAGE: &str = "** Starting etcd **";
+/// The time that the script may take, with its retries.
+pub(crate) const SETUP_TIME: Duration = Duration::from_secs(120);
+
+/// Returns true if the beginning of a log shows etcd's real start, or was rotated away. Until then, the script may stop etcd again.
+pub(crate) fn has_finished_setup(log: &str) -> bool {
+    log.contains("** Starting etcd **") || log.starts_with("{\"level\"")
+}
 
 impl EtcdPod {
     pub(crate) fn is_bitnami(&self) -> bool {
