@@ -280,7 +280,7 @@ async fn test_connection(
             Err(error) if error.code() == codes::NOT_FOR_LEARNERS => responding += 1,
             Err(error) if is_no_response(&error) || error.code() == codes::NO_LEADER => {}
             Err(error) if [codes::TLS_FILE_EXPIRED, codes::TLS_EXPIRED].contains(&error.code()) => {
-                return Ok(format!("{}; `doctor` shows how to renew the certificates", error.to_single_line()));
+                return Ok("a certificate has expired or is not valid yet; `doctor` shows what to do".to_owned());
             }
             Err(error) => return Err(ClusterFailure::from_error(&error).message),
         }

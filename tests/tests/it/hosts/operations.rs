@@ -36,6 +36,20 @@ fn members_are_restarted_and_a_broken_one_is_replaced() {
     });
 }
 
+/// Each driver finds the files of a stopped member in its own way.
+#[rstest::rstest]
+#[ignore = "slow"]
+fn certificates_of_running_and_stopped_members_are_renewed(
+    #[values(HostKind::RemoteUnit, HostKind::Pod, HostKind::Script)] kind: HostKind,
+) {
+    let fleet = HostedCluster::start("3.6", Default::default(), kind);
+    fleet.stop_by_hand("infra2");
+    let report = fleet.run_nu("etcd cert renew");
+    assert_eq!(get_column(&report["steps"], "outcome"), ["done"; 5], "{report:#}");
+    fleet.start_by_hand("infra2");
+    fleet.wait_until_healthy();
+}
+
 /// Restarts all members, each one only while the others are healthy.
 pub(super) fn check_rolling_restart(fleet: &HostedCluster) {
     let (before, leader) = (fleet.process_ids(), fleet.cluster.wait_for_leader());

@@ -15,8 +15,16 @@ use super::tokens::{
 type TextMap = BTreeMap<String, Vec<String>>;
 
 /// Functions, and types with a constructor, that take a code, a message and a remedy.
-const BUILDERS: [&str; 7] =
-    ["ClusterFinding", "refusal", "refuse", "new_finding", "VersionFinding", "without_request", "server_error"];
+const BUILDERS: [&str; 8] = [
+    "build_obstacle",
+    "ClusterFinding",
+    "refusal",
+    "refuse",
+    "new_finding",
+    "VersionFinding",
+    "without_request",
+    "server_error",
+];
 
 /// An error, refusal or finding.
 pub(super) struct FoundProblem {
