@@ -81,12 +81,14 @@ fn check_cause(set: &TestStatefulSet, texts: &[&str]) {
 #[ignore = "slow"]
 fn checks_name_causes_from_the_pod() {
     let Some(set) = create_with_profile("plain") else { return };
-    set.run_shell("kubectl set image pod/etcd-2 etcd=localhost/missing:1");
+    // The rollouts do not get beyond the last pod.
+    set.run_shell("kubectl set image statefulset/etcd etcd=localhost/missing:1");
     set.wait_for_status(2, "ImagePull");
     check_cause(&set, &["pull", "localhost/missing:1"]);
 
-    // The rollout does not get beyond this pod.
+    set.run_shell("kubectl rollout undo statefulset/etcd");
     set.run_shell("kubectl set resources statefulset/etcd --requests memory=6Mi --limits memory=6Mi");
+    set.wait_for_shell("kubectl delete pod etcd-2");
     set.wait_for_status(2, "OOMKilled.*CrashLoopBackOff");
     check_cause(&set, &["OOM"]);
 
