@@ -44,7 +44,7 @@ fn certificates_of_running_and_stopped_members_are_renewed(
 ) {
     let fleet = HostedCluster::start("3.6", Default::default(), kind);
     fleet.stop_by_hand("infra2");
-    let report = fleet.run_nu("etcd cert renew");
+    let report = fleet.run_nu("etcd cert renew --profile prod");
     assert_eq!(get_column(&report["steps"], "outcome"), ["done"; 5], "{report:#}");
     fleet.start_by_hand("infra2");
     fleet.wait_until_healthy();
