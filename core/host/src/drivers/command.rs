@@ -166,11 +166,24 @@ impl ProcessControl for CommandDriver {
         }
     }
 
-    /// Without a process, the flags of the start script count too, unless it chooses among several.
+    /// Without a process, the flags of the start script and the files that it reads count too, unless it chooses among several.
     async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
         let mut settings = self.read_settings(ctx).await?;
         if self.find_process(ctx).await?.is_none() {
-            let flags = EtcdSettings::new(&split_words(&self.read_start_script(ctx).await?), &[]).all;
+            let script = self.read_start_script(ctx).await?;
+            let mut variables = Vec::new();
+            for line in script.lines().filter_map(|line| shell_words::split(line).ok()) {
+                if let [command, path] = &line[..]
+                    && matches!(command.as_str(), "." | "source")
+                    && path.starts_with('/')
+                {
+                    let arguments = self.fill(&self.commands.start, "start", &[]).into_iter().enumerate();
+                    let path =
+                        arguments.fold(path.to_owned(), |path, (at, word)| path.replace(&format!("${at}"), &word));
+                    variables.extend(parse_env_file(&self.site.machine.read_head(ctx, &path).await?));
+                }
+            }
+            let flags = EtcdSettings::new(&split_words(&script), &variables).all;
             settings.all.extend(
                 flags
                     .iter()
