@@ -58,7 +58,11 @@ impl MemberDriver {
             has_gateway: settings.get("enable-grpc-gateway").is_none() || settings.is_on("enable-grpc-gateway"),
             ..TlsFiles::default()
         };
-        let reads = FILE_FLAGS.map(|(flag, role)| host.read_setting(ctx, &view, &settings, flag, role));
+        let mut user = String::new();
+        if let Some(EtcdProcess { pid, .. }) = process.as_ref().filter(|_| !self.is_sandbox()) {
+            user = host.query(ctx, &["stat", "-c", "%u", "--", &format!("/proc/{pid}")]).await?;
+        }
+        let reads = FILE_FLAGS.map(|(flag, role)| host.read_setting(ctx, &view, &settings, user.trim(), flag, role));
         tls.files = try_join_all(reads).await?.into_iter().flatten().collect();
         tls.owner = FILE_FLAGS.iter().find_map(|(flag, _)| TlsOwner::from_path(settings.get(flag)?));
         tls.owner = tls.owner.or(find_owner(&tls.files));
@@ -113,6 +117,7 @@ impl TlsHost {
         ctx: &CallerContext<'_>,
         view: &FileView,
         settings: &EtcdSettings,
+        user: &str,
         flag: &str,
         role: TlsRole,
     ) -> Result<Option<HostTlsFile>> {
@@ -128,8 +133,28 @@ impl TlsHost {
             && let Some(key) = self.locate_file(ctx, view, key).await?
         {
             self.check_key(ctx, &mut file, &key).await?;
+            self.check_readable(ctx, &mut file, &key, user).await?;
         }
+        self.check_readable(ctx, &mut file, &path, user).await?;
         Ok(Some(file))
+    }
+
+    /// Sets the fault of a file if a path is private to another user than etcd's, whose ID may be unknown.
+    async fn check_readable(
+        &self,
+        ctx: &CallerContext<'_>,
+        file: &mut HostTlsFile,
+        path: &str,
+        user: &str,
+    ) -> Result<()> {
+        if ["", "0"].contains(&user) {
+            return Ok(());
+        }
+        let access = self.query(ctx, &["stat", "-L", "-c", "%u %a", "--", path]).await?;
+        if access.trim().split_once(' ').is_some_and(|(owner, mode)| owner != user && mode.ends_with("00")) {
+            file.fault = Some(format!("{} is not readable for etcd's user {user}", escape_word(path)));
+        }
+        Ok(())
     }
 
     /// Reads a file with certificates, or a revocation list.
@@ -150,6 +175,11 @@ impl TlsHost {
         } else {
             file.certificates = CertificateFacts::parse_pem(&String::from_utf8_lossy(&bytes));
             file.fault = file.certificates.is_empty().then(|| format!("{name} contains no certificate in PEM format"));
+            // etcd parses every block of a CA file as a certificate.
+            if role.is_ca() && String::from_utf8_lossy(&bytes).matches("-----BEGIN ").count() > file.certificates.len()
+            {
+                file.fault.get_or_insert(format!("{name} has a PEM block that is no certificate"));
+            }
         }
         Ok(file)
     }

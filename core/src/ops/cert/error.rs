@@ -1,5 +1,7 @@
 //! The reasons for which certificates cannot be renewed. None can be overridden.
 
+use etcdsh_base::units::format_minutes;
+use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::tls_files::TlsOwner;
 
 use crate::ops::prelude::*;
@@ -30,7 +32,7 @@ pub(super) enum RenewalError {
     #[error("{file} is mounted as a single file, so etcd or its client would not see a new one")]
     #[help("mount the directory of the file instead")]
     Mounted { file: String },
-    #[error("the certificate in {file} was not signed by a CA that a member or the profile trusts")]
+    #[error("the certificate in {file} is self-signed, or was not signed by a CA that a member or the profile trusts")]
     #[help("replace it with the tool that issued it, or select other members with `--members`")]
     UnknownIssuer { file: String },
     #[error("the certificate in {file} is revoked, and a renewal would make it valid again")]
@@ -51,12 +53,23 @@ pub(super) enum RenewalError {
     #[help("pass a local file with the CA's private key in PEM format; `openssl pkey` decrypts one")]
     KeyUnusable { path: String, problem: String },
     #[error("no certificate can be valid after {on}, which is the expiry of the CA {ca}")]
+    #[help(if *is_intermediate, "have its issuer renew it, install the file on each host, and run `rolling-restart`")]
     #[help("extend the CA too, with `cert renew --ca`")]
-    CaExpires { ca: String, on: String },
+    CaExpires { ca: String, on: String, is_intermediate: bool },
     #[error("the CA {ca} also signs for Kubernetes")]
     #[help("rotate it as the manual of Kubernetes describes; without `--ca`, only etcd's certificates are renewed")]
     SharedCa { ca: String },
     #[error("the CA {ca} was issued by another CA")]
     #[help("have its issuer renew it, install the file on each host, and run `rolling-restart`")]
     IntermediateCa { ca: String },
+}
+
+impl RenewalError {
+    pub(super) fn for_expiry_of(ca: &CertificateFacts) -> Self {
+        Self::CaExpires {
+            ca: escape_word(&ca.subject),
+            on: format_minutes(ca.not_after.0),
+            is_intermediate: ca.issuer != ca.subject,
+        }
+    }
 }

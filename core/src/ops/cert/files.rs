@@ -120,6 +120,26 @@ impl ClusterFiles {
         self.replaced.push(target.clone());
     }
 
+    pub(super) fn list_files(&self) -> impl Iterator<Item = &PlacedFile> {
+        self.files.iter().filter(|it| it.file.role != TlsRole::Kubernetes)
+    }
+
+    pub(super) fn list_cas(&self) -> impl Iterator<Item = &CertificateFacts> {
+        self.list_files().flat_map(|it| it.file.certificates.iter().skip(it.file.role.is_leaf().into()))
+    }
+
+    /// Finds the version of the issuer that expires last.
+    pub(super) fn find_issuer(&self, certificate: &CertificateFacts) -> Option<CertificateFacts> {
+        let issuers = self.list_cas().filter(|ca| !ca.is_version_of(certificate) && certificate.is_signed_by(ca));
+        issuers.max_by_key(|ca| ca.not_after).cloned()
+    }
+
+    /// Finds the CA above a certificate that expires first.
+    pub(super) fn find_limiting_ca(&self, certificate: &CertificateFacts) -> Option<CertificateFacts> {
+        let ca = self.find_issuer(certificate)?;
+        Some(self.find_issuer(&ca).filter(|root| root.not_after < ca.not_after).unwrap_or(ca))
+    }
+
     pub(super) fn is_replaced(&self, file: &PlacedFile) -> bool {
         self.replaced.iter().any(|it| it.is_at(&file.host, &file.file.path))
     }

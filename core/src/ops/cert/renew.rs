@@ -6,10 +6,11 @@ use etcdsh_change::actions::reload_ca::CaOutage;
 use etcdsh_change::actions::{ReplaceCertificate, RestartMember};
 use etcdsh_change::refusals::refuse_by_tls_files;
 use etcdsh_change::resume::list_begun;
-use etcdsh_change::{ChangeArgs, ChangeReport, complete_plan};
+use etcdsh_change::{ChangeArgs, ChangeReport, add_resume_inputs, complete_plan};
 use etcdsh_client::signing::normalize_name;
 use etcdsh_host::tls_files::TlsRole;
 use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::local_history::runs::list_runs;
 use etcdsh_observe::refusal::RefusalCode;
 use serde::Deserialize;
 
@@ -36,6 +37,9 @@ args! {
         ca: bool,
     }
 }
+
+const OTHER_CLIENTS: &str =
+    "Not renewed: the certificates and copies that other clients have, such as those of Kubernetes.";
 
 pub(crate) struct CertRenew;
 
@@ -64,8 +68,12 @@ impl Operation for CertRenew {
 
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, given, options }: Self::Args) -> Result<ChangeReport> {
         let args = check_arguments(args)?;
+        let mut cluster = ctx.run_cancellable(Box::pin(ClusterFiles::read(ctx))).await.map_err(Error::mark_not_sent)?;
+        let resumed =
+            find_interrupted_run(ctx, &args, cluster.facts.view.cluster_id).map(|it| ctx.with_resume_state(it));
+        let ctx = resumed.as_ref().unwrap_or(ctx);
+        add_resume_inputs(&mut cluster.facts.view, ctx.resume_state());
         let prepare = async {
-            let mut cluster = ClusterFiles::read(ctx).await?;
             let plan = plan_renewal(ctx, &args, &mut cluster).await?;
             warn_of_hard_links(ctx, &cluster).await?;
             let advice = list_advice(ctx, &args, &cluster, &plan).await?;
@@ -81,7 +89,7 @@ impl Operation for CertRenew {
         lines.extend(advice);
         if report.changed && report.after.healthy_voters < report.after.voters {
             let (healthy, voters) = (report.after.healthy_voters, report.after.voters);
-            lines.push(format!("Only {healthy} of {voters} voters serve this host; run `cluster recover`."));
+            lines.push(format!("Only {healthy} of {voters} voters serve this host; `doctor` shows what is left."));
         }
         report.summary = lines.join("\n");
         Ok(report)
@@ -94,6 +102,15 @@ impl Operation for CertRenew {
     fn finish_report(report: ChangeReport) -> ChangeReport {
         report.join_summary()
     }
+}
+
+/// Finds the unfinished run that a repeated `--ca` continues. Only its journal has the old CA, and the restarts that are left.
+fn find_interrupted_run(ctx: &CallContext<'_>, args: &Args, cluster: ClusterId) -> Option<ResumeState> {
+    let state = &ctx.caller_dirs().state;
+    let mut runs =
+        list_runs(state).into_iter().filter(|it| it.cluster_id == cluster && it.operation == CertRenew::SPEC.name);
+    let last = runs.find(|it| it.resume_args.get("ca") == Some(&true.into()))?;
+    (args.ca && ctx.resume_state().is_none() && last.state.is_resumable()).then(|| ResumeState::load(state, &last))
 }
 
 fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
@@ -199,9 +216,13 @@ async fn list_advice(
 ) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     let is_etcd_leaf = |it: &&PlacedFile| it.file.role.is_leaf();
-    let first =
-        cluster.files.iter().filter(is_etcd_leaf).filter_map(|it| it.file.certificates.first()).map(|it| it.not_after);
-    lines.extend(first.min().map(|time| format!("The next certificate will expire on {}.", format_minutes(time.0))));
+    let leaves = cluster.files.iter().filter(is_etcd_leaf).filter_map(|it| it.file.certificates.first());
+    let ends =
+        leaves.map(|leaf| cluster.find_limiting_ca(leaf).map_or(leaf.not_after, |ca| ca.not_after.min(leaf.not_after)));
+    lines.extend(
+        ends.min()
+            .map(|time| format!("The first expiry of these certificates and their CA is {}.", format_minutes(time.0))),
+    );
     if cluster.files.iter().any(|it| it.file.is_not_loaded)
         && !plan.steps.iter().any(|it| it.action.traits().is_restart())
     {
@@ -211,7 +232,7 @@ async fn list_advice(
         return Ok(lines);
     }
     lines.extend(advise_on_clients(ctx, cluster).await?);
-    lines.extend(advise_on_kubernetes(cluster));
+    lines.push(advise_on_kubernetes(cluster).unwrap_or_else(|| OTHER_CLIENTS.to_owned()));
     if !args.add_san.is_empty() {
         lines.push("If an installer has made the certificates, add the new names to its configuration too.".to_owned());
     }
@@ -224,6 +245,7 @@ async fn list_advice(
 /// Says who needs an extended CA, and by when.
 async fn advise_on_clients(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Result<Option<String>> {
     let earlier = list_replacements(ctx.resume_state());
+    let mut ends = Vec::new();
     for ca in cluster.files.iter().filter(|it| it.file.role == TlsRole::ClientCa) {
         let before = match cluster.replaced.iter().find(|it| it.is_at(&ca.host, &ca.file.path)) {
             Some(before) => before.file.clone(),
@@ -232,15 +254,18 @@ async fn advise_on_clients(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Res
             }
             None => continue,
         };
-        let Some(old) = before.certificates.iter().find(|it| !ca.file.certificates.contains(it)) else { continue };
-        let date = format_minutes(old.not_after.0);
-        let when = if old.not_after < cluster.facts.now { "now".to_owned() } else { format!("before {date}") };
-        let has_kubernetes = cluster.files.iter().any(|it| it.file.role == TlsRole::Kubernetes);
-        let clients =
-            if has_kubernetes { "each Kubernetes API server and every other client" } else { "every other client" };
-        return Ok(Some(format!("Give {clients} the new CA {when}, and restart it. The CA is in {}.", ca.describe())));
+        ends.extend(
+            before.certificates.iter().find(|it| !ca.file.certificates.contains(it)).map(|old| (old.not_after, ca)),
+        );
     }
-    Ok(None)
+    // Some hosts may have got an extended CA earlier.
+    let Some((end, ca)) = ends.into_iter().min_by_key(|(end, _)| *end) else { return Ok(None) };
+    let date = format_minutes(end.0);
+    let when = if end < cluster.facts.now { "now".to_owned() } else { format!("before {date}") };
+    let has_kubernetes = cluster.files.iter().any(|it| it.file.role == TlsRole::Kubernetes);
+    let clients =
+        if has_kubernetes { "each Kubernetes API server and every other client" } else { "every other client" };
+    Ok(Some(format!("Give {clients} the new CA {when}, and restart it. The CA is in {}.", ca.describe())))
 }
 
 fn advise_on_kubernetes(cluster: &ClusterFiles) -> Option<String> {

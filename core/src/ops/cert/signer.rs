@@ -45,7 +45,8 @@ impl<'s> CertificateSigner<'s> {
         let is_selected = |it: &PlacedFile| it.member.as_ref().is_none_or(|name| members.contains(name));
         // Any member's list may revoke a certificate.
         let is_list = |it: &PlacedFile| matches!(it.file.role, TlsRole::ClientCrl | TlsRole::PeerCrl);
-        let mut files: Vec<_> = self.list_files().filter(|it| is_selected(it) || is_list(it)).cloned().collect();
+        let mut files: Vec<_> =
+            self.cluster.list_files().filter(|it| is_selected(it) || is_list(it)).cloned().collect();
         for PlacedFile { member, file, .. } in &files {
             if let Some(why) = file.unread.as_ref().or(file.fault.as_ref())
                 && file.certificates.is_empty()
@@ -67,38 +68,26 @@ impl<'s> CertificateSigner<'s> {
         match self.limit {
             // A timer must not report success while the expiry comes closer.
             Some(limit) if self.cluster.steps.is_empty() => return Err(limit.into()),
-            Some(limit) => self.ctx.warn(format!("{limit}; `cert renew --ca` extends it")),
+            Some(limit) => self.ctx.warn(format!("{limit}; {}", limit.help().unwrap_or_default())),
             None => {}
         }
         Ok(())
-    }
-
-    fn list_files(&self) -> impl Iterator<Item = &PlacedFile> {
-        self.cluster.files.iter().filter(|it| it.file.role != TlsRole::Kubernetes)
-    }
-
-    fn list_cas(&self) -> impl Iterator<Item = &CertificateFacts> {
-        self.list_files().flat_map(|it| it.file.certificates.iter().skip(it.file.role.is_leaf().into()))
-    }
-
-    /// Finds the version of the issuer that expires last.
-    fn find_issuer(&self, certificate: &CertificateFacts) -> Option<CertificateFacts> {
-        let issuers = self.list_cas().filter(|ca| !ca.is_version_of(certificate) && certificate.is_signed_by(ca));
-        issuers.max_by_key(|ca| ca.not_after).cloned()
     }
 
     fn is_due(&self, file: &PlacedFile, certificate: &CertificateFacts) -> bool {
         let now = self.cluster.facts.now;
         let is_left_out = file.member.is_none() && self.args.members.is_some();
         let within = self.args.within.or(is_left_out.then_some(PROFILE_WITHIN));
+        // The interrupted run may be long ago.
+        let is_young = now.0 - certificate.not_before.0 < certificate.not_after.0 - now.0;
         !certificate.is_valid_at(now)
-            || !self.resumed.contains(&certificate.fingerprint())
+            || !(is_young && self.resumed.contains(&certificate.fingerprint()))
                 && within.is_none_or(|within| certificate.not_after.0 <= now.0.saturating_add(within.0))
     }
 
     async fn extend_cas(&mut self, files: &[PlacedFile]) -> Result<()> {
         let leaves = files.iter().filter(|it| it.file.role.is_leaf()).filter_map(|it| it.file.certificates.first());
-        let mut issuers: Vec<_> = leaves.filter_map(|leaf| self.find_issuer(leaf)).collect();
+        let mut issuers: Vec<_> = leaves.filter_map(|leaf| self.cluster.find_issuer(leaf)).collect();
         issuers.sort_by_cached_key(CertificateFacts::fingerprint);
         issuers.dedup();
         for newest in &issuers {
@@ -143,7 +132,7 @@ impl<'s> CertificateSigner<'s> {
         if file.file.is_mount {
             return Err(RenewalError::Mounted { file: file.describe() });
         }
-        if self.list_files().filter_map(|it| it.file.revoked.as_ref()).any(|list| list.contains(old)) {
+        if self.cluster.list_files().filter_map(|it| it.file.revoked.as_ref()).any(|list| list.contains(old)) {
             return Err(RenewalError::Revoked { file: file.describe() });
         }
         Ok(())
@@ -157,18 +146,22 @@ impl<'s> CertificateSigner<'s> {
         let mut names = self.args.add_san.clone();
         names.retain(|name| takes_names && !old.names.iter().any(|known| known.eq_ignore_ascii_case(name)));
         if names.is_empty() && !self.is_due(file, old) {
+            // A certificate ends with its CA, whatever its own date is.
+            let due = self.cluster.facts.now.0.saturating_add(self.args.within.unwrap_or_default().0);
+            if let Some(ca) = self.cluster.find_limiting_ca(old).filter(|ca| ca.not_after.0 <= due) {
+                self.limit = Some(RenewalError::for_expiry_of(&ca));
+            }
             return Ok(());
         }
         self.check_replaceable(file, old)?;
-        let ca = self.find_issuer(old).ok_or_else(|| RenewalError::UnknownIssuer { file: file.describe() })?;
+        let ca = self.cluster.find_issuer(old).ok_or_else(|| RenewalError::UnknownIssuer { file: file.describe() })?;
         let lifetime = self.args.valid_for.map_or(measure_lifetime(old).max(365 * DAY), |span| span.0);
         let mut terms = self.build_terms(lifetime, &names);
-        let first_to_expire = self.find_issuer(&ca).filter(|root| root.not_after < ca.not_after).unwrap_or(ca.clone());
+        let first_to_expire = self.cluster.find_limiting_ca(old).unwrap_or(ca.clone());
         if first_to_expire.not_after < terms.not_after {
             let now = self.cluster.facts.now;
             terms.not_after = first_to_expire.not_after;
-            let on = format_minutes(terms.not_after.0);
-            let limit = RenewalError::CaExpires { ca: escape_word(&first_to_expire.subject), on };
+            let limit = RenewalError::for_expiry_of(&first_to_expire);
             if terms.not_after <= now {
                 return Err(limit.into());
             }
@@ -228,7 +221,9 @@ impl<'s> CertificateSigner<'s> {
 
     fn read_named_keys(&self, path: &Path) -> Result<Vec<PrivateKey>, RenewalError> {
         let problem = match std::fs::read(path).map(|bytes| PrivateKey::parse_pem(&Zeroizing::new(bytes))) {
-            Ok(Ok(keys)) if self.list_cas().any(|ca| keys.iter().any(|key| key.belongs_to(ca))) => return Ok(keys),
+            Ok(Ok(keys)) if self.cluster.list_cas().any(|ca| keys.iter().any(|key| key.belongs_to(ca))) => {
+                return Ok(keys);
+            }
             Ok(Ok(_)) => "is not the key of any CA of this cluster".to_owned(),
             Ok(Err(problem)) => problem.to_string(),
             Err(error) => format!("cannot be read: {error}"),
@@ -243,7 +238,7 @@ impl<'s> CertificateSigner<'s> {
         }
         let has_ca =
             |it: &&PlacedFile| it.file.role.is_ca() && it.file.certificates.iter().any(|it| it.is_version_of(ca));
-        let copies: Vec<_> = self.list_files().filter(has_ca).cloned().collect();
+        let copies: Vec<_> = self.cluster.list_files().filter(has_ca).cloned().collect();
         let mut details = String::new();
         for PlacedFile { host, file, .. } in copies.iter().rev() {
             for path in host.list_key_files(self.ctx, file).await? {

@@ -449,3 +449,23 @@ fn kill_at_each_step_leaves_every_member_able_to_start(
         assert_eq!(cluster.describe_certificates(), described);
     }
 }
+
+#[test]
+fn timer_fails_for_a_due_ca_and_finishes_its_interrupted_extension() {
+    let cluster = CertCluster::start("3.6", 1, EC);
+    cluster.set_expiry(CA, 10 * 86_400);
+    let error = cluster.call("cert renew", json!({ "within": "30d" })).unwrap_err();
+    assert!(error.help().unwrap().contains("`cert renew --ca`"), "{error:?}");
+
+    let date = cluster.run_shell("date -u +%F -d \"$(openssl x509 -in ca/ca.crt -noout -enddate | cut -d= -f2)\"");
+    let processes = cluster.list_processes();
+    let args = json!({ "ca": true, "within": "30d", "allow": ["quorum_at_risk"] });
+    assert!(matches!(
+        cluster.run_until_crash("sandbox", &["acted"], Some(1), "cert renew", &args),
+        CrashOutcome::Crashed
+    ));
+    let report = cluster.renew(args.clone());
+    assert!(report["summary"].as_str().unwrap().contains(&format!("new CA before {}", date.trim())), "{report}");
+    assert_ne!(cluster.list_processes(), processes);
+    assert_eq!(cluster.renew(args)["changed"], false);
+}
