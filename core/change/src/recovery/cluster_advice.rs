@@ -8,6 +8,7 @@ use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMembe
 use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
 
 use super::advice::{STEPS_BY_HAND, advise_on_member, describe_plan, describe_successor};
+use super::command::format_rejoin;
 use super::failed_start::suggest_repair;
 use super::planner::{LoneMember, RecoveryPlan, RecoveryRequest, plan_recovery};
 use super::refusal::RecoveryRefusal;
@@ -72,7 +73,24 @@ pub fn advise_on_cluster(
         });
     }
     let remedy = remedy.unwrap_or_else(|| describe_plan(&diagnosis, &plan, None));
-    (ClusterAdvice { members, remedy, is_down: is_down(&diagnosis) }, warning)
+    (
+        ClusterAdvice { members, remedy, is_down: is_down(&diagnosis) },
+        warning.or_else(|| warn_of_failing_outsiders(&diagnosis)),
+    )
+}
+
+/// Names the hosts whose process manager keeps trying to run an etcd that is no member.
+fn warn_of_failing_outsiders(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
+    let hosts: Vec<_> =
+        diagnosis.members.iter().filter(|it| it.view.is_none() && it.details.status.is_some()).collect();
+    if hosts.is_empty() || !diagnosis.evidence.view.has_quorum() {
+        return None;
+    }
+    let describe = |host: &&DiagnosedMember<'_>| {
+        Some(format!("{} is no member, and {}", host.name, host.details.status.as_ref()?))
+    };
+    let problems: Vec<_> = hosts.iter().filter_map(describe).collect();
+    Some(format!("{}; run {}", problems.join("; "), format_rejoin(diagnosis, &hosts)))
 }
 
 /// Returns the remedy for all members, if the plan has none for each.

@@ -457,7 +457,11 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
     if assumed {
         parsed.push(Endpoint::parse("127.0.0.1:2379", tls.is_set())?);
     }
-    let span = |span: Option<ElapsedTime>, default| span.map_or(default, ElapsedTime::to_duration);
+    // A forward passes through the API server and a kubelet, and may have to be started again.
+    let factor = if matches!(hosts, Some(hosts::HostsConfig::StatefulSet(_))) { 2 } else { 1 };
+    let span = |span: Option<ElapsedTime>, default: std::time::Duration| {
+        span.map_or(default * factor, ElapsedTime::to_duration)
+    };
     Ok(Profile {
         name,
         endpoints: parsed,

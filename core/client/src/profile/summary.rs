@@ -2,7 +2,7 @@
 
 use super::hosts::HostsConfig;
 use super::layers::{SettingLayer, TOKEN, normalize_layer, normalize_name, read_config_files, read_file};
-use super::{DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, Profile, SANDBOX_PROFILE};
+use super::{Profile, SANDBOX_PROFILE};
 use crate::args::Args;
 use crate::caller_dirs::CallerDirs;
 use crate::error::Result;
@@ -152,8 +152,8 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
     let defaults = [
         ("endpoints", endpoints, profile.assumed),
         ("password", "(missing)".to_owned(), profile.lacks_password),
-        ("timeout", ElapsedTime::from(DEFAULT_TIMEOUT).to_string(), true),
-        ("connect_timeout", ElapsedTime::from(DEFAULT_CONNECT_TIMEOUT).to_string(), true),
+        ("timeout", ElapsedTime::from(profile.timeout).to_string(), true),
+        ("connect_timeout", ElapsedTime::from(profile.connect_timeout).to_string(), true),
     ];
     for (name, value, applies) in defaults {
         if applies && !settings.iter().any(|setting| setting.name == name) {

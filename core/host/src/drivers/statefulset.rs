@@ -123,7 +123,7 @@ impl ProcessControl for PodDriver {
             return self.wait_for_final_start(ctx, timeout).await;
         }
         let check_order = async || {
-            let awaited = self.read_objects(ctx).await?.find_awaited_pod(&pod);
+            let awaited = self.read_objects(ctx).await?.find_awaited_pod(pod.name());
             Ok(awaited.map_or(WaitStatus::Ready(()), |name| WaitStatus::NotYet(format!("{name} is not ready"))))
         };
         poll_until(ctx, &format!("Kubernetes would create {} again", pod.name()), timeout, check_order).await?;
@@ -135,12 +135,7 @@ impl ProcessControl for PodDriver {
     async fn wait_for_final_start(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
         let check_log = async || {
             let pod = self.read_pod(ctx, READ_INTERVAL).await?;
-            if !pod.is_bitnami()
-                || self
-                    .read_container_log(&pod, "--limit-bytes=1000000")
-                    .await
-                    .is_ok_and(|log| bitnami::has_finished_setup(&log))
-            {
+            if !self.is_in_setup(&pod).await {
                 return Ok(WaitStatus::Ready(()));
             }
             sleep(2 * READ_INTERVAL).await;
@@ -202,7 +197,13 @@ impl ProcessControl for PodDriver {
     }
 
     async fn explain_status(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        Ok(self.read_objects(ctx).await?.find_pod(&self.member.pod).and_then(EtcdPod::describe_problem))
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        Ok(match pod.describe_problem() {
+            None if self.is_in_setup(&pod).await => {
+                Some(format!("the start script of the pod {} has not started etcd", pod.name()))
+            }
+            problem => problem,
+        })
     }
 }
 
@@ -402,6 +403,14 @@ impl PodDriver {
 
     async fn read_container_log(&self, pod: &EtcdPod, part: &str) -> Result<String> {
         Ok(self.hosts.kubectl.run(&["logs", pod.name(), "--container", pod.container_name(), part], "").await?)
+    }
+
+    async fn is_in_setup(&self, pod: &EtcdPod) -> bool {
+        pod.is_bitnami()
+            && !self
+                .read_container_log(pod, "--limit-bytes=1000000")
+                .await
+                .is_ok_and(|log| bitnami::has_finished_setup(&log))
     }
 
     /// Waits until an etcd keeps running that has started since the pod was read as `before`.

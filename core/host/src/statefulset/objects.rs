@@ -29,6 +29,8 @@ pub(super) fn get_named<'j>(object: &'j Json, pointer: &str, name: &str) -> &'j 
 pub struct SetObjects {
     pub(super) set: Json,
     pub(super) pods: Vec<EtcdPod>,
+    /// The beginning of the commands in remedies.
+    pub(super) kubectl: String,
 }
 
 impl SetObjects {
@@ -40,19 +42,21 @@ impl SetObjects {
         let pods = pods.iter().map(|pod| format!("pod/{pod}"));
         let names: Vec<_> = pods.chain([format!("statefulsets.apps/{name}")]).collect();
         let items = kubectl.get(&names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-        Self::from_items(items).ok_or_else(|| {
-            HostError::NoStatefulSet {
-                set: format!("{}/{name}", kubectl.namespace),
-                list: kubectl.suggest("get statefulsets"),
-            }
-            .into()
-        })
+        Self::from_items(items)
+            .map(|it| SetObjects { kubectl: kubectl.suggest("").trim().to_owned(), ..it })
+            .ok_or_else(|| {
+                HostError::NoStatefulSet {
+                    set: format!("{}/{name}", kubectl.namespace),
+                    list: kubectl.suggest("get statefulsets"),
+                }
+                .into()
+            })
     }
 
     pub(super) fn from_items(items: Vec<Json>) -> Option<Self> {
         let set = items.iter().find(|item| get_text(item, "/kind") == "StatefulSet")?.clone();
         let pods = items.into_iter().filter(|item| get_text(item, "/kind") == "Pod").map(EtcdPod::new).collect();
-        Some(SetObjects { set, pods })
+        Some(SetObjects { set, pods, kubectl: "kubectl".to_owned() })
     }
 
     pub fn name(&self) -> &str {
@@ -84,19 +88,19 @@ impl SetObjects {
         labels.into_iter().filter(|label| !label.is_empty()).collect::<Vec<_>>().join(".")
     }
 
-    pub(super) fn is_ordered(&self) -> bool {
+    fn is_ordered(&self) -> bool {
         get_text(&self.set, "/spec/podManagementPolicy") != "Parallel"
     }
 
     /// Returns a pod for which the controller would wait before it creates this one again.
-    pub(crate) fn find_awaited_pod(&self, pod: &EtcdPod) -> Option<String> {
-        let mut earlier = self.list_pod_names().into_iter().take_while(|name| name != pod.name());
+    pub(crate) fn find_awaited_pod(&self, pod: &str) -> Option<String> {
+        let mut earlier = self.list_pod_names().into_iter().take_while(|name| name != pod);
         earlier.find(|name| self.is_ordered() && !self.find_pod(name).is_some_and(EtcdPod::is_ready))
     }
 
     /// Returns true if a pod would come back at once and with the same settings, if it were deleted.
     pub(crate) fn comes_back_unchanged(&self, pod: &EtcdPod) -> bool {
-        pod.find_unavailability().is_none() && self.find_awaited_pod(pod).is_none() && !self.is_outdated(pod)
+        pod.find_unavailability().is_none() && self.find_awaited_pod(pod.name()).is_none() && !self.is_outdated(pod)
     }
 
     /// Returns true if the template has changed since a pod was created.

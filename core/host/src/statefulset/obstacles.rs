@@ -8,6 +8,8 @@ use super::objects::{get_list, get_text, get_value};
 use super::{EtcdPod, SetObjects};
 use crate::settings::file_name;
 
+const PAUSE_PATCH: &str = r#"{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}"#;
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo)]
 #[info(code = "host_unsupported", sent = SendState::Never)]
 pub enum SetObstacle {
@@ -19,15 +21,18 @@ pub enum SetObstacle {
     Scaled { set: String, replicas: usize, members: usize },
     #[error("the pod {pod} is missing, so its volume cannot be reached")]
     #[help(
-        if *is_ordered,
+        if *is_waiting,
         "with OrderedReady, it is created only when the pods before it are ready, which may take a quorum. Save the manifest of the \
-         StatefulSet, run `kubectl delete statefulset {set} --cascade=orphan`, and apply it again with podManagementPolicy: Parallel"
+         StatefulSet, run `{kubectl} delete statefulset {set} --cascade=orphan`, and apply it again with podManagementPolicy: Parallel"
     )]
-    #[help("`kubectl describe statefulset {set}` shows why it is not created")]
-    PodMissing { pod: String, set: String, is_ordered: bool },
+    #[help("`{kubectl} describe statefulset {set}` shows why it is not created")]
+    PodMissing { pod: String, set: String, is_waiting: bool, kubectl: String },
     #[error("the rollout of the StatefulSet {set} is unfinished, so Kubernetes may restart {pod} at any time")]
-    #[help("wait for the rollout; if it is stuck, pause it by setting updateStrategy.type to OnDelete")]
-    Rollout { set: String, pod: String },
+    #[help(
+        "wait for the rollout; if it is stuck, pause it with `{kubectl} patch statefulset {set} -p '{PAUSE_PATCH}'`, and set \
+         RollingUpdate again after the repair"
+    )]
+    Rollout { set: String, pod: String, kubectl: String },
     #[error("the data directory of {pod} is unknown")]
     #[help("set `data_dir` under `hosts` in the profile to its path in the container")]
     DirUnknown { pod: String },
@@ -47,8 +52,8 @@ pub enum SetObstacle {
     UnknownHook { pod: String },
     #[error("the preStop hook of {pod} would remove its member from the cluster")]
     #[help(
-        "save a backup, and set the Helm value removeMemberOnContainerTermination=false. That rollout runs the hook once more; \
-         `cluster recover --rejoin MEMBER` brings back a member that it has removed"
+        "save a backup, and set the Helm values removeMemberOnContainerTermination=false and updateStrategy.type=OnDelete. Then \
+         delete one old pod at a time, which runs the hook once more, and run `cluster recover --rejoin MEMBER` after each"
     )]
     RemovalHook { pod: String },
     #[error("{pod} deletes its data and restores the chart's last snapshot if it starts while another member is down")]
@@ -75,7 +80,7 @@ impl SetObjects {
             let pod = self.require_pod(&member.pod)?;
             pod.check_volumes(member)?;
             if self.is_outdated(pod) && get_text(&self.set, "/spec/updateStrategy/type") != "OnDelete" {
-                return Err(SetObstacle::Rollout { set, pod: member.pod.clone() });
+                return Err(SetObstacle::Rollout { set, kubectl: self.kubectl.clone(), pod: member.pod.clone() });
             }
         }
         Ok(())
@@ -85,7 +90,8 @@ impl SetObjects {
         let missing = || SetObstacle::PodMissing {
             pod: name.to_owned(),
             set: self.name().to_owned(),
-            is_ordered: self.is_ordered(),
+            is_waiting: self.find_awaited_pod(name).is_some(),
+            kubectl: self.kubectl.clone(),
         };
         self.find_pod(name).ok_or_else(missing)
     }

@@ -149,8 +149,9 @@ fn read_settings(pod: &Json, container: &Json) -> EtcdSettings {
         };
         variables.push((get_text(variable, "/name").to_owned(), value));
     }
-    let arguments: Vec<_> = list_arguments(container).map(|word| expand_variables(word, &variables)).collect();
-    let words: Vec<_> = arguments.iter().flat_map(|word| split_script(word)).filter(|word| *word != "\\").collect();
+    let arguments: Vec<_> =
+        list_arguments(container).map(|word| expand_variables(word, &variables).replace("\\\n", "")).collect();
+    let words: Vec<_> = arguments.iter().flat_map(|word| split_script(word)).collect();
     let hides_variables = !get_list(container, "/envFrom").is_empty();
     EtcdSettings { hides_variables, ..EtcdSettings::new(&words, &variables).with_last_flags() }
 }

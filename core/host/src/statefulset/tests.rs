@@ -52,7 +52,7 @@ fn settings_come_from_the_pod_or_the_template(
 
 #[test]
 fn inline_script_is_read_beside_a_sidecar() {
-    let script = "PEERS=$(list)\nexec etcd --name ${HOSTNAME} \\\n --data-dir \"$ROOT/a\" --initial-cluster $PEERS \\\n\
+    let script = "PEERS=$(list)\nexec etcd --name ${HOSTNAME}\\\n --data-dir \"$ROOT/a\" --initial-cluster $PEERS \\\n\
                   --listen-client-urls http://${POD_IP}:2379";
     let env = json!([{ "name": "ROOT", "value": "/data" }, { "name": "ETCD_ROOT_PASSWORD", "value": "secret" }]);
     let etcd = json!({ "name": "db", "image": "example:5000/etcd:v3.5.9-r1@sha256:00", "command": ["sh", "-c", script], "env": env });

@@ -238,7 +238,9 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option
         observed.unwrap_or_else(|_| describe_unresponsive_host(driver))
     };
     let mut hosts = Vec::new();
-    if is_suspect || !all_serve || may_differ(view) {
+    // A StatefulSet has no spares.
+    let has_outsiders = profile.find_statefulset().is_some() && drivers.len() > view.members.len();
+    if is_suspect || has_outsiders || !all_serve || may_differ(view) {
         hosts = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await.ok()?;
     }
     let read = async |hosts: &[HostObservation]| {

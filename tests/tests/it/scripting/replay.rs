@@ -48,7 +48,7 @@ fn compare_replay(cluster: &TestCluster, lines: &[String]) {
         assert!(real.stdout.starts_with(['{', '[']), "{version} {line}: {}", real.stderr);
         assert_eq!(
             (real.status.code(), hide_free_space(&real.stdout)),
-            (replayed.status.code(), hide_free_space(&replayed.stdout)),
+            (replayed.status.code(), hide_free_space(&replayed.stdout.replace("the recording", "sandbox"))),
             "{version} {line}: {}",
             replayed.stderr
         );

@@ -99,6 +99,9 @@ fn removed_members(#[case] kind: &str) {
     for member in [1, 2] {
         set.wait_for_status(member, "CrashLoopBackOff");
     }
+    set.init_profile();
+    check_mentions(&set.try_etcdsh("health"), &["is no member", "--rejoin"]);
+    std::fs::remove_file(set.home.path().join("config/etcdsh/config.toml")).unwrap();
     recover(&set);
     set.check_healthy();
     for member in [1, 2] {
