@@ -128,6 +128,22 @@ pub async fn run_on_all<H, T>(
     join_all(hosts.into_iter().map(|host| work(host))).await.into_iter().collect()
 }
 
+/// Stops members, first those without a WAL. They fail to start only while another member tells them that their cluster exists, and
+/// could otherwise bootstrap it again.
+pub(crate) async fn stop_in_order(
+    ctx: &CallContext<'_>,
+    hosts: &[MemberDriver],
+    stop: impl AsyncFn(&MemberDriver) -> Result<()>,
+) -> Result<()> {
+    let owners = join_all(hosts.iter().map(|host| host.read_owner(ctx))).await;
+    let (with_wal, without): (Vec<_>, Vec<_>) =
+        hosts.iter().zip(owners).partition(|(_, owner)| matches!(owner, Ok(DataOwner::Member { .. })));
+    for group in [without, with_wal] {
+        run_on_all(group, async |(host, _)| stop(host).await).await?;
+    }
+    Ok(())
+}
+
 /// Observes the hosts of all named members and of these further ones.
 pub async fn observe_member_hosts(
     ctx: &CallContext<'_>,

@@ -11,7 +11,7 @@ use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::rpc::StatusResponse;
-use etcdsh_host::{DataOwner, DiskCopy, EtcdProgram, HostProcessState};
+use etcdsh_host::{DataOwner, DiskCopy, EtcdProgram, HostProcessState, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::data_copy::DataCopy;
@@ -29,7 +29,7 @@ use crate::actions::{Action, ActionTraits};
 use crate::engine::lock::write_while;
 use crate::engine::{RunningStep, StepEffect};
 use crate::guard::PlanRefused;
-use crate::hosts::{MemberExited, require_driver, run_on_all};
+use crate::hosts::{MemberExited, require_driver, run_on_all, stop_in_order};
 use crate::recovery::planner::{KnownState, NewData, RecoveryRequest, ReplacedData, plan_recovery};
 use crate::repair::{LaterEntries, SnapshotParts, find_complete_base, save_with_later_entries};
 
@@ -135,12 +135,12 @@ impl Action for RecoveryStep {
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         match self {
             Self::FenceMembers { members, frozen, is_whole_cluster } => {
-                let fence = async |name: &String| {
-                    let host = require_driver(step.ctx, name)?;
-                    let stop = host.fence(step.ctx, frozen.contains(name), step.timeout);
-                    if *is_whole_cluster { shorten_stop(step, &host, stop).await } else { stop.await }
+                let hosts: Vec<_> = members.iter().map(|name| require_driver(step.ctx, name)).collect::<Result<_>>()?;
+                let fence = async |host: &MemberDriver| {
+                    let stop = host.fence(step.ctx, frozen.iter().any(|name| name == host.member_name()), step.timeout);
+                    if *is_whole_cluster { shorten_stop(step, host, stop).await } else { stop.await }
                 };
-                run_on_all(members, fence).await.map(|_| StepEffect::default())
+                stop_in_order(step.ctx, &hosts, fence).await.map(|()| StepEffect::default())
             }
             Self::CheckUnused { members } => run_on_all(members, async |name| check_unused(step.ctx, name).await)
                 .await

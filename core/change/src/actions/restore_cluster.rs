@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
-use crate::hosts::{check_still_running, run_on_all};
+use crate::hosts::{check_still_running, run_on_all, stop_in_order};
 
 /// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";
@@ -323,11 +323,9 @@ impl ClusterRestore {
     async fn stop_members(&self, step: &RunningStep<'_>) -> Result<()> {
         self.progress.may_have_stopped.set(true);
         run_on_all(self.list_pending(), async |member| guard_member(step.ctx, member.require_host()?).await).await?;
-        run_on_all(self.list_pending(), async |member| {
-            let host = member.require_host()?;
-            shorten_stop(step, host, host.stop(step.ctx, step.timeout)).await
-        })
-        .await?;
+        let hosts: Vec<_> = self.list_pending().map(|member| member.require_host().cloned()).collect::<Result<_>>()?;
+        stop_in_order(step.ctx, &hosts, async |host| shorten_stop(step, host, host.stop(step.ctx, step.timeout)).await)
+            .await?;
         if self.members.iter().any(|member| member.is_restored) || step.allows(RefusalCode::MemberAnswers) {
             return Ok(());
         }

@@ -52,7 +52,8 @@ impl Action for WriteJoinWal {
     async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, _: &[RefusalCode]) -> Result<()> {
         let mut versions: Vec<_> = view.members.iter().filter_map(MemberView::etcd_version).collect();
         if versions.is_empty() {
-            versions.extend(self.stored_version);
+            // A cluster has the version 3.0 until all of its members have been seen.
+            versions.extend(self.stored_version.filter(|version| version.minor > 0));
         }
         let own = require_driver(ctx, &self.name)?.etcd_version(ctx).await?;
         versions.extend(own.as_deref().and_then(Version::parse));

@@ -35,7 +35,7 @@ fn apply_patch(pod: &EtcdPod, patch: &Json) -> EtcdPod {
 
 #[rstest]
 #[case("plain", "/data", None)]
-#[case("missing-pods", "/data", None)]
+#[case("missing-pods", "/data", Some("etcd-member/tls.key"))]
 #[case("tls-auth-ordered", "/data", Some("etcd-member/tls.key"))]
 #[case("bitnami-auth", "/bitnami/etcd/data", Some("etcd/etcd-root-password"))]
 fn settings_come_from_the_pod_or_the_template(

@@ -68,7 +68,7 @@ fn failed_calls_have_codes_and_help() {
     timeout: 2s https://10.0.0.1:2379
       help: `--timeout` `health`
     timeout: 2s https://10.0.0.1:2379
-      help: `sandbox restart` `systemctl start etcd`
+      help: `cluster recover`
     plain_to_tls_port: https://10.0.0.1:2379
       help: `--cacert` https://10.0.0.1:2379
     tls_to_plain_port: https://10.0.0.1:2379
@@ -138,7 +138,7 @@ fn tls_failures_have_codes_and_help() {
     tls_unknown_authority: "CN=etcd-ca" https://10.0.0.1:2379
       help: `--cacert`
     tls_expired: 2026-01-01T00:00:00Z 2026-02-01T00:00:00Z https://10.0.0.1:2379
-      help:
+      help: `cert renew`
     tls_expired: 2026-01-01T00:00:00Z 2026-02-01T00:00:00Z https://10.0.0.1:2379
       help:
     tls_name: etcd-1 https://10.0.0.1:2379
@@ -152,7 +152,7 @@ fn tls_failures_have_codes_and_help() {
     tls_client_certificate_required: https://10.0.0.1:2379
       help: `--cert` `--key`
     tls_client_certificate_rejected: https://10.0.0.1:2379
-      help: `--cert`
+      help: `--cert` `doctor` `hosts`
     tls: https://10.0.0.1:2379
     "#);
 }
