@@ -81,6 +81,8 @@ impl Operation for CertRenew {
         };
         let (cluster, mut plan, advice) = ctx.run_cancellable(Box::pin(prepare)).await.map_err(Error::mark_not_sent)?;
         complete_plan(&mut plan, &cluster.facts.view, given, &options);
+        let resumed = ctx.resume_state().map(|run| ctx.with_resume_state(forget_restarts(run)));
+        let ctx = resumed.as_ref().unwrap_or(ctx);
         let mut report = Box::pin(run_replacements(ctx, plan, &cluster.facts.view, &options)).await?;
         let mut lines = vec![report.summary];
         if report.changed && !cluster.replaced.is_empty() {
@@ -111,6 +113,15 @@ fn find_interrupted_run(ctx: &CallContext<'_>, args: &Args, cluster: ClusterId) 
         list_runs(state).into_iter().filter(|it| it.cluster_id == cluster && it.operation == CertRenew::SPEC.name);
     let last = runs.find(|it| it.resume_args.get("ca") == Some(&true.into()))?;
     (args.ca && ctx.resume_state().is_none() && last.state.is_resumable()).then(|| ResumeState::load(state, &last))
+}
+
+/// The plan has only the restarts that are needed, so none may be skipped. An earlier one may have loaded another CA.
+fn forget_restarts(run: &ResumeState) -> ResumeState {
+    let mut run = run.clone();
+    run.steps.retain(|(step, outcome)| {
+        outcome.as_deref() != Some("done") || !ChangeAction::deserialize(step).is_ok_and(|it| it.traits().is_restart())
+    });
+    run
 }
 
 fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
@@ -179,11 +190,13 @@ async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterF
 /// Returns whether a member gets a new CA, or has got one from an interrupted run that did not restart it.
 fn needs_restart(ctx: &CallContext<'_>, cluster: &ClusterFiles, member: &MemberView) -> bool {
     let is_restart = |it: &ChangeAction| it.traits().is_restart() && it.target_member() == Some(member.member.id);
+    let mut own = cluster.files.iter().filter(|it| it.member.as_ref() == Some(&member.member.name));
+    let has_unloaded_ca = own.clone().any(|it| it.file.is_not_loaded);
     let is_pending = |run: &ResumeState| {
         run.planned.iter().filter_map(|it| ChangeAction::deserialize(it).ok()).any(|it| is_restart(&it))
-            && !list_begun(run).any(|(action, outcome)| is_restart(&action) && outcome == Some("done"))
+            && (has_unloaded_ca
+                || !list_begun(run).any(|(action, outcome)| is_restart(&action) && outcome == Some("done")))
     };
-    let mut own = cluster.files.iter().filter(|it| it.member.as_ref() == Some(&member.member.name));
     own.any(|it| it.file.role.is_ca() && cluster.is_replaced(it)) || ctx.resume_state().is_some_and(is_pending)
 }
 
