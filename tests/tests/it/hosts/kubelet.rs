@@ -159,7 +159,7 @@ impl PodProcess {
         // It watches the directory, so it also notices a removal between two checks.
         let file = std::fs::metadata(place.with_file_name("manifests").join(place.file_name().unwrap()));
         let placed = file.ok().map(|file| (file.ctime(), file.ctime_nsec()));
-        if self.placed != placed && !over {
+        if self.placed != placed && self.process.is_none() {
             (self.placed, self.ended) = (placed, None);
         }
         let back_off = if place.with_file_name("backs_off").exists() { Duration::from_secs(300) } else { BACK_OFF };
