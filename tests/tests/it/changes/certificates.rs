@@ -474,10 +474,8 @@ fn timer_fails_for_a_due_ca_and_finishes_its_interrupted_extension() {
 fn extension_after_an_undone_one_restarts_every_member() {
     let cluster = CertCluster::start("3.5", 3, EC);
     cluster.set_expiry(CA, 10 * 86_400);
-    let plan = cluster.renew(json!({ "ca": true, "dry_run": true }));
-    let (args, last_step) = (json!({ "ca": true }), plan["steps"].as_array().unwrap().len() - 1);
-    let first = cluster.list_processes();
-    let outcome = cluster.run_until_crash("sandbox", &["acted"], Some(last_step - 1), "cert renew", &args);
+    let (args, first) = (json!({ "ca": true }), cluster.list_processes());
+    let outcome = cluster.run_until_crash("sandbox", &["outcome restart_member"], Some(1), "cert renew", &args);
     assert!(matches!(outcome, CrashOutcome::Crashed));
     let second = cluster.list_processes();
     assert_ne!(first, second);
