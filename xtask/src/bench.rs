@@ -26,7 +26,7 @@ use crate::setup::{self, SetupScope, format_elapsed, print_progress};
 use crate::workspace::BuiltPrograms;
 use crate::{package, process};
 use report::BenchTable;
-use run::BenchRun;
+use run::{BenchRun, write_file};
 
 const PAGE: &str = "docs/reference/benchmarks.md";
 
@@ -115,6 +115,7 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
     print!("{text}");
     let mut failed = Vec::new();
     let mut missed = 0;
+    let mut headlines = String::new();
     for (name, measure) in options.subjects {
         let started = Instant::now();
         print_progress(name, "measuring");
@@ -125,6 +126,7 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
                 print_progress(name, &format!("done in {}", format_elapsed(started)));
                 println!("{}", table.markdown);
                 text += &format!("{}\n", table.markdown);
+                headlines += &table.headlines;
                 missed += table.count_missed_targets();
             }
             Err(error) => {
@@ -137,9 +139,10 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
         return Err(Error::new(format!("these subjects failed, as shown above: {}", failed.join(", "))));
     }
     if options.writes_page {
-        let page = settings.root.join(PAGE);
-        fs::write(&page, report::replace_results(&read_file(&page)?, &text)?)
-            .map_err(Error::io_error("write", &page))?;
+        let (page, readme) = (settings.root.join(PAGE), settings.root.join("README.md"));
+        let results = report::format_summary(&headlines) + &text;
+        write_file(&page, &report::replace_results(&read_file(&page)?, &results)?)?;
+        write_file(&readme, &report::replace_headlines(&read_file(&readme)?, &headlines))?;
     }
     let summary = format!("missed targets: {missed}");
     if options.checks_targets && missed > 0 {
@@ -206,8 +209,8 @@ mod tests {
     #[test]
     fn results_replace_all_figures_of_the_page() {
         let page = read_file(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PAGE)).unwrap();
-        let written = report::replace_results(&page, "## Method\n\nnew\n\n").unwrap();
-        assert!(written.starts_with("# Benchmarks") && written.contains("\n\n## Method\n\nnew\n\n## Notes\n"));
+        let written = report::replace_results(&page, "## Summary\n\nnew\n\n").unwrap();
+        assert!(written.starts_with("# Benchmarks") && written.contains("\n\n## Summary\n\nnew\n\n## Notes\n"));
         assert!(!written.contains("| --- |"), "{written}");
     }
 }

@@ -23,6 +23,9 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
         let costs = bench.measure(runs, [line, other].map(|line| cluster.command(line)))?;
         let what = if line.contains("eval") { "`eval 'etcd.health()'`" } else { "`health`" };
         table.add_comparison(what, &format!("`{other}`"), costs.each_ref(), Some(1.0));
+        if !line.contains("eval") {
+            table.add_headline("`health` of three members", &format!("`{other}`"), costs.each_ref());
+        }
     }
     let script =
         format!("-19..{runs} | each {{ timeit {{ etcd health | ignore }} }} | skip 20 | math median | $in / 1sec");

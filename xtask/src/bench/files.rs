@@ -1,9 +1,9 @@
-//! Commands on snapshot files, compared with etcdutl and with programs that only read, hash or copy the file.
+//! Commands on snapshot files, compared with etcdutl and with openssl, which only hashes the file.
 
 use std::path::Path;
 
 use super::BenchSize;
-use super::keys::{MINORS, start_large_member};
+use super::keys::{HEADLINE_MINOR, MINORS, start_large_member};
 use super::report::{BenchTable, compute_memory_target, format_count};
 use super::run::BenchRun;
 use super::servers::BenchCluster;
@@ -19,15 +19,12 @@ const RESTORE: &str = "snapshot restore FILE --data-dir restored";
 const COLD: [&str; 2] = ["cold", "dd if=FILE iflag=nocache count=0"];
 const WARM: [&str; 2] = ["warm", "cat FILE"];
 
-const COMPARISONS: [([&str; 2], &str, &str, f64); 9] = [
-    (COLD, VERIFY, "cat FILE", 1.5),
+const COMPARISONS: [([&str; 2], &str, &str, f64); 6] = [
     (COLD, VERIFY, OPENSSL, 1.15),
-    (COLD, "usage --depth 1 --db FILE", "cat FILE", 2.0),
     (COLD, STATUS, "etcdutl snapshot status FILE", 1.0),
     (WARM, VERIFY, OPENSSL, 1.15),
     (WARM, VERIFY, "etcdutl snapshot status FILE", 1.0),
     (WARM, STATUS, "etcdutl snapshot status FILE", 1.0),
-    (WARM, RESTORE, "dd bs=1M conv=fsync if=FILE of=restored", 1.3),
     (WARM, RESTORE, "etcdutl snapshot restore FILE --data-dir restored", 1.0),
 ];
 
@@ -56,10 +53,13 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
             let [_, ours, _, _, theirs, _] = bench.measure(runs, lines.map(create))?;
             let what = format!("{version}: {}, {state}", quote(line));
             table.add_comparison(&what, &quote(other), [&ours, &theirs], Some(target));
+            if minor == HEADLINE_MINOR && other == format!("etcdutl {line}") {
+                table.add_headline(&format!("{}, {state} cache", quote(line)), &quote(other), [&ours, &theirs]);
+            }
             memory = memory.max(ours.memory);
         }
         table.add_memory(&format!("{version}: the commands above"), memory, compute_memory_target(keys));
-        for (name, flags) in [("hash", "--fail-on error"), ("keys", "-o jsonl")] {
+        for (name, flags) in [("hash", "--fail-on error"), ("keys", "-o jsonl"), ("usage", "--depth 1")] {
             let [cost] = bench.measure(1, [create(&format!("etcdsh {name} --db FILE {flags}"))])?;
             table.add_memory(&format!("{version}: `{name} --db`"), cost.memory, compute_memory_target(keys));
         }

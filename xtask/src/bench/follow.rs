@@ -128,7 +128,7 @@ fn add_files_of_a_week(directory: &str) -> Result<()> {
         if number % 24 == 0 && number <= 168 {
             names.extend([format!("{number}.db"), format!("changes/abc-1-{from}-{number}-1-{number}.db.base")]);
         }
-        names.iter().try_for_each(|name| write_file(&format!("{directory}/{name}"), "x"))?;
+        names.iter().try_for_each(|name| write_file(format!("{directory}/{name}"), "x"))?;
     }
     Ok(())
 }

@@ -9,7 +9,8 @@ use crate::error::Result;
 use crate::setup::etcd::built_version;
 
 /// 3.6 reads in pages, and 3.7 streams.
-pub(super) const MINORS: [&str; 2] = ["3.6", "3.7"];
+pub(super) const MINORS: [&str; 2] = [HEADLINE_MINOR, "3.7"];
+pub(super) const HEADLINE_MINOR: &str = "3.6";
 
 /// Starts a member with the large database, and saves its snapshot as `MINOR.db`.
 pub(super) fn start_large_member<'a>(bench: &'a BenchRun, minor: &'a str) -> Result<BenchCluster<'a>> {
@@ -35,6 +36,10 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
             let other = cluster.command(&format!("etcdctl get bench/ --prefix{flag}"));
             let [ours, theirs] = bench.measure(runs, [create(), other])?;
             table.add_comparison(&what, "`etcdctl get`", [&ours, &theirs], Some(target));
+            if minor == HEADLINE_MINOR {
+                let what = format!("`keys{flag}`, {} keys", format_count(keys));
+                table.add_headline(&what, &format!("`etcdctl get{flag}`"), [&ours, &theirs]);
+            }
             table.add_memory(&what, ours.memory, 64.0);
             table.add_time(&format!("{what}: first row"), time_first_output(runs, create())?, Some(0.3));
             let script = format!("etcd keys{flag} | length");
@@ -57,6 +62,9 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
         let [_, idle, save, theirs, backup, _] = bench.measure(close_runs, lines.map(|line| cluster.command(line)))?;
         let what = format!("{version}: `snapshot save` of {:.0} MB", read_megabytes(&format!("{minor}.db"))?);
         table.add_comparison(&what, "`etcdctl snapshot save`", [&save, &theirs], Some(1.05));
+        if minor == HEADLINE_MINOR {
+            table.add_headline("`snapshot save`", "`etcdctl snapshot save`", [&save, &theirs]);
+        }
         let growth = save.memory - idle.memory;
         table.add_figure(&format!("{what}: more memory than `health`"), growth, Some(32.0), format_memory);
         let what = format!("{version}: `backup run` to a directory");
@@ -100,6 +108,7 @@ pub(super) fn measure_writes(bench: &BenchRun) -> Result<BenchTable> {
     let [_, delete, undelete, _, del, import, _, puts] =
         bench.measure(runs, lines.map(|line| cluster.command(line)))?;
     table.add_comparison("`delete --prefix`", "`etcdctl del`", [&delete, &del], Some(1.5));
+    table.add_headline(&format!("`delete --prefix`, {} keys", format_count(keys)), "`etcdctl del`", [&delete, &del]);
     table.add_comparison("`undelete --prefix`", "Go client", [&undelete, &puts], None);
     table.add_comparison("`import`", "Go client", [&import, &puts], None);
     Ok(table)

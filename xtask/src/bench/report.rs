@@ -7,6 +7,8 @@ use crate::error::{Error, Result};
 #[derive(Debug)]
 pub(super) struct BenchTable {
     pub(super) markdown: String,
+    /// The rows for the summary of the page.
+    pub(super) headlines: String,
 }
 
 impl BenchTable {
@@ -17,7 +19,10 @@ impl BenchTable {
 
     pub(super) fn with_columns(title: &str, setup: &str, columns: &[&str]) -> Self {
         let rule = " --- |".repeat(columns.len());
-        Self { markdown: format!("## {title}\n\n{setup}\n\n{}|{rule}\n", format_row(columns)) }
+        Self {
+            markdown: format!("## {title}\n\n{setup}\n\n{}|{rule}\n", format_row(columns)),
+            headlines: String::new(),
+        }
     }
 
     pub(super) fn add_row(&mut self, cells: &[impl AsRef<str>]) {
@@ -28,12 +33,16 @@ impl BenchTable {
 
     /// Adds the times and the memory of two commands. The target is for the ratio of their times.
     pub(super) fn add_comparison(&mut self, what: &str, other: &str, costs: [&CommandCost; 2], target: Option<f64>) {
-        let [ours, theirs] = costs;
-        let ratio = find_median(ours.times.iter().zip(&theirs.times).map(|(ours, theirs)| ours / theirs));
         let [ours, theirs] =
             costs.map(|cost| format!("{}, {}", format_time(cost.median_time()), format_memory(cost.memory)));
-        let [ratio, target] = format_with_target(ratio, target, format_ratio);
+        let [ratio, target] = format_with_target(compute_time_ratio(costs), target, format_ratio);
         self.add_row(&[what, &ours, &format!("{other}: {theirs}"), &ratio, &target]);
+    }
+
+    /// Adds the ratios of two commands to the summary.
+    pub(super) fn add_headline(&mut self, what: &str, other: &str, costs: [&CommandCost; 2]) {
+        let [time, memory] = [compute_time_ratio(costs), costs[0].memory / costs[1].memory].map(format_ratio);
+        self.headlines += &format_row(&[what, other, &time, &memory]);
     }
 
     pub(super) fn add_figure(&mut self, what: &str, value: f64, target: Option<f64>, format: fn(f64) -> String) {
@@ -52,6 +61,23 @@ impl BenchTable {
     pub(super) fn count_missed_targets(&self) -> usize {
         self.markdown.matches("| **").count()
     }
+}
+
+fn compute_time_ratio([ours, theirs]: [&CommandCost; 2]) -> f64 {
+    find_median(ours.times.iter().zip(&theirs.times).map(|(ours, theirs)| ours / theirs))
+}
+
+pub(super) fn format_summary(headlines: &str) -> String {
+    let setup = "Each figure is that of etcdsh divided by that of the other tool, on etcd 3.6.";
+    let table = BenchTable::with_columns("Summary", setup, &["etcdsh", "compared with", "time", "memory"]);
+    format!("{}{headlines}\n", table.markdown)
+}
+
+/// Updates the rows of the summary that another page repeats. A row is recognised by its first two cells.
+pub(super) fn replace_headlines(page: &str, headlines: &str) -> String {
+    let is_same = |row: &str, line: &str| row.split(" | ").take(2).eq(line.split(" | ").take(2));
+    let update = |line| headlines.split_inclusive('\n').find(|row| is_same(row, line)).unwrap_or(line);
+    page.split_inclusive('\n').map(update).collect()
 }
 
 /// Returns the megabytes that a command may use to read a file or a change log.
@@ -90,10 +116,10 @@ pub(super) fn format_count(count: u32) -> String {
     if count < 1000 { count.to_string() } else { format!("{},{:03}", format_count(count / 1000), count % 1000) }
 }
 
-/// Replaces the sections of the page from "Method" up to "Notes".
+/// Replaces the sections of the page from "Summary" up to "Notes".
 pub(super) fn replace_results(page: &str, results: &str) -> Result<String> {
-    let missing = || Error::new("the page needs the headings `## Method` and `## Notes`, in this order");
-    let (head, rest) = page.split_once("## Method").ok_or_else(missing)?;
+    let missing = || Error::new("the page needs the headings `## Summary` and `## Notes`, in this order");
+    let (head, rest) = page.split_once("## Summary").ok_or_else(missing)?;
     let (_, notes) = rest.split_once("## Notes").ok_or_else(missing)?;
     Ok(format!("{head}{results}## Notes{notes}"))
 }
@@ -122,5 +148,8 @@ mod tests {
             | free | 500 ms | | | |\n\
             | unknown: memory | **NaN MB** | | | 184 MB |\n";
         assert_eq!((table.markdown.as_str(), table.count_missed_targets()), (expected, 2));
+        table.add_headline("slow", "cat", costs.each_ref());
+        let page = replace_headlines("text\n| slow | cat | 9 | 9 |\n| slow | dd | 9 | 9 |\n", &table.headlines);
+        assert_eq!(page, "text\n| slow | cat | 1.20 | 1.00 |\n| slow | dd | 9 | 9 |\n");
     }
 }

@@ -147,8 +147,8 @@ pub(super) fn ensure(holds: bool, problem: &str) -> Result<()> {
     if holds { Ok(()) } else { Err(Error::new(problem)) }
 }
 
-pub(super) fn write_file(path: &str, text: &str) -> Result<()> {
-    let path = Path::new(path);
+pub(super) fn write_file(path: impl AsRef<Path>, text: &str) -> Result<()> {
+    let path = path.as_ref();
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
     created.and_then(|()| fs::write(path, text)).map_err(Error::io_error("write", path))
 }
