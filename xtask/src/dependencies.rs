@@ -6,7 +6,7 @@ use crate::cache::LockedCache;
 use crate::error::Result;
 use crate::process;
 use crate::settings::TaskSettings;
-use crate::setup::cargo_deny;
+use crate::setup::cargo_tools::CARGO_DENY;
 
 /// Checks licenses, sources and duplicate versions. Only the crate registry is contacted.
 pub(crate) fn check(settings: &TaskSettings) -> Result<()> {
@@ -19,6 +19,6 @@ pub(crate) fn check_advisories(settings: &TaskSettings) -> Result<()> {
 }
 
 fn run_cargo_deny(settings: &TaskSettings, checks: &[&str]) -> Result<()> {
-    let program = cargo_deny::install(settings, &LockedCache::open(&settings.cache)?)?;
+    let program = CARGO_DENY.install(settings, &LockedCache::open(&settings.cache)?)?;
     process::run(Command::new(program).args(["--locked", "check"]).args(checks).current_dir(&settings.root))
 }

@@ -32,7 +32,8 @@ cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and pu
 cargo xtask package [--test] [--quick] [--programs DIR]
                                      build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
                                      with --test, run lintian, and install, use and remove each in Debian 11, which needs root;
-                                     with --quick, use fast compression; with --programs, package the binaries in DIR without building
+                                     with --quick, compress fast and omit the license notices, for packages that you only test;
+                                     with --programs, package the binaries in DIR without building
 cargo xtask setup [--for test|full|kubeadm|patroni]
                                      install nu, etcd and tools into the cache (default: all that `test` needs)
 cargo xtask try                      set up, build, start three members, lose the quorum and recover; on a terminal, open a shell
@@ -45,7 +46,7 @@ cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      subjects (default: all):
                                      calls, reads, files, writes, scaling, backups, compression, follow, changes, recovery;
                                      with --quick, use tiny data; with --check, a missed target is an error;
-                                     with --write, update docs/reference/benchmarks.md
+                                     with --write, update docs/reference/benchmarks.md and the ratios in the README
 cargo xtask dependencies [--advisories]
                                      check the licenses, sources and duplicate versions of crates against deny.toml;
                                      with --advisories, download the RustSec database and check against that instead

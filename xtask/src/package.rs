@@ -6,6 +6,7 @@ mod formats;
 mod image;
 mod links;
 mod lintian;
+mod notices;
 mod programs;
 mod trial;
 
@@ -58,7 +59,7 @@ struct PackageJob<'a> {
     files: Vec<PackedFile>,
     /// The time of every file, so that the same input gives the same bytes.
     time: u64,
-    /// Use fast compression, for packages that are only checked.
+    /// Use fast compression and no license notices, for packages that are only checked.
     is_quick: bool,
     output: PathBuf,
     scratch: PathBuf,
@@ -122,7 +123,11 @@ fn make_packages<'a>(
     let glibc = programs::read_needed_glibc(programs)?;
     let scratch = output.join("tmp");
     remove_if_exists(&output)?;
-    let files = files::collect_files(&settings.root, programs, &scratch.join("generated"), is_quick)?;
+    let generated = scratch.join("generated");
+    if !is_quick {
+        notices::write_notices(settings, &generated)?;
+    }
+    let files = files::collect_files(&settings.root, programs, &generated, is_quick)?;
     let time = read_commit_time(settings);
     let job = PackageJob { settings, tools, cpu: find_cpu()?, glibc, files, time, is_quick, output, scratch };
     contents::check_list(&job)?;

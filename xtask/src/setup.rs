@@ -1,6 +1,6 @@
 //! `cargo xtask setup`: installs the programs that the tests need into the cache.
 
-pub(crate) mod cargo_deny;
+pub(crate) mod cargo_tools;
 mod debian;
 pub(crate) mod etcd;
 pub(crate) mod go;
@@ -58,7 +58,7 @@ fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, go: &Path, is
                 nu::install_others(settings, cache, is_full),
                 packagers::install_for_tests(settings, cache),
                 machines::install(settings, cache),
-                cargo_deny::install(settings, cache).map(drop),
+                cargo_tools::CARGO_DENY.install(settings, cache).map(drop),
             ])
         });
         let mut steps = vec![etcd::install_matrix(settings, cache), tools::build(cache, go)];
