@@ -182,7 +182,7 @@ fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
     })
 }
 
-/// Lists the metrics for monitoring systems. `docs/guides/scheduled-maintenance.md` has a row for each.
+/// Lists the metrics for monitoring systems. `docs/reference/monitoring.md` has a row for each.
 fn list_gauges(facts: &ClusterFacts) -> Vec<ReadingGauge> {
     let serving = facts.view.members.iter().filter(|member| facts.is_serving(member)).count();
     let mut gauges = vec![

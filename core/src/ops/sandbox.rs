@@ -415,6 +415,7 @@ impl Operation for SandboxBreak {
                   `cluster recover` repairs the cluster. To replace a member by hand, run `member remove`, `member add` with the \
                   same peer URL, `sandbox wipe`, `sandbox join` with the settings that `member add` returned, and `member promote`.",
         search: &["corrupt", "damage", "disaster", "chaos", "rehearse"],
+        value_names: &[("how", "FAILURE")],
         target: OperationTarget::Nothing,
         examples: &[
             example!(

@@ -189,7 +189,7 @@ impl<'d> Planner<'d> {
         let mut plan = RecoveryPlan::default();
         plan.add_step(
             RecoveryStep::fence(&apart, false),
-            format!("{}; the members are then diagnosed again", list_reasons(&apart)),
+            format!("{}; the members are then diagnosed again", explain_step(&apart)),
         );
         Some(plan)
     }
@@ -263,6 +263,11 @@ impl<'d> From<RecoveryRefusal<'d>> for RecoveryPlan<'d> {
 }
 
 pub(super) type Members<'d> = Vec<&'d DiagnosedMember<'d>>;
+
+/// Returns the reason of a step that names these members itself.
+fn explain_step(members: &[&DiagnosedMember<'_>]) -> String {
+    if let [only] = members { only.reason.clone() } else { list_reasons(members) }
+}
 
 fn list_reasons(members: &[&DiagnosedMember<'_>]) -> String {
     members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect::<Vec<_>>().join("; ")

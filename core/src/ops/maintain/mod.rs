@@ -52,7 +52,7 @@ args! {
 }
 
 args! {
-    /// The `maintain` table of a profile. `docs/guides/scheduled-maintenance.md` explains it.
+    /// The `maintain` table of a profile. `docs/reference/monitoring.md` explains it.
     pub struct MaintainRules() {
         every: ElapsedTime = "1h",
         keep_last: Option<i64>,
@@ -149,7 +149,7 @@ impl Operation for MaintainOperation {
                   no new backup was saved.\n\n\
                   The settings are under [profiles.NAME.maintain] in config.toml. `every` is the interval between runs. \
                   `keep_last`, `keep_hourly`, `keep_daily`, `keep_weekly` and `keep_monthly` are the retention rules. \
-                  `defrag` is the condition for defragmenting a member, and `defrag_allow` and `quota` are its options. \
+                  The setting defrag is the condition for defragmenting a member, and `defrag_allow` and `quota` are its options. \
                   `drill_every` is the interval between test restores, and `etcd` the version for them. `ignore` and \
                   `sample` apply to `doctor`. `follow`, `keep_changes` and `base_every` configure the continuous \
                   backup. Without settings, no backup is \

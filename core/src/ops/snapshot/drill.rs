@@ -31,7 +31,7 @@ use crate::ops::snapshot::diff::{DiscardDifferences, compare_with_cluster};
 args! {
     /// Parameters of `snapshot drill`.
     pub struct Args(
-        /// The snapshot, or the data directory of a stopped member.
+        /// The snapshot, a backup location, or the data directory of a stopped member.
         file: PathBuf,
     ) {
         /// The etcd binary to run: a version such as 3.5 or 3.5.35, or a path that contains a slash. Defaults to the

@@ -88,7 +88,7 @@ impl Operation for SnapshotSave {
 args! {
     /// Parameters of `snapshot status`.
     pub struct StatusArgs(
-        /// The snapshot, or the data directory of a stopped member.
+        /// The snapshot, a backup location, or the data directory of a stopped member.
         file: PathBuf,
     ) {}
 }

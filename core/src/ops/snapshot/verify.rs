@@ -32,7 +32,7 @@ use crate::ops::prelude::*;
 args! {
     /// Parameters of `snapshot verify`.
     pub struct Args(
-        /// The snapshot, or the data directory of a stopped member.
+        /// The snapshot, a backup location, or the data directory of a stopped member.
         file: PathBuf,
     ) {
         /// Also compare with this file: check which is newer, and whether both have the same history.
@@ -212,7 +212,8 @@ impl Operation for SnapshotVerify {
         let content = report.total_keys.zip(report.revision);
         let content = content.map(|(keys, revision)| format!(": {} at revision {revision}", format_count(keys, "key")));
         let problems = report.findings.iter().map(|it| {
-            let item = ScreenItem::new(&[it.severity.word()], format!("{}: {} ({})", it.code, it.message, it.r#where));
+            let position = if it.r#where.is_empty() { String::new() } else { format!(" ({})", it.r#where) };
+            let item = ScreenItem::new(&[it.severity.word()], format!("{}: {}{position}", it.code, it.message));
             (item, it.remedy.clone().unwrap_or_default())
         });
         let screen = ResultScreen::new(format!("{} is {verdict}{}.", report.path, content.unwrap_or_default()));

@@ -8,7 +8,7 @@ use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{DiagnosedMember, MemberState};
 
-use super::{Members, Planner, RecoveryPlan, list_reasons};
+use super::{Members, Planner, RecoveryPlan, explain_step};
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, MoveLeader, PromoteMember,
@@ -143,7 +143,7 @@ impl<'d> Planner<'d> {
         members.retain(|member| self.must_stop(member) && !self.is_failing(member));
         members.extend(self.list_frozen_lost());
         if !members.is_empty() {
-            plan.add_step(RecoveryStep::fence(&members, false), list_reasons(&members));
+            plan.add_step(RecoveryStep::fence(&members, false), explain_step(&members));
         }
         members.retain(|it| it.state == MemberState::OtherCluster && it.copy().is_some_and(DataCopy::holds_nothing));
         if !members.is_empty() {
@@ -282,7 +282,7 @@ impl<'d> Planner<'d> {
             let serving =
                 running.iter().filter(|it| it.state.can_run()).filter_map(|it| Some(it.view.as_ref()?.member.id));
             let start = RecoveryStep::StartWithData { members: list_names(&group), serving: serving.collect() };
-            plan.add_step(start, list_reasons(&group));
+            plan.add_step(start, explain_step(&group));
         }
     }
 

@@ -36,7 +36,7 @@ choice! {
 args! {
     /// Parameters of `snapshot restore`.
     pub struct Args(
-        /// The snapshot. The database of a stopped member works too, with `--skip-hash-check`.
+        /// The snapshot, or a backup location. The database of a stopped member works too, with `--skip-hash-check`.
         file: PathBuf,
     ) {
         /// The member's name.

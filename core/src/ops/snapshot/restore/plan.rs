@@ -49,7 +49,7 @@ choice! {
 args! {
     /// Parameters of `snapshot restore plan`.
     pub struct Args(
-        /// The snapshot. The database of a stopped member works too, with `--skip-hash-check`.
+        /// The snapshot, or a backup location. The database of a stopped member works too, with `--skip-hash-check`.
         file: PathBuf,
     ) {
         /// Name and peer URL of every member, as NAME=URL; the members in the snapshot by default.
