@@ -22,8 +22,9 @@ const OTHER_GROUPS: &str = "other";
 /// The part whose tests run one at a time, and the words in their names.
 const TIMED: &str = "timed";
 const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
-/// The part with real Kubernetes nodes, and its module. It has a setup of its own, and each of its tests needs two cores.
+/// The part with real Kubernetes nodes, and its module. It has a setup of its own.
 const KUBEADM: &str = "kubeadm";
+const STATEFULSET_TESTS: &str = "kubeadm::statefulset::";
 const DOCKER_TESTS: &str = "hosts::docker::";
 const PATRONI_TEST: &str = "restore::patroni::postgres_keeps_every_committed_row";
 
@@ -152,10 +153,19 @@ impl TestRun<'_> {
             self.run_tests(self.integration_command()?.args(filters).arg(format!("--skip={KUBEADM}::")))?;
         }
         if self.options.includes_kubeadm() {
-            let filter = self.options.args.is_empty().then(|| format!("{KUBEADM}::"));
-            self.run_tests(self.integration_command()?.args(filter).env("RUST_TEST_THREADS", "1"))?;
+            self.run_kubeadm_tests()?;
         }
         timed
+    }
+
+    /// A test with its own nodes needs two cores. Those of StatefulSets share one node, and mostly wait for its kubelet.
+    fn run_kubeadm_tests(&mut self) -> Result<()> {
+        if !self.options.args.is_empty() {
+            return self.run_tests(self.integration_command()?.env("RUST_TEST_THREADS", "1"));
+        }
+        let filters = [format!("{KUBEADM}::"), format!("--skip={STATEFULSET_TESTS}")];
+        let nodes = self.run_tests(self.integration_command()?.args(filters).env("RUST_TEST_THREADS", "1"));
+        nodes.and(self.run_tests(self.integration_command()?.arg(STATEFULSET_TESTS).env("RUST_TEST_THREADS", "3")))
     }
 
     /// These tests leave the CPUs idle most of the time, so the unit tests are compiled meanwhile, at the lowest priority.
