@@ -139,7 +139,8 @@ fn single_member_with_a_corrupt_page(#[case] kind: &str) {
 #[ignore = "slow"]
 fn missing_pods_are_refused_with_advice() {
     let Some(set) = TestStatefulSet::create("plain ordered") else { return };
-    set.run_shell("kubectl delete pods --all");
+    // The first pod must not come back while an old one can still give it a quorum.
+    set.run_shell("sts hold 1 && sts hold 2 && kubectl delete pods --all");
     set.wait_for_status(0, "running");
     set.init_profile();
     check_failure(&set.try_etcdsh("cluster recover"), &["host_unsupported", "etcd-1", "OrderedReady"]);
