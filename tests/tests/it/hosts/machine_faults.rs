@@ -216,8 +216,9 @@ fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
         .run_shell(3, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl reset-failed; systemctl start etcd");
     assert_eq!(machines.read_result("doctor")[0]["severity"], "error");
     // The diagnosis is left out if the hosts take longer than the timeout, as they can beside other tests.
-    let health = machines.read_result("health --timeout 1min");
-    carry_out(&machines, find_command(&health[0]["error"], "etcdsh cluster recover").trim_start_matches("etcdsh"));
+    let health = machines.read_result("health --timeout 10min");
+    assert_eq!(find_command(&health[0]["error"], "etcdsh cluster recover"), "etcdsh cluster recover", "{health:#}");
+    carry_out(&machines, "cluster recover");
     carry_out(&machines, "member promote infra3");
     machines.wait_for_one_cluster();
 }
