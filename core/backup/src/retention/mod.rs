@@ -1,6 +1,6 @@
 //! Deletes the backups that have expired, in a directory or a bucket.
 //!
-//! A backup is deleted only if the [`rules`] expire it among the backups of its own history, no change log needs it, and the new
+//! A backup is deleted only if the `rules` expire it among the backups of its own history, no change log needs it, and the new
 //! snapshot does not contradict it. If a compaction leaves nothing to compare, the URLs in its metadata decide; without those it is kept.
 
 mod rules;

@@ -62,7 +62,7 @@ impl FoundEtcd {
         Ok(files)
     }
 
-    /// Reads one of its [`ClientFiles`].
+    /// Reads one of its `ClientFiles`.
     pub async fn read_client_file(&self, ctx: &CallerContext<'_>, path: &str) -> Result<String> {
         Ok(self.node.read_file(ctx, path).await??)
     }
