@@ -74,9 +74,7 @@ fn two_of_three_wiped(#[case] kind: &str) {
     destroyed.retain(|write| !readable.contains(&write.key));
     let output = recover(&set);
     set.check_healthy_without(&destroyed);
-    // The warning has these words too. It stays alone if a wiped member joins before it is stopped, which etcd allows whenever the
-    // survivor takes over a second to reject it.
-    check_mentions(&output, &["later writes"]);
+    check_mentions(&output, &["may lack later writes"]);
 }
 
 #[rstest]
