@@ -96,6 +96,7 @@ impl Operation for ClusterRecover {
             options,
             start: Instant::now(),
             done: None,
+            has_begun_rebuild: false,
             built: None,
             advice: Vec::new(),
             plans: Vec::new(),
@@ -124,6 +125,8 @@ struct RecoveryRun {
     start: Instant,
     /// The steps of the rounds so far.
     done: Option<ChangeReport>,
+    /// True if one of them has set out to build a new cluster.
+    has_begun_rebuild: bool,
     /// The cluster that one of them has built.
     built: Option<ClusterId>,
     /// What the operator has to know about those rounds.

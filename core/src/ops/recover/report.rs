@@ -34,6 +34,10 @@ use super::{ClusterRecover, RecoveryRun};
 use crate::ops::prelude::*;
 use crate::ops::space::{SpaceRecover, list_sizes_and_quotas};
 
+/// A supervisor can start a wiped member before it is stopped. The next round then finds a quorum of intact disks.
+const REBUILD_DROPPED: &str = "the cluster was not rebuilt, because the members' data had changed meanwhile. If a member has \
+                               rejoined with an empty disk, the cluster may lack later writes";
+
 impl RecoveryRun {
     pub(super) fn add_report(&mut self, report: ChangeReport) {
         let Some(done) = &mut self.done else {
@@ -62,6 +66,8 @@ impl RecoveryRun {
                 view.cluster_id,
                 None,
             )));
+        } else if self.has_begun_rebuild && self.built.is_none() {
+            self.advice.push(REBUILD_DROPPED.to_owned());
         }
         self.free_space(round, is_new, &mut last).await?;
         let (cluster, healthy) = (ctx.name_source(), last.describe_voters());

@@ -247,6 +247,7 @@ impl RecoveryRun {
             }
             confirm_plan(ctx, &plan, view)?;
             round.record_choices()?;
+            self.has_begun_rebuild |= new.is_some();
         }
         self.depth = EvidenceDepth::Full;
         match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {

@@ -1,6 +1,7 @@
 //! Members that have bootstrapped a cluster of their own, and clients that write to them.
 
 use std::process::{Command, Stdio};
+use std::sync::Once;
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
@@ -9,8 +10,8 @@ use rstest::rstest;
 use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
-use super::faults::Fault::{CorruptDatabase, Killed, Nothing, OwnCluster};
-use super::faults::{BrokenCluster, damage_disk};
+use super::faults::Fault::{CorruptDatabase, Killed, Nothing, OwnCluster, Wiped};
+use super::faults::{BrokenCluster, damage_disk, wait_until_stored};
 
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
@@ -312,6 +313,29 @@ fn volume_that_is_mounted_after_the_diagnosis_keeps_its_writes() {
     let args = json_to_record(json!({}));
     cluster.caller.call_for_value_with_events(&cluster.profile(), "cluster recover", args, &mount).unwrap();
     assert!(!aside.exists());
+    broken.check_recovered();
+}
+
+#[test]
+fn result_states_the_possible_loss_if_a_wiped_member_joins_before_the_rebuild() {
+    let broken = break_cluster("3.6", &[Killed, Wiped, Wiped]);
+    let (cluster, once) = (&broken.cluster, Once::new());
+    let join = || {
+        for member in ["infra2", "infra1"] {
+            cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
+        }
+        wait_until_stored(cluster, &["infra2"], "/key/early");
+    };
+    let on_event = |event: &OperationEvent| {
+        if matches!(event, OperationEvent::Intent { step, .. } if step == "fence_members") {
+            // This thread already runs a call.
+            once.call_once(|| std::thread::scope(|scope| scope.spawn(join).join().unwrap()));
+        }
+    };
+    let args = json_to_record(json!({}));
+    let report = cluster.caller.call_for_value_with_events(&cluster.profile(), "cluster recover", args, &on_event);
+    let summary = value_to_json(&report.unwrap())["summary"].to_string();
+    assert!(summary.contains("was not rebuilt") && summary.contains("may lack later writes"), "{summary}");
     broken.check_recovered();
 }
 
