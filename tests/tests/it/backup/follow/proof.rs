@@ -85,7 +85,7 @@ fn disturb(setup: &FollowSetup<'_>, round: usize, follower: &mut RunningFollower
             // A leader keeps 5,000 entries for a member that lags behind. The follower is suspended too, so that it does not leave the member.
             kill_process(Pid::from_child(&follower.child), Signal::STOP).unwrap();
             cluster.pause(&watched);
-            (0..30).for_each(|_| wait_for_writes(250));
+            wait_for_writes(7500);
             cluster.resume(&watched);
             kill_process(Pid::from_child(&follower.child), Signal::CONT).unwrap();
             wait_until("the member has a raft snapshot", || {
@@ -113,11 +113,14 @@ fn extracted_files_have_the_hash_of_the_cluster() {
         let mut follower = setup.start(FLAGS);
         follower.wait_for("saved the base", 1);
         let (count, is_stopped, mut hashes) = (AtomicU64::new(0), AtomicBool::new(false), Vec::new());
+        // The time limit applies to each write, because the rate depends on the host.
         let wait_for_writes = |more: u64| {
-            let wanted = count.load(Ordering::Relaxed) + more;
-            wait_until("keys are written", || {
-                (count.load(Ordering::Relaxed) >= wanted).then_some(()).ok_or_else(String::new)
-            });
+            let first = count.load(Ordering::Relaxed);
+            for written in first..first + more {
+                wait_until("another key is written", || {
+                    (count.load(Ordering::Relaxed) > written).then_some(()).ok_or_else(|| format!("{written} so far"))
+                });
+            }
         };
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&is_stopped);
