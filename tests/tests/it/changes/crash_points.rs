@@ -76,7 +76,17 @@ fn crash_and_complete(
     }
     (procedure.check)(cluster, &before);
     wait_until_healthy(cluster);
+    remove_archives(cluster);
     has_crashed
+}
+
+/// A full run makes hundreds of archives, each with two WAL files of 64 MB.
+fn remove_archives(cluster: &TestCluster) {
+    for entry in std::fs::read_dir(cluster.sandbox.directory()).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().contains(".data.aside-") {
+            std::fs::remove_dir_all(entry.path()).unwrap();
+        }
+    }
 }
 
 /// Crashes a procedure at the points of this version, and returns their number.
