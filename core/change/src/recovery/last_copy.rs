@@ -72,7 +72,7 @@ fn refuse_unchecked(name: &str, problem: &str) -> StepRefusal {
     refusal(
         RefusalCode::CheckFailed,
         message,
-        "repair that, or archive the data without this check by adding `--allow check_failed`",
+        "repair that, or try again later. To archive the data without this check, add `--allow check_failed`",
     )
 }
 

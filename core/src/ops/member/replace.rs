@@ -113,8 +113,10 @@ impl ClusterChange for MemberReplace {
             if needs_hashes || can_compare { Some(compare_for_plan(ctx, view, &hasher).await?) } else { None };
         let is_relevant = |found: &DataComparison| needs_hashes || found.is_undecided || !found.differing.is_empty();
         view.inputs.comparison = by_hash.filter(is_relevant).or(by_status);
+        // A new member that an earlier run has started keeps its data, and may still be writing them.
         let old = MemberReplacement::from_view(view, &args)
             .ok()
+            .filter(|case| case.old.is_some() || case.has_foreign_data(view))
             .map(|case| case.old.map_or(case.name, |old| old.member.name.clone()));
         if let Some(old) = old.filter(|_| ctx.replay().is_none() && args.host.is_none()) {
             view.inputs.last_copy = refuse_last_copy(ctx, view, &old, hasher).await?;

@@ -3,6 +3,8 @@
 
 pub(crate) mod procedures;
 
+use std::time::{Duration, SystemTime};
+
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
@@ -48,7 +50,12 @@ fn complete_procedure(cluster: &TestCluster, procedure: &Procedure, args: Json, 
         return;
     }
     std::fs::remove_dir_all(cluster.dirs.state.join("changes")).unwrap();
-    match cluster.call(operation, args) {
+    // Without the journal, a member that is still catching up looks broken, and its disk cannot be checked meanwhile.
+    let result = wait_until("the disks can be checked", || match cluster.call(operation, args.clone()) {
+        Err(error) if error.to_string().contains("was written while it was read") => Err(error.to_string()),
+        result => Ok(result),
+    });
+    match result {
         Ok(report) => assert_eq!(report["ok"], true, "{report}"),
         Err(error) => {
             assert!(procedure.repeat_errors.contains(&error.code()), "{error:?}");
@@ -137,6 +144,25 @@ fn crashed_procedure_is_completed(#[case] procedures: &[Procedure]) {
             }
         }
     });
+}
+
+/// The new member keeps its data, so nothing has to be compared with the quorum.
+#[test]
+fn replacement_is_resumed_while_the_new_database_is_written() {
+    let Some(cluster) = TestCluster::start_three("3.6") else { return };
+    let (args, before) = (REPLACE.prepare)(&cluster);
+    let outcome = cluster.run_until_crash("sandbox", &["step promote_member"], Some(1), REPLACE.operation, &args);
+    assert_eq!(outcome, CrashOutcome::Crashed);
+    cluster.kill(&["infra2"]);
+    let database = std::fs::File::open(cluster.member("infra2").data_dir().join("member/snap/db")).unwrap();
+    std::thread::scope(|scope| {
+        let resumed = scope.spawn(|| complete_procedure(&cluster, &REPLACE, args, RemainingJournal::Kept));
+        while !resumed.is_finished() {
+            database.set_modified(SystemTime::now()).unwrap();
+            shared_runner().block_on(etcdsh_core::wait::sleep(Duration::from_millis(1)));
+        }
+    });
+    (REPLACE.check)(&cluster, &before);
 }
 
 /// See etcd issues 10254, 20269 and 21178. A member that lost its data panics if it is started with its old ID. It has to be removed and
