@@ -213,6 +213,8 @@ impl RestartMember {
     async fn restart(&self, step: &RunningStep<'_>) -> Result<&'static str> {
         let member = step.view.get(self.id).ok_or_else(|| NoHostDriver { member: self.name.clone() })?;
         let downtime = DowntimeWatcher::start(step.cluster, member)?;
+        let node = member.endpoint.as_ref().map(|endpoint| step.cluster.node(endpoint)).transpose()?;
+        let connection = node.map(|node| node.watch_connection());
         let is_allowed = step.allows(RefusalCode::NotRestarted);
         let (host, timeout) = match step.call_closure(self)? {
             Some(_) => {
@@ -225,8 +227,9 @@ impl RestartMember {
             None => (Some(self.restart_by_driver(step).await?), DOWN_TIMEOUT),
         };
         let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
-            let went_down = downtime.went_down.load(Ordering::Relaxed);
-            Ok(if went_down {
+            // A quick restart can fall between two requests. A closed connection counts only if a process has exited too.
+            let was_cut = host.is_some() && connection.as_ref().is_some_and(|has_ended| has_ended());
+            Ok(if was_cut || downtime.went_down.load(Ordering::Relaxed) {
                 WaitStatus::Ready(())
             } else {
                 WaitStatus::NotYet("the member still responds".to_owned())

@@ -184,6 +184,12 @@ impl Node {
         Ok(self.read_status(self.request_status(deadline).await?)?)
     }
 
+    /// Keeps the present connection open, and returns a function that tells whether it has ended since. Calls hide that by reconnecting.
+    pub fn watch_connection(&self) -> impl Fn() -> bool + use<> {
+        let connection = self.link.reusable_connection(Instant::now());
+        move || connection.as_ref().is_some_and(|connection| connection.requests.is_closed())
+    }
+
     pub(super) async fn request_status(&self, deadline: Instant) -> Result<PbStatusResponse, RpcError> {
         let ask = || async { self.client.maintenance_client().status().await };
         Ok(self.send_read("Status", deadline, ask).await?.0)

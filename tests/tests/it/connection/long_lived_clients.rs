@@ -8,7 +8,7 @@ use etcdsh_core::profile::{Profile, SecretText, TlsSettings, UserCredentials};
 use etcdsh_core::rpc::{Cluster, Node};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
-use etcdsh_tests::{TestCluster, record_rpc_calls, shared_runner};
+use etcdsh_tests::{TestCluster, record_rpc_calls, shared_runner, wait_until};
 
 fn start_member(minor: &str, tls: bool, auth: bool) -> Option<TestCluster> {
     TestCluster::start(minor, SandboxOptions { members: 1, tls, auth, ..SandboxOptions::default() })
@@ -60,6 +60,23 @@ fn new_connection_uses_renewed_files_and_ignores_incomplete_ones() {
     assert_eq!(reconnect(), "ok");
     copy(&next.key, &files.key);
     assert_eq!(reconnect(), rejected);
+}
+
+#[test]
+fn watched_connection_ends_with_a_restart_and_not_with_a_late_response() {
+    for (version, tls) in [("3.5", true), ("3.6", false)] {
+        let Some(cluster) = start_member(version, tls, false) else { return };
+        let client = Cluster::new(cluster.profile()).unwrap();
+        assert_eq!(read_status(&client, client.call_deadline()), "ok");
+        let has_ended = client.node(&client.profile().endpoints[0]).unwrap().watch_connection();
+        cluster.pause("infra1");
+        assert_eq!(read_status(&client, Instant::now() + Duration::from_millis(300)), "timeout");
+        cluster.resume("infra1");
+        assert_eq!(read_status(&client, client.call_deadline()), "ok");
+        assert!(!has_ended());
+        cluster.call("sandbox break", serde_json::json!({ "member": "infra1", "how": "restarted" })).unwrap();
+        wait_until("the connection has ended", || has_ended().then_some(()).ok_or_else(String::new));
+    }
 }
 
 #[test]
