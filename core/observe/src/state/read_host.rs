@@ -28,7 +28,7 @@ const DISK_RETRIES: usize = 4;
 
 /// The most bytes of a member's files that a quick look reads.
 const QUICK_SIZE: u64 = 256 << 20;
-/// The time after which a quick look stops reading them, so that it has time left for their summary.
+/// The time after which a quick look stops reading them, so that it has time left for their summary. A long timeout extends it.
 const QUICK_COPY_TIME: Duration = Duration::from_secs(10);
 
 const COPIES_NEED_SPACE: &str = "the state directory of this host needs space for the database and the WAL of each member that does not \
@@ -79,7 +79,10 @@ pub(super) async fn read_host(
         if depth != EvidenceDepth::Quick {
             return Some(read_disk(ctx, &driver, u64::MAX, directory).await);
         }
-        tokio::time::timeout(QUICK_COPY_TIME, read_disk(ctx, &driver, QUICK_SIZE, directory)).await.ok()
+        let timeout = ctx.cluster.as_ref().map_or(Duration::ZERO, |cluster| cluster.profile().timeout);
+        tokio::time::timeout(QUICK_COPY_TIME.max(timeout / 2), read_disk(ctx, &driver, QUICK_SIZE, directory))
+            .await
+            .ok()
     };
     let (process, disk) = join(read_process(ctx, &driver, host, &known.peer_urls), Box::pin(read)).await;
     (known.process, known.peer_port) = process;
