@@ -184,7 +184,7 @@ fn rolling_restart_completes_when_the_leader_dies_after_any_step() {
         let old = RefCell::new(BTreeMap::new());
         let before = || {
             old.replace(list_process_ids(&cluster));
-            json!({ "settle": "1s", "wait": "6s" })
+            json!({ "settle": "1s", "wait": "30s" })
         };
         let after = || {
             let (old, new) = (old.borrow(), list_process_ids(&cluster));

@@ -136,7 +136,7 @@ fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
     std::fs::write(&blind, "").unwrap();
     let stopped = std::sync::atomic::AtomicBool::new(false);
     let report = std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let wake_kubelet = || {
             let parked = fleet.machine_dir("infra2").join("etcdsh-parked/etcd.yaml");
             wait_until("the manifest is removed", || if parked.exists() { Ok(()) } else { Err(String::new()) });
             let start = Instant::now();
@@ -146,13 +146,16 @@ fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
             });
             assert!(!stopped.load(Ordering::SeqCst), "the replacement did not wait for the kubelet");
             std::fs::remove_file(&blind).unwrap();
-        });
+        };
         let profile = fleet.profile();
         let report = fleet.cluster.caller.call_for_value_with_events(
             &profile,
             "member replace",
             json_to_record(json!({ "member": "infra2" })),
             &|event| {
+                if matches!(event, OperationEvent::Intent { step, .. } if step == "stop_member") {
+                    scope.spawn(wake_kubelet);
+                }
                 if matches!(event, OperationEvent::Outcome { step, .. } if step == "stop_member") {
                     stopped.store(true, Ordering::SeqCst);
                 }
