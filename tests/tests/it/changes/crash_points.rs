@@ -50,12 +50,7 @@ fn complete_procedure(cluster: &TestCluster, procedure: &Procedure, args: Json, 
         return;
     }
     std::fs::remove_dir_all(cluster.dirs.state.join("changes")).unwrap();
-    // Without the journal, a member that is still catching up looks broken, and its disk cannot be checked meanwhile.
-    let result = wait_until("the disks can be checked", || match cluster.call(operation, args.clone()) {
-        Err(error) if error.to_string().contains("was written while it was read") => Err(error.to_string()),
-        result => Ok(result),
-    });
-    match result {
+    match cluster.call(operation, args) {
         Ok(report) => assert_eq!(report["ok"], true, "{report}"),
         Err(error) => {
             assert!(procedure.repeat_errors.contains(&error.code()), "{error:?}");
