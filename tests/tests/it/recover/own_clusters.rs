@@ -12,6 +12,7 @@ use serde_json::json;
 use super::cases::{break_cluster, list_steps};
 use super::faults::Fault::{CorruptDatabase, Killed, Nothing, OwnCluster, Wiped};
 use super::faults::{BrokenCluster, damage_disk, wait_until_stored};
+use crate::changes::procedure_faults::run_on_other_thread;
 
 fn start_with_own_cluster() -> TestCluster {
     let cluster = TestCluster::start_three("3.6").unwrap();
@@ -328,8 +329,7 @@ fn result_states_the_possible_loss_if_a_wiped_member_joins_before_the_rebuild() 
     };
     let on_event = |event: &OperationEvent| {
         if matches!(event, OperationEvent::Intent { step, .. } if step == "fence_members") {
-            // This thread already runs a call.
-            once.call_once(|| std::thread::scope(|scope| scope.spawn(join).join().unwrap()));
+            once.call_once(|| run_on_other_thread(join));
         }
     };
     let args = json_to_record(json!({}));
