@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [checks, backup, changes, hosts, recover, other, timed, kubeadm]
+        part: [checks, backup, changes, hosts, recover, other, timed, smoke, kubeadm]
     env:
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "0"

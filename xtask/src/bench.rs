@@ -109,7 +109,7 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
     }
     let programs = options.programs.map_or_else(|| package::build_programs(settings), BuiltPrograms::find_in)?;
     let is_debug = is_debug_build(&programs.etcdsh)? || is_debug_build(&programs.plugin)?;
-    setup::run(settings, SetupScope::Test)?;
+    setup::run(settings, SetupScope::Ci)?;
     let bench = BenchRun::prepare(settings, programs, if options.is_quick { QUICK } else { FULL })?;
     let mut text = describe_method(&bench, is_debug)?;
     print!("{text}");

@@ -4,11 +4,9 @@
 //! ```text
 //! nu/0.115.1/nu
 //! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one directory per version
-//! etcd/3.4.23.missing                   the reason why this version is not tested, if it cannot be installed
-//! packaged-etcd/etcd                    the etcd of this distribution, for `try`; the tests must not find it
-//! debian-12/, debian-12.missing         the root file system of the test hosts, or the reason why they cannot run
-//! kubeadm-1.34/, kubeadm-1.34.missing   the same for the Kubernetes nodes
-//! docker-20.10/, docker-20.10.missing   the same for the Docker host
+//! packaged-etcd/{etcd,etcdctl}          the etcd of this distribution, for `try` and the smoke tests
+//! debian-12/                            the root file system of the test hosts
+//! kubeadm-1.34/, docker-20.10/          the same for the Kubernetes nodes and the Docker host
 //! patroni-4.1.6/                        Patroni, and what the host lacks of PostgreSQL
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny
@@ -37,12 +35,7 @@ pub(crate) fn etcd_dir(cache: &Path, version: ProgramVersion) -> PathBuf {
     cache.join("etcd").join(version.to_string())
 }
 
-/// Returns the path of the file that says why an etcd version cannot be installed.
-pub(crate) fn unavailable_reason_path(cache: &Path, version: ProgramVersion) -> PathBuf {
-    etcd_dir(cache, version).with_added_extension("missing")
-}
-
-/// Returns the directory with the scripts that start programs which tests expect on `PATH`.
+/// Returns the directory with the scripts that start programs which need variables.
 pub(crate) fn wrapper_dir(cache: &Path) -> PathBuf {
     cache.join("bin")
 }

@@ -7,6 +7,9 @@ use std::path::Path;
 /// The result of a task or of one of its steps.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
+/// The exit code for something that this host cannot have. As in Automake, it tells a test to skip.
+pub(crate) const UNAVAILABLE: u8 = 77;
+
 /// An error that ends a task.
 #[derive(Debug)]
 pub(crate) struct Error {
@@ -25,6 +28,15 @@ impl Error {
     /// Creates an error for an invalid command line, with exit code 2.
     pub(crate) fn usage_error(message: &str) -> Self {
         Self { message: message.to_owned(), code: 2 }
+    }
+
+    /// Creates an error for a program that this host cannot have, as opposed to one whose installation has failed.
+    pub(crate) fn unavailable(reason: impl Into<String>) -> Self {
+        Self { message: reason.into(), code: UNAVAILABLE }
+    }
+
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.code == UNAVAILABLE
     }
 
     /// Returns a function for `map_err` that creates the error of a failed file operation.

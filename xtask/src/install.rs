@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
-use crate::workspace::{BuildProfile, build_programs, cargo_command};
+use crate::workspace::{build_release, cargo_command};
 
 /// Builds the binaries and puts them into `bin` below `root`, by default where `cargo install` puts them.
 pub(crate) fn run(settings: &TaskSettings, root: Option<PathBuf>) -> Result<()> {
@@ -15,7 +15,7 @@ pub(crate) fn run(settings: &TaskSettings, root: Option<PathBuf>) -> Result<()> 
     // Created before the build, so that missing permissions are reported immediately.
     let bin = root.join("bin");
     fs::create_dir_all(&bin).map_err(Error::io_error("create", &bin))?;
-    let programs = build_programs(settings, BuildProfile::Release)?;
+    let programs = build_release(settings)?;
     for (name, program) in [("etcdsh", &programs.etcdsh), ("nu_plugin_etcd", &programs.plugin)] {
         let package = process::read_output(&mut cargo_command(settings, &["pkgid", "--package", name]))?;
         install_program(&root, name, program, package.trim())?;

@@ -14,8 +14,6 @@ mod program_runner;
 mod settings;
 mod setup;
 mod test;
-mod test_summary;
-mod test_watchdog;
 mod tour;
 mod version;
 mod workspace;
@@ -26,6 +24,7 @@ use std::process::ExitCode;
 use error::{Error, Result};
 use settings::TaskSettings;
 use setup::SetupScope;
+use test::TestPlan;
 
 const USAGE: &str = "\
 cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and put them into DIR/bin (default: ~/.cargo/bin)
@@ -34,13 +33,16 @@ cargo xtask package [--test] [--quick] [--programs DIR]
                                      with --test, run lintian, and install, use and remove each in Debian 11, which needs root;
                                      with --quick, compress fast and omit the license notices, for packages that you only test;
                                      with --programs, package the binaries in DIR without building
-cargo xtask setup [--for test|full|kubeadm|patroni]
-                                     install nu, etcd and tools into the cache (default: all that `test` needs)
+cargo xtask setup [--for full]       install all that `ci` needs into the cache, or all that `test --full` needs
+cargo xtask setup NAME               install one program, such as etcd-3.5 or nu, and print its path
 cargo xtask try                      set up, build, start three members, lose the quorum and recover; on a terminal, open a shell
-cargo xtask test [--full] [--part NAME | ARGS]
-                                     set up, check formatting and lints, build, and run all tests but the slow ones, or those that ARGS name;
-                                     with --full, also the slow ones, on every etcd version and with a crash at every point;
-                                     the parts are checks, backup, changes, hosts, recover, other, timed and kubeadm
+cargo xtask test                     run the tests without servers, and the smoke tests on real etcd; needs only what `try` needs
+cargo xtask ci [--part NAME]         check formatting, lints, dependencies and packages, and run all other tests but the slow ones
+cargo xtask test --full [--part NAME]
+                                     run both and the slow tests, on every etcd version and with a crash at every point;
+                                     the parts are checks, backup, changes, hosts, recover, other, timed, smoke and kubeadm;
+                                     untimed is those from backup to other
+cargo xtask test [--full] NAME…      run the tests whose names contain a NAME, and install only what they need
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;
                                      subjects (default: all):
@@ -55,6 +57,7 @@ cargo xtask kube-schema VERSION      add a Kubernetes release, such as 1.37.3, t
 environment:
   ETCDSH_CACHE      cache directory; default $XDG_CACHE_HOME/etcdsh or ~/.cache/etcdsh
   ETCDSH_ETCD_DIR   directories with etcd, etcdctl and etcdutl, or with one such directory per version; separated by colons
+  ETCDSH_LINT=1     let `test` compile with clippy, so that `ci` can reuse its build
   CI=true           fail if a test would be skipped";
 
 fn main() -> ExitCode {
@@ -74,16 +77,15 @@ fn run_task(args: &[OsString]) -> Result<()> {
     match words.as_slice() {
         ["help" | "--help" | "-h"]
         | [
-            "install" | "package" | "setup" | "try" | "test" | "bench" | "dependencies" | "kube-schema",
+            "install" | "package" | "setup" | "try" | "test" | "ci" | "bench" | "dependencies" | "kube-schema",
             "--help" | "-h",
         ] => {
             println!("{USAGE}");
             Ok(())
         }
-        ["setup"] | ["setup", "--for", "test"] => setup::run(&TaskSettings::from_env()?, SetupScope::Test),
+        ["setup"] | ["setup", "--for", "test"] => setup::run(&TaskSettings::from_env()?, SetupScope::Ci),
         ["setup", "--for", "full"] => setup::run(&TaskSettings::from_env()?, SetupScope::Full),
-        ["setup", "--for", "kubeadm"] => setup::kubeadm::install(&TaskSettings::from_env()?),
-        ["setup", "--for", "patroni"] => setup::patroni::install(&TaskSettings::from_env()?),
+        ["setup", name] | ["setup", "--for", name] => setup::on_demand::run(&TaskSettings::from_env()?, name),
         ["install"] => install::run(&TaskSettings::from_env()?, None),
         ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),
         ["package", options @ ..] => package::run(&TaskSettings::from_env()?, options),
@@ -92,7 +94,8 @@ fn run_task(args: &[OsString]) -> Result<()> {
         ["try"] => tour::run(&TaskSettings::from_env()?),
         ["bench", options @ ..] => bench::run(&TaskSettings::from_env()?, options),
         ["kube-schema", release] => kube_schema::run(&TaskSettings::from_env()?, release),
-        ["test", ..] => test::run(&TaskSettings::from_env()?, args.get(1..).unwrap_or_default()),
+        ["test", options @ ..] => test::run(&TaskSettings::from_env()?, &TestPlan::for_test(options)?),
+        ["ci", options @ ..] => test::run(&TaskSettings::from_env()?, &TestPlan::for_ci(options)?),
         [] => Err(Error::usage_error(&format!("no task given\n\n{USAGE}"))),
         _ => Err(Error::usage_error(&format!("unknown task `{}`\n\n{USAGE}", words.join(" ")))),
     }

@@ -99,9 +99,6 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
 
 /// Packs the binaries that the tests built, checks the contents of the packages, and deletes them.
 pub(crate) fn check_with_debug_programs(settings: &TaskSettings) -> Result<()> {
-    if packagers::report_unavailable(settings) {
-        return Ok(());
-    }
     let target = workspace::find_target_dir()?;
     let programs = BuiltPrograms::find_in(&target.join("debug"))?;
     let job = make_packages(settings, packagers::prepare(settings)?, &programs, true, target.join("package-check"))?;

@@ -26,8 +26,10 @@ pub(crate) struct TaskSettings {
     pub(crate) cluster_variables: Vec<OsString>,
     /// The number of tests that run at once. The default is four for each core, because tests mostly wait for clusters.
     pub(crate) test_threads: OsString,
-    /// Fail if an etcd version cannot be tested.
+    /// Fail if anything cannot be tested.
     pub(crate) ci: bool,
+    /// Compile all tests with clippy, so that `test` and `ci` share one build.
+    pub(crate) lints_always: bool,
 }
 
 impl TaskSettings {
@@ -56,6 +58,7 @@ impl TaskSettings {
                 cores.saturating_mul(4).to_string().into()
             }),
             ci: set("CI").is_some_and(|value| value == "true"),
+            lints_always: set("ETCDSH_LINT").is_some(),
         })
     }
 

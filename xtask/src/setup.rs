@@ -4,11 +4,12 @@ pub(crate) mod cargo_tools;
 mod debian;
 pub(crate) mod etcd;
 pub(crate) mod go;
-pub(crate) mod kubeadm;
+mod kubeadm;
 pub(crate) mod machines;
 pub(crate) mod nu;
+pub(crate) mod on_demand;
 pub(crate) mod packagers;
-pub(crate) mod patroni;
+mod patroni;
 mod prerequisites;
 mod tools;
 
@@ -24,7 +25,7 @@ use crate::settings::TaskSettings;
 pub(crate) enum SetupScope {
     /// Nushell, every tested etcd version, the other tools of tests and of packages and, on Linux, strace and the root
     /// file system of the test hosts.
-    Test,
+    Ci,
     /// The same, Patroni, Docker, and the releases of Nushell that have to be built.
     Full,
 }
@@ -35,45 +36,61 @@ pub(crate) fn run(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
     prerequisites::check(settings)?;
     let cache = LockedCache::open(&settings.cache)?;
     let go = go::install(settings, &cache)?;
-    let steps = install_for_tests(settings, &cache, &go, scope == SetupScope::Full);
-    cache.delete_staging_dirs()?;
-    combine_errors(steps)?;
-    drop(cache);
-    if scope == SetupScope::Full {
-        patroni::install(settings)?;
-        machines::install_docker(settings)?;
+
+    let mut problems = Vec::new();
+    for error in install_all(settings, &cache, &go, scope).into_iter().filter_map(Result::err) {
+        if error.is_unavailable() && !settings.ci {
+            print_progress("setup", &format!("some tests will be skipped: {error}"));
+        } else {
+            problems.push(error.message);
+        }
     }
+    cache.delete_staging_dirs()?;
+    if !problems.is_empty() {
+        return Err(Error::new(problems.join("\nerror: ")));
+    }
+
     let directory = settings.cache.display();
     print_progress("setup", &format!("done in {}: {directory}", format_elapsed(started)));
     Ok(())
 }
 
 /// Downloads in a second thread, while Go keeps the CPUs busy.
-fn install_for_tests(settings: &TaskSettings, cache: &LockedCache, go: &Path, is_full: bool) -> Vec<Result<()>> {
-    std::thread::scope(|scope| {
-        let downloads = scope.spawn(|| {
-            combine_errors([
-                tools::download(settings, cache, go),
-                nu::install(settings, cache),
-                nu::install_others(settings, cache, is_full),
-                packagers::install_for_tests(settings, cache),
-                machines::install(settings, cache),
-                cargo_tools::CARGO_DENY.install(settings, cache).map(drop),
-            ])
-        });
-        let mut steps = vec![etcd::install_matrix(settings, cache), tools::build(cache, go)];
-        steps.push(downloads.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        steps
+fn install_all(settings: &TaskSettings, cache: &LockedCache, go: &Path, scope: SetupScope) -> Vec<Result<()>> {
+    std::thread::scope(|threads| {
+        let downloads = threads.spawn(|| download_all(settings, cache, go, scope));
+
+        let mut results = Vec::new();
+        for minor in etcd::list_minors() {
+            results.push(etcd::install_minor(settings, cache, minor).map(drop));
+        }
+        results.push(tools::install_s3_server(settings, cache).map(drop));
+
+        results.extend(downloads.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        results
     })
 }
 
-/// Combines the errors of all steps in one error.
-fn combine_errors(steps: impl IntoIterator<Item = Result<()>>) -> Result<()> {
-    let problems: Vec<String> = steps.into_iter().filter_map(|step| step.err().map(|error| error.message)).collect();
-    if problems.is_empty() {
-        return Ok(());
+fn download_all(settings: &TaskSettings, cache: &LockedCache, go: &Path, scope: SetupScope) -> Vec<Result<()>> {
+    tools::download_s3_server_sources(cache, go);
+
+    let mut results = Vec::new();
+    for name in ["age", "age-keygen", "zstd", "promtool"] {
+        results.push(tools::install_packaged(settings, cache, name).map(drop));
     }
-    Err(Error::new(problems.join("\nerror: ")))
+    results.extend([
+        tools::install_strace(settings, cache).map(drop),
+        nu::install_all(settings, cache, scope == SetupScope::Full),
+        packagers::install(settings, cache).map(drop),
+        machines::install(settings, cache).map(drop),
+        cargo_tools::CARGO_DENY.install(settings, cache).map(drop),
+    ]);
+
+    if scope == SetupScope::Full {
+        results.push(patroni::install(settings, cache).map(drop));
+        results.push(machines::install_docker(settings, cache).map(drop));
+    }
+    results
 }
 
 /// Prints a line about the progress of one program.

@@ -1,32 +1,24 @@
-//! `cargo xtask test`: setup, then all checks that a change must pass.
+//! `cargo xtask test` and `cargo xtask ci`: runs the stages of a plan.
 
-use std::ffi::OsString;
+mod plan;
+mod summary;
+mod watchdog;
+
+use std::path::PathBuf;
 use std::process::Command;
-use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::cache::LockedCache;
 use crate::error::{Error, Result};
-use crate::package;
-use crate::process;
 use crate::settings::TaskSettings;
-use crate::setup::{self, SetupScope, format_elapsed};
-use crate::test_summary::summarize_run;
-use crate::test_watchdog::run_tests;
+use crate::setup::{self, SetupScope, etcd, format_elapsed};
 use crate::workspace::cargo_command;
+use crate::{dependencies, package, process};
 
-/// The part without servers.
-const CHECKS: &str = "checks";
-/// The largest groups of `tests/tests/it`, each of which is a part.
-const GROUPS: [&str; 4] = ["backup", "changes", "hosts", "recover"];
-const OTHER_GROUPS: &str = "other";
-/// The part whose tests run one at a time, and the words in their names.
-const TIMED: &str = "timed";
-const TIMED_NAMES: [&str; 2] = ["under_load", "by_the_clock"];
-/// The part with real Kubernetes nodes, and its module. It has a setup of its own.
-const KUBEADM: &str = "kubeadm";
+pub(crate) use plan::TestPlan;
+use plan::{KUBEADM_TESTS, Stage, TIMED_NAMES, exclude, list_smoke_tests};
+
 const STATEFULSET_TESTS: &str = "kubeadm::statefulset::";
-const DOCKER_TESTS: &str = "hosts::docker::";
-const PATRONI_TEST: &str = "restore::patroni::postgres_keeps_every_committed_row";
 
 /// The time without the end of any test after which the remaining ones count as hanging.
 const LONGEST_SILENCE: Duration = Duration::from_secs(600);
@@ -34,170 +26,155 @@ const LONGEST_SILENCE: Duration = Duration::from_secs(600);
 /// Lets the test harness accept `--report-time`. If cargo itself got the variable, it would rebuild dependencies.
 const TIMING_RUNNER: &str = "target.'cfg(all())'.runner=['env','RUSTC_BOOTSTRAP=1']";
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct TestOptions<'a> {
-    is_full: bool,
-    part: Option<&'static str>,
-    /// For `cargo test`. They select the tests.
-    args: &'a [OsString],
-}
+pub(crate) fn run(settings: &TaskSettings, plan: &TestPlan) -> Result<()> {
+    let started = Instant::now();
+    let mut run = TestRun { settings, plan, output: String::new() };
 
-impl<'a> TestOptions<'a> {
-    fn parse(args: &'a [OsString]) -> Result<Self> {
-        let parts = [&[CHECKS][..], &GROUPS, &[OTHER_GROUPS, TIMED, KUBEADM]].concat();
-        let invalid = || Error::usage_error(&format!("`--part` takes one of {}, and no test names", parts.join(", ")));
-        match args {
-            [first, rest @ ..] if first == "--full" => Ok(TestOptions { is_full: true, ..Self::parse(rest)? }),
-            [first, rest @ ..] if first == "--part" => {
-                let (name, rest) = rest.split_first().ok_or_else(invalid)?;
-                let others = Self::parse(rest)?;
-                let part = parts.iter().find(|part| name == **part && others.args.is_empty() && others.part.is_none());
-                Ok(TestOptions { part: Some(part.ok_or_else(invalid)?), ..others })
-            }
-            _ => Ok(TestOptions { args, ..TestOptions::default() }),
+    let mut result = Ok(());
+    for stage in &plan.stages {
+        result = result.and(run.run_stage(stage));
+        // A failed test must not hide the results of the later stages.
+        if result.is_err() && matches!(stage, Stage::Setup | Stage::Lints | Stage::Build) {
+            return result;
         }
     }
 
-    fn includes(&self, part: &str) -> bool {
-        self.part.is_none_or(|chosen| chosen == part)
-    }
-
-    /// Returns true if the run is about that part alone, or about one of its tests.
-    fn names_kubeadm(&self) -> bool {
-        let name = self.args.first().and_then(|name| name.to_str());
-        self.part == Some(KUBEADM) || name.is_some_and(|name| name.starts_with(&format!("{KUBEADM}::")))
-    }
-
-    /// A name also selects slow tests.
-    fn names_patroni(&self) -> bool {
-        let name = self.args.first().and_then(|name| name.to_str());
-        name.is_some_and(|name| PATRONI_TEST.contains(name))
-    }
-
-    fn names_docker(&self) -> bool {
-        let name = self.args.first().and_then(|name| name.to_str());
-        name.is_some_and(|name| DOCKER_TESTS.contains(name) || name.contains("docker::"))
-    }
-
-    fn includes_kubeadm(&self) -> bool {
-        self.names_kubeadm() || (self.is_full && self.part.is_none() && self.args.is_empty())
-    }
-
-    fn find_longest_silence(&self) -> Duration {
-        if self.is_full || self.names_kubeadm() || !self.args.is_empty() { Duration::MAX } else { LONGEST_SILENCE }
-    }
-
-    /// Returns the filters for the tests with servers that run in parallel; none if the part has no such test.
-    fn list_parallel_filters(&self) -> Option<Vec<String>> {
-        let groups = match self.part {
-            _ if self.names_kubeadm() => return None,
-            _ if !self.args.is_empty() => return Some(Vec::new()),
-            None => Vec::new(),
-            Some(CHECKS | TIMED) => return None,
-            Some(OTHER_GROUPS) => GROUPS.map(|group| format!("--skip={group}::")).into(),
-            Some(group) => vec![format!("{group}::")],
-        };
-        Some(groups.into_iter().chain(TIMED_NAMES.map(|name| format!("--skip={name}"))).collect())
-    }
-}
-
-pub(crate) fn run(settings: &TaskSettings, args: &[OsString]) -> Result<()> {
-    let (started, options) = (Instant::now(), TestOptions::parse(args)?);
-    eprintln!("==> setup");
-    setup::run(
-        settings,
-        if options.is_full && !options.names_kubeadm() { SetupScope::Full } else { SetupScope::Test },
-    )?;
-    if options.includes_kubeadm() {
-        setup::kubeadm::install(settings)?;
-    }
-    if options.names_patroni() {
-        setup::patroni::install(settings)?;
-    }
-    if options.names_docker() {
-        setup::machines::install_docker(settings)?;
-    }
-    let mut run = TestRun { settings, options, output: String::new() };
-    let result = run.run_stages();
-    eprintln!("\n{}", summarize_run(&run.output));
-    // Repeats the message of the setup, because it has scrolled away.
-    setup::etcd::report_unavailable(settings);
-    setup::packagers::report_unavailable(settings);
-    result.inspect(|()| eprintln!("all checks passed in {}", format_elapsed(started)))
+    eprintln!("\n{}", summary::summarize_run(&run.output));
+    result.inspect(|()| eprintln!("passed in {}", format_elapsed(started)))
 }
 
 struct TestRun<'a> {
     settings: &'a TaskSettings,
-    options: TestOptions<'a>,
+    plan: &'a TestPlan,
     /// What the test harness has printed so far.
     output: String,
 }
 
 impl TestRun<'_> {
-    /// The tests start the binaries. Building those alone would rebuild dependencies with other features. The test target `it` needs etcd,
-    /// so cargo builds and runs it only when it is named.
-    fn run_stages(&mut self) -> Result<()> {
-        let has_checks = self.options.includes(CHECKS);
-        if has_checks {
-            run_stage(&mut self.cargo(&["fmt", "--all", "--check"])?, process::run)?;
-            crate::dependencies::check(self.settings)?;
-        }
-        run_stage(&mut self.cargo(&["build", "--workspace", "--bins", "--test=it"])?, process::run)?;
-        let has_timed = self.options.includes(TIMED) && self.options.args.is_empty();
-        // A busy host can fail these, which must not hide the results of the others.
-        let timed = if has_timed { self.run_timed_tests() } else { Ok(()) };
-        if has_checks {
-            self.run_checks()?;
-        }
-        if let Some(filters) = self.options.list_parallel_filters() {
-            self.run_tests(self.integration_command()?.args(filters).arg(format!("--skip={KUBEADM}::")))?;
-        }
-        if self.options.includes_kubeadm() {
-            self.run_kubeadm_tests()?;
-        }
-        timed
+    fn run_stage(&mut self, stage: &Stage) -> Result<()> {
+        let started = Instant::now();
+        eprintln!("\n==> {}", stage.title());
+
+        let result = match stage {
+            Stage::Setup => {
+                setup::run(self.settings, if self.plan.is_full { SetupScope::Full } else { SetupScope::Ci })
+            }
+            Stage::Lints => self.check_sources(),
+            Stage::Documentation => self.check_documentation(),
+            Stage::Packages => self.check_packages(),
+            Stage::Build => self.build(),
+            Stage::Unit => self.run_tests(&mut self.cargo(&["test", "--workspace", "--no-fail-fast"])?),
+            Stage::Smoke => self.choose_smoke_etcd().and_then(|etcd| self.run_smoke_tests(etcd)),
+            Stage::SmokeOnEachVersion => self.run_smoke_tests_on_each_version(),
+            Stage::Timed => self.run_timed_tests(),
+            Stage::Parallel(filters) => self.run_tests(self.integration_command(self.plan.is_full)?.args(filters)),
+            Stage::Kubeadm => self.run_kubeadm_tests(),
+            Stage::Named(args) => self.run_named_tests(args),
+        };
+
+        eprintln!("<== {}: {}", stage.title(), format_elapsed(started));
+        result.map_err(|error| Error { message: format!("{}: {error}", stage.title()), ..error })
     }
 
-    /// A test with its own nodes needs two cores. Those of StatefulSets share one node, and mostly wait for its kubelet.
-    fn run_kubeadm_tests(&mut self) -> Result<()> {
-        if !self.options.args.is_empty() {
-            return self.run_tests(self.integration_command()?.env("RUST_TEST_THREADS", "1"));
-        }
-        let filters = [format!("{KUBEADM}::"), format!("--skip={STATEFULSET_TESTS}")];
-        let nodes = self.run_tests(self.integration_command()?.args(filters).env("RUST_TEST_THREADS", "1"));
-        nodes.and(self.run_tests(self.integration_command()?.arg(STATEFULSET_TESTS).env("RUST_TEST_THREADS", "3")))
+    fn check_sources(&self) -> Result<()> {
+        process::run(&mut self.cargo(&["fmt", "--all", "--check"])?)?;
+        dependencies::check(self.settings)
     }
 
-    /// These tests leave the CPUs idle most of the time, so the unit tests are compiled meanwhile, at the lowest priority.
+    fn check_documentation(&self) -> Result<()> {
+        let mut cargo = cargo_command(self.settings, &["doc", "--workspace", "--no-deps"]);
+        process::run(cargo.env("RUSTDOCFLAGS", "-D warnings"))
+    }
+
+    fn check_packages(&mut self) -> Result<()> {
+        match package::check_with_debug_programs(self.settings) {
+            Err(error) if error.is_unavailable() && !self.settings.ci => {
+                self.output.push_str(&format!("SKIPPED packages: {error}\n"));
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// The target `it` needs servers, so cargo builds it only by its name, and `--all-targets` overrides names.
+    fn build(&self) -> Result<()> {
+        process::run(&mut self.cargo(&["build", "--workspace", "--bins", "--test=it"])?)?;
+        if self.plan.stages.contains(&Stage::Lints) {
+            process::run(&mut self.cargo(&["build", "--workspace", "--all-targets"])?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the etcd of `cargo xtask try`, unless each test can have the version that it names.
+    fn choose_smoke_etcd(&self) -> Result<Option<PathBuf>> {
+        if etcd::has_matrix(self.settings)? {
+            return Ok(None);
+        }
+        let directory = etcd::install_any(self.settings, &LockedCache::open(&self.settings.cache)?, &["etcdctl"])?;
+        Ok(Some(directory))
+    }
+
+    fn run_smoke_tests_on_each_version(&mut self) -> Result<()> {
+        for directory in etcd::list_cached(self.settings)? {
+            self.run_smoke_tests(Some(directory))?;
+        }
+        Ok(())
+    }
+
+    fn run_smoke_tests(&mut self, only_etcd: Option<PathBuf>) -> Result<()> {
+        let mut cargo = self.integration_command(false)?;
+        cargo.args(list_smoke_tests()).env_remove("ETCDSH_FULL_TEST");
+        if let Some(directory) = only_etcd {
+            let version = process::read_version(&directory.join("etcd"))?;
+            eprintln!("all of them use etcd {version} from {}", directory.display());
+            cargo.env("ETCDSH_TEST_ETCD", directory);
+        }
+        self.run_tests(&mut cargo)?;
+
+        match list_smoke_tests().find(|name| !summary::has_run(&self.output, name)) {
+            Some(name) => Err(Error::new(format!("tests/smoke.txt names {name}, which is slow or does not exist"))),
+            None => Ok(()),
+        }
+    }
+
     fn run_timed_tests(&mut self) -> Result<()> {
-        let build = self.cargo(&["build", "--workspace", "--all-targets", "--quiet"])?;
-        let mut timed = self.integration_command()?;
-        timed.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1");
-        let (has_checks, limit) = (self.options.includes(CHECKS), self.options.find_longest_silence());
-        std::thread::scope(|scope| {
-            let mut building = None;
-            let start_build =
-                || building = has_checks.then(|| scope.spawn(|| run_stage(&mut lower_priority(&build), process::run)));
-            run_stage(&mut timed, |cargo| run_tests(cargo, limit, &mut self.output, start_build))?;
-            join_stage(building)
-        })?;
-        if self.options.is_full {
+        let mut cargo = self.integration_command(self.plan.is_full)?;
+        self.run_tests(cargo.args(TIMED_NAMES).env("RUST_TEST_THREADS", "1"))?;
+
+        if self.plan.is_full {
             self.run_tests(self.cargo(&["test", "--workspace", "--lib", "--", "--ignored"])?.args(TIMED_NAMES))?;
         }
         Ok(())
     }
 
-    fn run_checks(&mut self) -> Result<()> {
-        let (settings, args) = (self.settings, self.options.args);
-        std::thread::scope(|scope| {
-            let packages = args.is_empty().then(|| scope.spawn(|| package::check_with_debug_programs(settings)));
-            self.run_tests(self.cargo(&["test", "--workspace"])?.args(args))?;
-            join_stage(packages)
-        })?;
-        // It checks all dependencies again, which takes minutes.
-        if args.is_empty() && self.options.is_full {
-            let mut doc = cargo_command(settings, &["doc", "--workspace", "--no-deps"]);
-            run_stage(doc.env("RUSTDOCFLAGS", "-D warnings"), process::run)?;
+    /// A test with its own nodes needs two cores. Those of StatefulSets share one node, and mostly wait for its kubelet.
+    fn run_kubeadm_tests(&mut self) -> Result<()> {
+        let mut nodes = self.integration_command(true)?;
+        nodes.args([KUBEADM_TESTS, &exclude(STATEFULSET_TESTS)]).env("RUST_TEST_THREADS", "1");
+        let mut sets = self.integration_command(true)?;
+        sets.arg(STATEFULSET_TESTS).env("RUST_TEST_THREADS", "3");
+
+        self.run_tests(&mut nodes).and(self.run_tests(&mut sets))
+    }
+
+    fn run_named_tests(&mut self, args: &[String]) -> Result<()> {
+        let args: Vec<&str> = args.iter().map(String::as_str).filter(|arg| *arg != "--").collect();
+        let unit = self.run_tests(self.cargo(&["test", "--workspace", "--"])?.args(&args));
+
+        // Otherwise the name of a slow test would pass without running it.
+        let has_name = args.first().is_some_and(|first| !first.starts_with('-'));
+        let chooses_slow = args.contains(&"--ignored") || args.contains(&"--include-ignored");
+        let mut cargo = self.integration_command((has_name || self.plan.is_full) && !chooses_slow)?;
+        cargo.args(&args);
+        if args.iter().any(|arg| arg.starts_with(KUBEADM_TESTS)) {
+            cargo.env("RUST_TEST_THREADS", "1");
+        } else {
+            cargo.arg(exclude(KUBEADM_TESTS));
+        }
+        unit.and(self.run_tests(&mut cargo))?;
+
+        if !summary::has_run(&self.output, "") && !args.contains(&"--list") {
+            return Err(Error::new(format!("no test matches `{}`", args.join(" "))));
         }
         Ok(())
     }
@@ -205,51 +182,30 @@ impl TestRun<'_> {
     fn cargo(&self, args: &[&str]) -> Result<Command> {
         let mut cargo = cargo_command(self.settings, args);
         cargo.env("RUST_TEST_THREADS", &self.settings.test_threads);
-        lint_while_compiling(self.settings, &mut cargo).map(|()| cargo)
+        if self.settings.lints_always || self.plan.stages.contains(&Stage::Lints) {
+            lint_while_compiling(self.settings, &mut cargo)?;
+        }
+        Ok(cargo)
     }
 
-    fn integration_command(&self) -> Result<Command> {
+    /// Returns the command for the tests with servers. Further arguments go to the test harness.
+    fn integration_command(&self, includes_slow: bool) -> Result<Command> {
         let mut cargo = self.cargo(&["test", "--config", TIMING_RUNNER, "--workspace", "--test", "it"])?;
-        let args = self.options.args;
-        cargo.args(args).args((!args.iter().any(|arg| arg == "--")).then_some("--"));
-        cargo.args(["-Zunstable-options", "--report-time"]);
-        // Otherwise the name of a slow test would pass without running it.
-        let has_name = args.first().is_some_and(|name| name != "--");
-        if (self.options.is_full || has_name || self.options.names_kubeadm())
-            && !args.iter().any(|arg| arg == "--ignored" || arg == "--include-ignored")
-        {
+        cargo.args(["--", "-Zunstable-options", "--report-time"]);
+        if includes_slow {
             cargo.arg("--include-ignored");
         }
-        if self.options.is_full {
+        if self.plan.is_full {
             cargo.env("ETCDSH_FULL_TEST", "1");
         }
         Ok(cargo)
     }
 
     fn run_tests(&mut self, cargo: &mut Command) -> Result<()> {
-        let limit = self.options.find_longest_silence();
-        run_stage(cargo, |cargo| run_tests(cargo, limit, &mut self.output, || {}))
+        let has_slow_tests = cargo.get_args().any(|arg| arg == "--include-ignored" || arg == "--ignored");
+        let limit = if has_slow_tests { Duration::MAX } else { LONGEST_SILENCE };
+        watchdog::run_tests(cargo, limit, &mut self.output)
     }
-}
-
-fn run_stage(cargo: &mut Command, run: impl FnOnce(&mut Command) -> Result<()>) -> Result<()> {
-    let (line, started) = (process::command_line(cargo), Instant::now());
-    eprintln!("\n==> {line}");
-    let result = run(cargo);
-    eprintln!("<== {line}: {}", format_elapsed(started));
-    result
-}
-
-fn join_stage(stage: Option<ScopedJoinHandle<'_, Result<()>>>) -> Result<()> {
-    stage.map_or(Ok(()), |stage| stage.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-}
-
-fn lower_priority(command: &Command) -> Command {
-    let mut nice = Command::new("nice");
-    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
-    nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    nice.current_dir(command.get_current_dir().unwrap_or(".".as_ref()));
-    nice
 }
 
 /// Lets clippy compile the workspace, with each warning as an error. `cargo clippy` would check all dependencies a second time, which takes
@@ -263,42 +219,4 @@ fn lint_while_compiling(settings: &TaskSettings, cargo: &mut Command) -> Result<
     cargo.env("RUSTC_WORKSPACE_WRAPPER", driver);
     cargo.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn list_filters(line: &str) -> Result<Option<Vec<String>>> {
-        let args: Vec<_> = line.split_whitespace().map(OsString::from).collect();
-        TestOptions::parse(&args).map(|options| options.list_parallel_filters())
-    }
-
-    #[test]
-    fn each_group_is_in_one_part() {
-        let others = list_filters("--full --part other").unwrap().unwrap();
-        for group in GROUPS {
-            assert!(std::path::Path::new("../tests/tests/it").join(group).is_dir(), "{group}");
-            let own = list_filters(&format!("--part {group} --full")).unwrap().unwrap().remove(0);
-            assert!(others.contains(&format!("--skip={own}")), "{own} {others:?}");
-        }
-        assert_eq!(list_filters("--part timed").unwrap(), None);
-    }
-
-    #[test]
-    fn kubeadm_runs_only_in_the_full_run_or_by_name() {
-        let includes = |line: &str| {
-            let args: Vec<_> = line.split_whitespace().map(OsString::from).collect();
-            TestOptions::parse(&args).unwrap().includes_kubeadm()
-        };
-        assert_eq!(["--full", "--part kubeadm", "kubeadm::one_node"].map(includes), [true; 3]);
-        assert_eq!(["", "--full --part other", "--full recover"].map(includes), [false; 3]);
-    }
-
-    #[test]
-    fn invalid_parts_are_refused() {
-        for line in ["--part", "--part backups", "--part backup name", "--part backup --part hosts"] {
-            assert!(list_filters(line).unwrap_err().message.contains("checks, backup"), "{line}");
-        }
-    }
 }

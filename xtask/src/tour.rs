@@ -11,7 +11,7 @@ use crate::process;
 use crate::program_runner::ProgramRunner;
 use crate::settings::TaskSettings;
 use crate::setup::{etcd, nu, print_progress};
-use crate::workspace::{self, BuildProfile};
+use crate::workspace;
 
 const NU_GREETING: &str = "You are in Nushell, with the etcd plugin. Try:
 
@@ -94,17 +94,14 @@ pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
 
 fn prepare_programs(settings: &TaskSettings, home: &Path) -> Result<(ProgramRunner, Option<TourShell>)> {
     let cache = LockedCache::open(&settings.cache)?;
-    let etcd = etcd::install_any(settings, &cache)?;
+    let etcd = etcd::install_any(settings, &cache, &[])?;
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     let shell = TourShell::choose(has_terminal, || nu::install_quickly(settings, &cache));
     cache.delete_staging_dirs()?;
     drop(cache);
 
     print_progress("build", "building etcdsh; the first build takes several minutes");
-    let programs = match shell {
-        Some(TourShell::Nushell(_)) => workspace::build_programs(settings, BuildProfile::Debug)?,
-        _ => workspace::build_without_plugin(settings)?,
-    };
+    let programs = workspace::build_for_tour(settings, matches!(shell, Some(TourShell::Nushell(_))))?;
     let mut runner = ProgramRunner::new(settings, programs, home)?;
     runner.set_env("ETCDSH_ETCD_DIR", etcd);
     Ok((runner, shell))

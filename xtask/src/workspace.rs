@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cache;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -11,15 +10,6 @@ use crate::settings::TaskSettings;
 /// `--workspace`, because a build of single packages would build dependencies again with other features. Only these
 /// binaries, because each test binary takes minutes to build with all optimizations.
 pub(crate) const PROGRAM_ARGS: [&str; 6] = ["--workspace", "--locked", "--bin", "etcdsh", "--bin", "nu_plugin_etcd"];
-
-/// The cargo profile of a build.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum BuildProfile {
-    /// Compiles fast.
-    Debug,
-    /// Runs fast.
-    Release,
-}
 
 /// The built binaries of the workspace.
 #[derive(Debug)]
@@ -48,28 +38,24 @@ impl BuiltPrograms {
 pub(crate) fn cargo_command(settings: &TaskSettings, args: &[&str]) -> Command {
     let mut cargo = Command::new(&settings.cargo);
     cargo.args(args).current_dir(&settings.root).env("ETCDSH_CACHE", &settings.cache);
-    let wrappers = cache::wrapper_dir(&settings.cache);
-    if wrappers.is_dir()
-        && let Ok(path) = std::env::join_paths([&wrappers].into_iter().chain(&settings.path))
-    {
-        cargo.env("PATH", path);
-    }
     cargo
 }
 
-/// Builds the binaries, and shows cargo's progress.
-pub(crate) fn build_programs(settings: &TaskSettings, build: BuildProfile) -> Result<BuiltPrograms> {
-    let (profile, name) = match build {
-        BuildProfile::Debug => ("dev", "debug"),
-        BuildProfile::Release => ("release", "release"),
-    };
-    process::run(cargo_command(settings, &["build", "--profile", profile]).args(PROGRAM_ARGS))?;
-    BuiltPrograms::find_in(&find_target_dir()?.join(name))
+/// Builds the optimized binaries, and shows cargo's progress.
+pub(crate) fn build_release(settings: &TaskSettings) -> Result<BuiltPrograms> {
+    process::run(cargo_command(settings, &["build", "--release"]).args(PROGRAM_ARGS))?;
+    BuiltPrograms::find_in(&find_target_dir()?.join("release"))
 }
 
-/// Makes a debug build of etcdsh alone, which saves compiling Nushell's crates. The plugin may not exist.
-pub(crate) fn build_without_plugin(settings: &TaskSettings) -> Result<BuiltPrograms> {
-    process::run(&mut cargo_command(settings, &["build", "--workspace", "--locked", "--bin", "etcdsh"]))?;
+/// Makes a debug build. Leaving out the plugin saves compiling Nushell's crates.
+pub(crate) fn build_for_tour(settings: &TaskSettings, has_plugin: bool) -> Result<BuiltPrograms> {
+    // There are no examples, but the flag makes cargo enable the features that the tests use. So they can reuse this build.
+    let mut cargo = cargo_command(settings, &["build", "--workspace", "--locked", "--examples", "--bin", "etcdsh"]);
+    if has_plugin {
+        cargo.args(["--bin", "nu_plugin_etcd"]);
+    }
+    process::run(&mut cargo)?;
+
     let directory = find_target_dir()?.join("debug");
     Ok(BuiltPrograms { etcdsh: directory.join("etcdsh"), plugin: directory.join("nu_plugin_etcd"), directory })
 }

@@ -41,7 +41,7 @@ pub(super) fn prepare(settings: &TaskSettings) -> Result<PathBuf> {
     if process::read_output(Command::new("unshare").args(["--mount", "true"])).is_err() {
         return Err(Error::new("`--test` installs the packages with chroot and mount; run the task as root"));
     }
-    setup::run(settings, SetupScope::Test)?;
+    setup::run(settings, SetupScope::Ci)?;
     let cache = LockedCache::open(&settings.cache)?;
     let destination = cache.root.join("debian-11");
     if !destination.exists() {

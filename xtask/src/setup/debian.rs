@@ -45,7 +45,7 @@ fn unpack_chosen(
     choose: impl Fn(Command) -> Result<Vec<String>>,
 ) -> Result<PathBuf> {
     let tool = |name| {
-        let missing = || Error::new(format!("{name} is not on PATH; it is needed to get Debian packages"));
+        let missing = || Error::unavailable(format!("{name} is not on PATH; it is needed to get Debian packages"));
         settings.find_on_path(name).ok_or_else(missing)
     };
     let (apt, dpkg) = (tool("apt-get")?, tool("dpkg")?);

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::cache::{self, LockedCache};
 use crate::error::{Error, Result};
@@ -13,6 +13,7 @@ use crate::version::ProgramVersion;
 
 /// The oldest version of the matrix. It comes from Debian packages.
 const FROM_DEBIAN: ProgramVersion = ProgramVersion::new(3, 4, 23);
+const DEBIAN_MINOR: &str = "3.4";
 
 /// The other minor versions, which are built with Go. The `go.mod` of each module sets the version.
 const BUILT_MINORS: [(&str, &str); 3] = [
@@ -23,9 +24,6 @@ const BUILT_MINORS: [(&str, &str); 3] = [
 
 /// The minor version to build for `try` if neither the host nor its distribution has a recent etcd.
 const TRY_MINOR: &str = "3.6";
-
-/// The time until setup tries again to install a version that was unavailable.
-const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A version of the matrix that is built with Go.
 #[derive(Debug, Clone, Copy)]
@@ -42,13 +40,14 @@ struct ExistingEtcd {
 }
 
 /// Returns the directory of the etcd that is quickest to get: one on the host or in the cache, else the package of the
-/// distribution, else a built one.
-pub(crate) fn install_any(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
+/// distribution, else a built one. The directory also has these programs.
+pub(crate) fn install_any(settings: &TaskSettings, cache: &LockedCache, programs: &[&str]) -> Result<PathBuf> {
     let packaged = cache.root.join("packaged-etcd");
     let cached = fs::read_dir(cache.root.join("etcd")).into_iter().flatten().flatten().map(|entry| entry.path());
     let on_path = settings.path.iter().filter(|directory| directory.is_absolute()).cloned();
     let mut existing = find_existing(settings)?;
     existing.extend(on_path.chain(cached).chain([packaged.clone()]).filter_map(|directory| inspect_dir(&directory)));
+    existing.retain(|etcd| programs.iter().all(|name| settings::is_program(&etcd.directory.join(name))));
     if let Some(etcd) = choose_for_tour(existing) {
         return Ok(etcd.directory);
     }
@@ -56,10 +55,9 @@ pub(crate) fn install_any(settings: &TaskSettings, cache: &LockedCache) -> Resul
         Ok(etcd) => return cache.publish_entry(&etcd.directory, &packaged).map(|()| packaged),
         Err(reason) => print_progress("etcd", &format!("has to be built: {reason}")),
     }
-    let version = built_version(TRY_MINOR)?;
-    build_missing(settings, cache, &[EtcdRelease { minor: TRY_MINOR, version }])
-        .map_err(|error| Error::new(format!("{error}\nwith etcd {FROM_DEBIAN} or later on PATH, Go is not needed")))?;
-    Ok(cache::etcd_dir(&cache.root, version))
+    install_minor(settings, cache, TRY_MINOR).map_err(|error| {
+        Error::new(format!("{error}\nwith etcd and etcdctl {FROM_DEBIAN} or later on PATH, Go is not needed"))
+    })
 }
 
 /// Takes the first etcd that is no older than the tested ones. Ubuntu 22.04 has 3.3, which lacks learners.
@@ -68,121 +66,72 @@ fn choose_for_tour(found: impl IntoIterator<Item = ExistingEtcd>) -> Option<Exis
 }
 
 fn unpack_any_version(settings: &TaskSettings, cache: &LockedCache) -> Result<ExistingEtcd> {
-    print_progress("etcd", "downloading the distribution's package, about 10 MB");
-    let root = debian::unpack_packages(settings, &["etcd-server".to_owned()], &cache.create_staging_dir("etcd")?)?;
+    print_progress("etcd", "downloading the distribution's packages, about 15 MB");
+    let root = debian::unpack_packages(
+        settings,
+        &["etcd-server", "etcd-client"].map(str::to_owned),
+        &cache.create_staging_dir("etcd")?,
+    )?;
     choose_for_tour(inspect_dir(&root.join("usr/bin")))
         .ok_or_else(|| Error::new(format!("the package has no etcd {FROM_DEBIAN} or later")))
 }
 
-/// Ensures that every version of the matrix is in the cache.
-pub(super) fn install_matrix(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
-    let existing = find_existing(settings)?;
-    let packaged = match find_complete(&existing, FROM_DEBIAN) {
-        Some(etcd) => link_existing(cache, etcd),
-        None => install_from_packages(settings, cache, FROM_DEBIAN),
-    };
-    let mut steps = vec![packaged];
-    let mut missing = Vec::new();
-    for release in read_releases()? {
-        match find_complete(&existing, release.version) {
-            Some(etcd) => steps.push(link_existing(cache, etcd)),
-            None if is_cached(cache, release.version) => {}
-            None => missing.push(release),
+/// Returns the minor versions of the matrix.
+pub(super) fn list_minors() -> impl Iterator<Item = &'static str> {
+    std::iter::once(DEBIAN_MINOR).chain(BUILT_MINORS.map(|(minor, _)| minor))
+}
+
+fn tested_version(minor: &str) -> Result<ProgramVersion> {
+    if minor == DEBIAN_MINOR { Ok(FROM_DEBIAN) } else { built_version(minor) }
+}
+
+/// Returns the directories of the versions of the matrix that are in the cache.
+pub(crate) fn list_cached(settings: &TaskSettings) -> Result<Vec<PathBuf>> {
+    let mut cached = Vec::new();
+    for minor in list_minors() {
+        let directory = cache::etcd_dir(&settings.cache, tested_version(minor)?);
+        if directory.exists() {
+            cached.push(directory);
         }
     }
-    steps.push(build_missing(settings, cache, &missing));
-    super::combine_errors(steps)
+    Ok(cached)
 }
 
-/// Returns whether the cache has this version.
-fn is_cached(cache: &LockedCache, version: ProgramVersion) -> bool {
-    let ready = cache::has_own_files(&cache::etcd_dir(&cache.root, version), program_names(version));
-    if ready {
-        print_progress(&format!("etcd {version}"), "ready");
-    }
-    ready
+pub(crate) fn has_matrix(settings: &TaskSettings) -> Result<bool> {
+    Ok(list_cached(settings)?.len() == list_minors().count())
 }
 
-fn build_missing(settings: &TaskSettings, cache: &LockedCache, missing: &[EtcdRelease]) -> Result<()> {
-    if missing.is_empty() {
-        return Ok(());
+/// Ensures that a version of the matrix is in the cache, and returns its directory.
+pub(super) fn install_minor(settings: &TaskSettings, cache: &LockedCache, minor: &str) -> Result<PathBuf> {
+    let version = tested_version(minor)?;
+    let destination = cache::etcd_dir(&cache.root, version);
+    if let Some(etcd) = find_complete(&find_existing(settings)?, version) {
+        cache.link_entry(&etcd.directory, &destination)?;
+        return Ok(destination);
     }
-    let go = go::install(settings, cache)?;
-    for EtcdRelease { minor, version } in missing {
-        let started = Instant::now();
-        let label = format!("etcd {version}");
-        print_progress(&label, "building with Go; the first version takes two to three minutes, the others less");
-        let stage = cache.create_staging_dir("etcd")?;
-        let module = settings.root.join("xtask/etcd").join(minor);
-        go::build_etcd(&go, &module, *version, &stage)?;
-        check_version(&stage, *version)?;
-        cache.publish_entry(&stage, &cache::etcd_dir(&cache.root, *version))?;
-        print_progress(&label, &format!("built in {}", format_elapsed(started)));
+    if cache::has_own_files(&destination, program_names(version)) {
+        return Ok(destination);
     }
-    Ok(())
-}
 
-/// Installs the version from Debian packages. They are not available on every host, so a failure is only reported,
-/// except in CI, which must test the whole matrix.
-fn install_from_packages(settings: &TaskSettings, cache: &LockedCache, version: ProgramVersion) -> Result<()> {
-    if is_cached(cache, version) {
-        return Ok(());
-    }
-    let label = format!("etcd {version}");
-    let reason_file = cache::unavailable_reason_path(&cache.root, version);
-    if let Some(reason) = read_recent_reason(&reason_file).filter(|_| !settings.ci) {
-        print_progress(&label, &format!("NOT TESTED: {}", reason.trim()));
-        return Ok(());
-    }
     let started = Instant::now();
-    print_progress(&label, "downloading Debian packages, about 13 MB");
+    let label = format!("etcd {version}");
     let stage = cache.create_staging_dir("etcd")?;
-    let made =
-        debian::unpack_etcd(settings, version, &stage).and_then(|made| check_version(&made, version).map(|()| made));
-    match made {
-        Ok(made) => {
-            cache.publish_entry(&made, &cache::etcd_dir(&cache.root, version))?;
-            print_progress(&label, &format!("unpacked in {}", format_elapsed(started)));
-            cache::remove_if_exists(&reason_file)
-        }
-        Err(error) => record_unavailable(settings, &label, &reason_file, &error),
-    }
-}
+    let made = if minor == DEBIAN_MINOR {
+        print_progress(&label, "downloading Debian packages, about 13 MB");
+        debian::unpack_etcd(settings, version, &stage).map_err(|error| {
+            Error::unavailable(format!("{label} comes only from Debian 12 or from ETCDSH_ETCD_DIR ({error})"))
+        })?
+    } else {
+        let go = go::install(settings, cache)?;
+        print_progress(&label, "building with Go; the first version takes two to three minutes, the others less");
+        go::build_etcd(&go, &settings.root.join("xtask/etcd").join(minor), version, &stage)?;
+        stage
+    };
 
-fn record_unavailable(settings: &TaskSettings, label: &str, reason_file: &Path, error: &Error) -> Result<()> {
-    let reason = format!("{error}; or set ETCDSH_ETCD_DIR to a directory with etcd and etcdctl of this version");
-    if settings.ci {
-        return Err(Error::new(format!("{label} cannot be tested: {reason}")));
-    }
-    print_progress(label, &format!("NOT TESTED: {reason}"));
-    if let Some(parent) = reason_file.parent() {
-        fs::create_dir_all(parent).map_err(Error::io_error("create", parent))?;
-    }
-    fs::write(reason_file, format!("{reason}\n")).map_err(Error::io_error("write", reason_file))
-}
-
-/// Prints again which version the last setup could not install, and why.
-pub(crate) fn report_unavailable(settings: &TaskSettings) {
-    if let Ok(reason) = fs::read_to_string(cache::unavailable_reason_path(&settings.cache, FROM_DEBIAN)) {
-        print_progress(&format!("etcd {FROM_DEBIAN}"), &format!("NOT TESTED: {}", reason.trim()));
-    }
-}
-
-/// Reads the reason from the file, if it is less than a day old.
-fn read_recent_reason(reason_file: &Path) -> Option<String> {
-    let age = reason_file.metadata().ok()?.modified().ok()?.elapsed().ok()?;
-    (age < RETRY_INTERVAL).then(|| fs::read_to_string(reason_file).ok())?
-}
-
-fn link_existing(cache: &LockedCache, etcd: &ExistingEtcd) -> Result<()> {
-    report_existing(etcd);
-    cache.link_entry(&etcd.directory, &cache::etcd_dir(&cache.root, etcd.version))?;
-    cache::remove_if_exists(&cache::unavailable_reason_path(&cache.root, etcd.version))
-}
-
-fn report_existing(etcd: &ExistingEtcd) {
-    let label = format!("etcd {}", etcd.version);
-    print_progress(&label, &format!("from {}", etcd.directory.display()));
+    check_version(&made, version)?;
+    cache.publish_entry(&made, &destination)?;
+    print_progress(&label, &format!("installed in {}", format_elapsed(started)));
+    Ok(destination)
 }
 
 /// Finds etcd in the directories of `ETCDSH_ETCD_DIR` and in their direct subdirectories. A directory without etcd is

@@ -1,12 +1,11 @@
 //! Builds the Debian root file system that the test hosts boot, with systemd, sshd and sudo. Nothing is installed on
 //! this host.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{debian, print_progress};
-use crate::cache::{LockedCache, remove_if_exists};
+use super::{debian, prerequisites, print_progress};
+use crate::cache::LockedCache;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -14,31 +13,26 @@ use crate::settings::TaskSettings;
 const PACKAGES: &str = "systemd,systemd-sysv,systemd-container,dbus,openssh-server,sudo,procps";
 const DOCKER_PACKAGES: &str = "systemd,systemd-sysv,dbus,openssh-server,procps,iproute2,docker.io,docker-compose";
 
-pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
+pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
     install_system(settings, cache, "debian-12", PACKAGES)
 }
 
-pub(crate) fn install_docker(settings: &TaskSettings) -> Result<()> {
-    let cache = LockedCache::open(&settings.cache)?;
-    install_system(settings, &cache, "docker-20.10", DOCKER_PACKAGES)?;
-    cache.delete_staging_dirs()
+pub(super) fn install_docker(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
+    install_system(settings, cache, "docker-20.10", DOCKER_PACKAGES)
 }
 
-/// Builds a root file system, or records for the tests why test hosts cannot run here.
-fn install_system(settings: &TaskSettings, cache: &LockedCache, name: &str, packages: &str) -> Result<()> {
-    let destination = cache.root.join(name);
-    let reason_file = destination.with_added_extension("missing");
+fn install_system(settings: &TaskSettings, cache: &LockedCache, name: &str, packages: &str) -> Result<PathBuf> {
     if !can_boot(settings) {
-        let reason = "the test hosts require Debian or Ubuntu, root and loop devices";
-        print_progress("test hosts", &format!("NOT TESTED: {reason}"));
-        return fs::write(&reason_file, reason).map_err(Error::io_error("write", &reason_file));
+        return Err(Error::unavailable("the test hosts require Debian or Ubuntu, root and loop devices"));
     }
-    remove_if_exists(&reason_file)?;
-    if destination.exists() {
-        return Ok(());
+    prerequisites::check_test_hosts(settings)?;
+
+    let destination = cache.root.join(name);
+    if !destination.exists() {
+        print_progress("test hosts", &format!("building Debian 12 with {packages}"));
+        build_debian(settings, cache, "bookworm", packages, &destination)?;
     }
-    print_progress("test hosts", &format!("building Debian 12 with {packages}"));
-    build_debian(settings, cache, "bookworm", packages, &destination)
+    Ok(destination)
 }
 
 /// Builds the smallest system of a release, with further packages, which are separated by commas.

@@ -68,21 +68,6 @@ pub(crate) fn prepare(settings: &TaskSettings) -> Result<PackagingTools> {
     install(settings, &LockedCache::open(&settings.cache)?)
 }
 
-/// Installs the tools if packages can be built on this host. In CI, that is required.
-pub(super) fn install_for_tests(settings: &TaskSettings, cache: &LockedCache) -> Result<()> {
-    if !settings.ci && report_unavailable(settings) {
-        return Ok(());
-    }
-    install(settings, cache).map(drop)
-}
-
-/// Prints a message and returns true if packages cannot be built on this host.
-pub(crate) fn report_unavailable(settings: &TaskSettings) -> bool {
-    find_missing_prerequisite(settings)
-        .inspect(|reason| print_progress("packages", &format!("NOT TESTED: {reason}")))
-        .is_some()
-}
-
 /// Installs cargo-zigbuild and Zig, and returns the paths of these programs.
 pub(crate) fn install_zig(settings: &TaskSettings) -> Result<(PathBuf, PathBuf)> {
     let cache = LockedCache::open(&settings.cache)?;
@@ -90,9 +75,9 @@ pub(crate) fn install_zig(settings: &TaskSettings) -> Result<(PathBuf, PathBuf)>
     Ok((builder, install_from_pip(&cache, ZIG)?.join("ziglang/zig")))
 }
 
-fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PackagingTools> {
+pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PackagingTools> {
     if let Some(reason) = find_missing_prerequisite(settings) {
-        return Err(Error::new(reason));
+        return Err(Error::unavailable(reason));
     }
     let (debian, image_base) = (cache.root.join("packagers"), cache.root.join("image-base"));
     if !debian.exists() {

@@ -1,4 +1,4 @@
-//! What the tests need from the host, because setup cannot put it into the cache.
+//! What `cargo xtask ci` needs from the host, because setup cannot put it into the cache.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,18 +27,35 @@ struct Prerequisite {
     purpose: &'static str,
 }
 
+const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 const RUST_COMPONENTS: [&str; 2] = ["rustfmt", "clippy"];
 
 /// Fails with all that is missing, and one command that installs it.
 pub(super) fn check(settings: &TaskSettings) -> Result<()> {
-    let host = HostAbilities {
+    match describe_missing(inspect_host(settings), |part| is_present(settings, part)) {
+        Some(message) => Err(Error::new(message)),
+        None => Ok(()),
+    }
+}
+
+/// Checks only what the test hosts need.
+pub(super) fn check_test_hosts(settings: &TaskSettings) -> Result<()> {
+    match [KEYRING, "perl", "mkfs.ext4", "ip", "ssh"].into_iter().find(|part| !is_present(settings, part)) {
+        Some(part) => {
+            Err(Error::unavailable(format!("the test hosts need {part}; `cargo xtask setup` names its package")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn inspect_host(settings: &TaskSettings) -> HostAbilities {
+    HostAbilities {
         is_linux: cfg!(target_os = "linux"),
         is_root: process::read_output(Command::new("id").arg("-u")).is_ok_and(|id| id.trim() == "0"),
         has_apt: settings.find_on_path("apt-get").is_some(),
         has_nu_releases: nu::has_other_releases(settings),
         can_boot_test_hosts: machines::can_boot(settings),
-    };
-    describe_missing(host, |part| is_present(settings, part)).map_or(Ok(()), |message| Err(Error::new(message)))
+    }
 }
 
 /// Leaves out what every system has, such as bash, coreutils, gzip and tar, and the C compiler, which has linked xtask.
@@ -54,12 +71,7 @@ fn list_prerequisites(host: HostAbilities) -> Vec<Prerequisite> {
         (is_linux, "mount", &["mount"], "simulates full disks"),
         (has_apt, "binutils", &["objdump", "strip"], "prepares binaries for the packages"),
         (has_apt, "python3-pip", &["pip"], "builds the wheel"),
-        (
-            boots,
-            "debian-archive-keyring",
-            &["/usr/share/keyrings/debian-archive-keyring.gpg"],
-            "verifies the test hosts",
-        ),
+        (boots, "debian-archive-keyring", &[KEYRING], "verifies the test hosts"),
         (boots, "perl", &["perl"], "builds the test hosts"),
         (boots, "e2fsprogs", &["mkfs.ext4"], "formats the disks of the test hosts"),
         (boots, "iproute2", &["ip"], "connects the test hosts"),

@@ -9,13 +9,7 @@ use crate::error::{Error, Result};
 use crate::process::{check_status, start_error};
 
 /// Runs `cargo test`, and passes on its output, which is also added to `log`. It fails if there is none for too long.
-/// `on_start` is called at the first output, when cargo no longer locks the target directory.
-pub(crate) fn run_tests(
-    cargo: &mut Command,
-    longest_silence: Duration,
-    log: &mut String,
-    mut on_start: impl FnMut(),
-) -> Result<()> {
+pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration, log: &mut String) -> Result<()> {
     let mut child = cargo.stdout(Stdio::piped()).spawn().map_err(|error| start_error(cargo, &error))?;
     let ((sender, chunks), pipe) = (mpsc::channel(), child.stdout.take());
     std::thread::spawn(move || {
@@ -27,11 +21,10 @@ pub(crate) fn run_tests(
     });
     let mut output = Vec::new();
     let end = loop {
-        match chunks.recv_timeout(longest_silence) {
+        // Until the first output, cargo is compiling.
+        let limit = if output.is_empty() { Duration::MAX } else { longest_silence };
+        match chunks.recv_timeout(limit) {
             Ok(chunk) => {
-                if output.is_empty() {
-                    on_start();
-                }
                 let _ = io::stdout().write_all(&chunk).and_then(|()| io::stdout().flush());
                 output.extend(chunk);
             }
@@ -42,7 +35,9 @@ pub(crate) fn run_tests(
     log.push_str(&output);
     if end == RecvTimeoutError::Disconnected {
         let status = child.wait().map_err(|error| start_error(cargo, &error))?;
-        return check_status(cargo, status);
+        // The command line has up to a hundred filters.
+        return check_status(cargo, status)
+            .map_err(|error| Error { message: format!("cargo failed with {status}"), ..error });
     }
     let id = child.id().to_string();
     eprintln!("\n{}", list_descendants(&id));
@@ -89,10 +84,10 @@ mod tests {
     #[test]
     fn hanging_tests_are_named() {
         let run = |script: &str, limit| {
-            run_tests(Command::new("sh").args(["-c", script]), Duration::from_secs(limit), &mut String::new(), || {})
+            run_tests(Command::new("sh").args(["-c", script]), Duration::from_secs(limit), &mut String::new())
         };
         assert_eq!(run("exit 7", 600).unwrap_err().code, 7);
-        assert!(run("exec sleep 600", 1).unwrap_err().message.starts_with("no test has ended for 1s"));
+        assert!(run("echo; exec sleep 600", 1).unwrap_err().message.starts_with("no test has ended for 1s"));
         let output = "test a has been running for over 60 seconds\ntest b has been running for over 60 seconds\ntest a ... ok\ntest c ... ";
         assert_eq!(list_unfinished(output), ["b", "c"]);
     }
