@@ -1,11 +1,9 @@
 //! A cluster of real etcd for one test, and its use through core, both front ends and etcdctl.
 
 use std::io::{Seek, Write};
-use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Deref;
 use std::process::Command;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::endpoint::Endpoint;
@@ -19,7 +17,9 @@ use etcdsh_core::value::{Record, Value};
 
 use crate::caller::TestCaller;
 use crate::home::TestHome;
+use crate::ports::{TEST_PORTS, find_free_port};
 use crate::programs::{EtcdPrograms, etcdctl_command, find_etcd, list_go_variables};
+use crate::timing::{LONG_TIMEOUT, is_timed_test, list_election_flags};
 use crate::wait::wait_until;
 
 /// A running cluster with separate directories, so that tests do not affect each other. It is stopped on drop.
@@ -34,29 +34,28 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts three members of a minor version, with TLS. Returns none if this host cannot have the version.
-    pub fn start_three(minor: &str) -> Option<Self> {
+    /// Starts three members of a minor version, with TLS.
+    pub fn start_three(minor: &str) -> Self {
         Self::start(minor, SandboxOptions::default())
     }
 
-    /// Starts a cluster of a minor version. Returns none if this host cannot have the version.
-    pub fn start(minor: &str, options: SandboxOptions) -> Option<Self> {
-        let tools = find_etcd(minor)?;
-        crate::wait::wait_for_cpus();
+    /// Starts a cluster of a minor version.
+    pub fn start(minor: &str, options: SandboxOptions) -> Self {
+        let tools = find_etcd(minor);
         let caller = TestCaller::new();
         let dirs = caller.dirs.clone();
-        let etcd = Some(tools.program("etcd").to_string_lossy().into_owned());
-        let options = SandboxOptions { etcd, detached: false, environment: list_go_variables(), ..options };
+        let options = complete_options(&tools, options);
         let started = shared_runner().block_on(Sandbox::start(&dirs, "sandbox", options));
         let sandbox = started.unwrap_or_else(|error| panic!("the sandbox did not start: {error:?}")).into_guard();
-        Some(TestCluster { sandbox, dirs, tools, caller })
+        TestCluster { sandbox, dirs, tools, caller }
     }
 
     /// Starts one member and adds the others one at a time, as kubeadm does. Each keeps the `--initial-cluster` of its first start,
     /// so without its data the first one bootstraps a cluster with the original ID.
-    pub fn grow(minor: &str, options: SandboxOptions) -> Option<Self> {
+    pub fn grow(minor: &str, options: SandboxOptions) -> Self {
         let SandboxOptions { members, wait, .. } = options;
-        let cluster = Self::start(minor, SandboxOptions { members: 1, ..options })?;
+        let flags = [list_election_flags(members), options.flags].concat();
+        let cluster = Self::start(minor, SandboxOptions { members: 1, flags, ..options });
         let first = cluster.profile();
         let change_members = |args: &[&str]| {
             wait_until("etcd accepts the change", || {
@@ -77,7 +76,7 @@ impl TestCluster {
                 run_command(cluster.etcdctl_for_profile(&own).args(["get", "/"]), "")
             });
         }
-        Some(cluster)
+        cluster
     }
 
     /// Returns the profile `sandbox`.
@@ -132,8 +131,14 @@ impl TestCluster {
         }
     }
 
-    /// Suspends a member's process.
+    /// Takes the long timeout out of the profile, for a test in which calls have to time out.
+    pub fn use_default_timeouts(&self) {
+        shared_runner().block_on(self.sandbox.set_timeout(None)).unwrap_or_else(|error| panic!("{error:?}"));
+    }
+
+    /// Suspends a member's process. Each call then waits for it, so the profile gets the default timeouts.
     pub fn pause(&self, name: &str) {
+        self.use_default_timeouts();
         shared_runner().block_on(self.member(name).pause()).unwrap_or_else(|error| panic!("{error:?}"));
     }
 
@@ -162,7 +167,7 @@ impl TestCluster {
     /// Waits until all members have the storage version of their etcd. They serve for some seconds before that. From 3.6 on they
     /// report the storage version, and snapshots contain it.
     pub fn wait_for_storage_version(&self) {
-        self.wait_for_storage_version_of(self.tools.version.rsplit_once('.').expect("a version has three numbers").0);
+        self.wait_for_storage_version_of(self.tools.minor());
     }
 
     /// Like [`wait_for_storage_version`](Self::wait_for_storage_version), after an upgrade or downgrade to a minor version.
@@ -205,18 +210,17 @@ impl TestCluster {
 
     /// Runs etcdctl of the same version, and returns its output.
     pub fn run_etcdctl(&self, args: &[&str]) -> String {
-        self.run_etcdctl_with_long_timeout(&self.profile(), args)
+        self.run_etcdctl_for_profile(&self.profile(), args)
     }
 
     /// Like [`run_etcdctl`](Self::run_etcdctl), with one member as the only endpoint.
     pub fn run_etcdctl_on(&self, member: &str, args: &[&str]) -> String {
-        self.run_etcdctl_with_long_timeout(&self.profile_of_members(&[member]), args)
+        self.run_etcdctl_for_profile(&self.profile_of_members(&[member]), args)
     }
 
-    fn run_etcdctl_with_long_timeout(&self, profile: &Profile, args: &[&str]) -> String {
-        // On a busy machine, an election may take longer than the default timeouts: 5 s, and 2 s for the login.
+    fn run_etcdctl_for_profile(&self, profile: &Profile, args: &[&str]) -> String {
         let mut etcdctl = self.etcdctl_for_profile(profile);
-        etcdctl.args(["--command-timeout=30s", "--dial-timeout=30s"]).args(args);
+        etcdctl.args(args);
         // A member drops a put that it has forwarded to a leader which has just died.
         let is_dropped =
             |error: &String| args.first() == Some(&"put") && error.contains("etcdserver: request timed out");
@@ -225,7 +229,7 @@ impl TestCluster {
             .unwrap_or_else(|error| panic!("etcdctl {args:?}: {error}"))
     }
 
-    /// Runs etcdctl with this text on its standard input, and with its default timeouts.
+    /// Runs etcdctl with this text on its standard input.
     ///
     /// # Errors
     /// It failed. The error is its standard error.
@@ -270,6 +274,19 @@ impl TestCluster {
     }
 }
 
+/// Adds what every sandbox of a test has. The test's own flags come last, and so take precedence.
+pub fn complete_options(tools: &EtcdPrograms, options: SandboxOptions) -> SandboxOptions {
+    SandboxOptions {
+        etcd: Some(tools.program("etcd").to_string_lossy().into_owned()),
+        detached: false,
+        environment: list_go_variables(),
+        flags: [list_election_flags(options.members), options.flags].concat(),
+        timeout: if is_timed_test() { None } else { Some(LONG_TIMEOUT) },
+        ports: &TEST_PORTS,
+        ..options
+    }
+}
+
 /// Runs a program with this text on its standard input, and returns its output.
 ///
 /// # Errors
@@ -294,14 +311,6 @@ impl Deref for TestCluster {
 pub fn shared_runner() -> &'static OperationRunner {
     static RUNNER: OnceLock<OperationRunner> = OnceLock::new();
     RUNNER.get_or_init(|| OperationRunner::new().expect("threads"))
-}
-
-/// Returns a free port. It is below the ports of sandboxes and of outgoing connections.
-pub fn find_free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let free = (0..4_000).map(|_| NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(std::process::id()) % 4_000);
-    let mut ports = free.filter_map(|offset| u16::try_from(10_000 + offset).ok());
-    ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).expect("a free port")
 }
 
 /// Converts a value of core to JSON.

@@ -25,9 +25,13 @@ impl DnsServer {
     pub fn start(records: SrvRecords, truncates: bool) -> Self {
         let records = Arc::new(records);
         let (udp, tcp) = block_on(async {
-            let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
-            let address = tcp.local_addr().expect("an address");
-            (UdpSocket::bind(address).await.expect("the same port for UDP"), tcp)
+            loop {
+                let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+                // The same number may be in use for UDP.
+                if let Ok(udp) = UdpSocket::bind(tcp.local_addr().expect("an address")).await {
+                    return (udp, tcp);
+                }
+            }
         });
         let address = tcp.local_addr().expect("an address");
         let over_udp = {

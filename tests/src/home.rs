@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::cleanup::clean_up_at_exit;
 use crate::programs::{find_nu, find_program};
+use crate::timing::{LONG_TIMEOUT, add_long_timeout, format_timeout_setting};
 
 /// A temporary home directory. Programs that are started from it do not see the configuration of the real user.
 pub struct TestHome(TempDir);
@@ -23,11 +24,14 @@ impl Default for TestHome {
 }
 
 impl TestHome {
-    /// Creates an empty home.
+    /// Creates a home in which calls without a profile have the long timeout.
     pub fn new() -> Self {
         let directory = tempfile::Builder::new().prefix("etcdsh-").tempdir().expect("a temporary directory");
         clean_up_at_exit(directory.path());
-        TestHome(directory)
+
+        let home = TestHome(directory);
+        home.write_file("system.toml", &format_timeout_setting());
+        home
     }
 
     /// Returns the directory.
@@ -60,6 +64,11 @@ impl TestHome {
         let path = self.path().join(path);
         std::fs::create_dir_all(path.parent().expect("a file has a directory")).expect("a directory");
         std::fs::write(path, text).expect("a file");
+    }
+
+    /// Writes the user's `config.toml`, and gives its profiles the long timeout.
+    pub fn write_config(&self, text: &str) {
+        self.write_file("config/etcdsh/config.toml", &add_long_timeout(text));
     }
 
     /// Returns a command that runs with this home.
@@ -221,6 +230,6 @@ impl UnresponsiveServer {
 
     /// Waits until a client connects.
     pub fn wait_for_client(&self) {
-        self.connected.recv_timeout(Duration::from_secs(20)).expect("a client connects");
+        self.connected.recv_timeout(LONG_TIMEOUT).expect("a client connects");
     }
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::operator::OperatorMachine;
-use crate::programs::find_system;
+use crate::programs::find_tool;
 use crate::{TestHome, find_etcd, wait_until_within};
 
 /// A kubelet waits up to five minutes before it restarts a container that keeps failing.
@@ -19,16 +19,16 @@ pub struct KubeadmCluster {
 }
 
 impl KubeadmCluster {
-    /// Boots the nodes, and runs kubeadm on each. Returns none, with a message, where they cannot run.
-    pub fn boot(size: usize) -> Option<Self> {
-        let args = [find_system("kubeadm-1.34")?.into(), find_etcd("3.6")?.directory.into(), size.to_string().into()];
+    /// Boots the nodes, and runs kubeadm on each.
+    pub fn boot(size: usize) -> Self {
+        let args = [find_tool("kubeadm").into(), find_etcd("3.6").directory.into(), size.to_string().into()];
         let cluster = KubeadmCluster { operator: OperatorMachine::start("nodes.sh", TestHome::new(), &args), size };
         for node in cluster.list_nodes() {
             cluster.wait_for_sshd(node);
             cluster.run_shell(node, "/opt/kit/kubeadm.sh");
         }
         cluster.wait_for_kubectl(1, "wait --for=condition=Ready nodes --all");
-        Some(cluster)
+        cluster
     }
 
     /// Returns the numbers of the nodes.

@@ -32,23 +32,27 @@ mod skip;
 pub mod statefulset;
 mod supervisor;
 mod tables;
+mod timing;
 mod upgradable;
 mod versions;
 mod wait;
 
 pub use caller::{TestCaller, json_to_record};
-pub use cluster::{TestCluster, find_free_port, run_command, shared_runner, value_to_json};
+pub use cluster::{TestCluster, complete_options, run_command, shared_runner, value_to_json};
 pub use crash::CrashOutcome;
 pub use home::{NuError, ProgramOutput, TestHome, UnresponsiveServer};
+pub use ports::find_free_port;
 pub use programs::{
-    ETCD_VERSIONS, EtcdPrograms, etcdctl_command, find_etcd, find_nu, find_program, find_tool, list_nu_releases,
+    ETCD_VERSIONS, EtcdPrograms, etcdctl_command, find_etcd, find_nu, find_program, find_strace, find_tool,
+    list_etcd_releases, list_nu_releases,
 };
 pub use restored_cluster::{MemberConfig, RestoredCluster, single_member_restore};
 pub use rpc_calls::record_rpc_calls;
 pub use shared_cluster::SharedCluster;
-pub use skip::{can_mount_or_skip, probe_or_skip, report_skip};
+pub use skip::{require_mounts, skip, unless_skipped};
 pub use supervisor::MemberSupervisor;
 pub use tables::{get_column, get_row};
+pub use timing::{LONG_TIMEOUT, add_long_timeout};
 pub use upgradable::UpgradableCluster;
 pub use versions::{VersionSetup, is_full_run, run_on_versions, select_versions};
 pub use wait::{wait_until, wait_until_within};

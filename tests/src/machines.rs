@@ -13,7 +13,8 @@ use serde_json::Value as Json;
 
 use crate::certs::{CertAuthority, CertValidity};
 use crate::operator::OperatorMachine;
-use crate::programs::find_system;
+use crate::programs::find_tool;
+use crate::timing::list_etcdctl_timeouts;
 use crate::{EtcdPrograms, ProgramOutput, TestHome, find_etcd, wait_until};
 
 /// The numbers of the machines.
@@ -50,11 +51,10 @@ impl Deref for RealMachines {
 }
 
 impl RealMachines {
-    /// Boots the machines, and waits until the cluster serves. Returns none, with a message, where they cannot run.
-    pub fn boot(version: &str) -> Option<Self> {
-        let (debian, tools, home) = (find_system("debian-12")?, find_etcd(version)?, TestHome::new());
-        crate::wait::wait_for_cpus();
-        home.write_file("config/etcdsh/config.toml", PROFILE);
+    /// Boots the machines, and waits until the cluster serves.
+    pub fn boot(version: &str) -> Self {
+        let (debian, tools, home) = (find_tool("systemd-host"), find_etcd(version), TestHome::new());
+        home.write_config(PROFILE);
         std::fs::create_dir(home.path().join("tls")).expect("a directory");
         let authority = CertAuthority::new(&home.path().join("tls"), "lab", CertValidity::Current);
         authority.write_cacert();
@@ -64,13 +64,14 @@ impl RealMachines {
         let machines = RealMachines { operator, tools };
         MACHINES.into_iter().for_each(|machine| machines.wait_for_sshd(machine));
         machines.wait_for_one_cluster();
-        Some(machines)
+        machines
     }
 
     /// Runs etcdctl with the endpoint of one machine.
     pub fn run_etcdctl(&self, machine: usize, line: &str) -> ProgramOutput {
         let mut command = self.command(self.tools.program("etcdctl"));
         command.args(["--cacert=tls/lab-ca.crt", "--cert=tls/lab-client.crt", "--key=tls/lab-client.key"]);
+        command.args(list_etcdctl_timeouts());
         ProgramOutput::run(command.arg(format!("--endpoints=https://10.99.0.{machine}:2379")).args(line.split(' ')))
     }
 

@@ -7,8 +7,9 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::json;
 
-use crate::programs::find_system;
-use crate::{TestCluster, find_free_port, probe_or_skip, run_command, wait_until};
+use crate::programs::find_tool;
+use crate::skip::require_success;
+use crate::{TestCluster, find_free_port, run_command, wait_until};
 
 pub const LEADER_KEY: &str = "/service/demo/leader";
 /// PostgreSQL refuses to run as root. Under another ID in a user namespace, it can still read root's cache.
@@ -24,17 +25,17 @@ pub struct PatroniNode<'c> {
 }
 
 impl<'c> PatroniNode<'c> {
-    /// Starts a node for a cluster without TLS, and waits until it serves. Returns none if this host cannot run it.
-    pub fn start(cluster: &'c TestCluster, name: &'static str) -> Option<Self> {
-        let programs = find_system("patroni-4.1.6")?;
-        if geteuid().is_root() && !probe_or_skip(&format!("{AS_OTHER_USER} true")) {
-            return None;
+    /// Starts a node for a cluster without TLS, and waits until it serves.
+    pub fn start(cluster: &'c TestCluster, name: &'static str) -> Self {
+        let programs = find_tool("patroni");
+        if geteuid().is_root() {
+            require_success(&format!("{AS_OTHER_USER} true"));
         }
         let mut node = PatroniNode { name, cluster, programs, port: find_free_port(), daemon: None };
         node.write_config();
         node.start_daemon();
         wait_until("PostgreSQL serves", || node.query("select 1"));
-        Some(node)
+        node
     }
 
     fn locate(&self, end: &str) -> PathBuf {

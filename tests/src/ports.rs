@@ -1,14 +1,24 @@
-//! Ports that do not answer as etcd does.
+//! Free ports, and ports that do not answer as etcd does.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use etcdsh_core::sandbox::PortPool;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use crate::background::{BackgroundTask, listen_on_free_port};
+
+/// The ports of all servers that tests start themselves. A sandbox that `etcdsh` starts outlives the claim on its ports, so this range
+/// is below that of sandboxes. It is also below that of outgoing connections.
+pub(crate) static TEST_PORTS: PortPool = PortPool::new(4_096..14_016);
+
+/// Returns a free port, which no other test gets, in this process or another.
+pub fn find_free_port() -> u16 {
+    TEST_PORTS.take_port().expect("a free port")
+}
 
 /// A server that accepts connections, but is not etcd.
 pub struct StubServer {

@@ -1,12 +1,19 @@
-//! Finds the real programs. `cargo xtask setup` installs them. If one is missing, the test fails and names that command.
+//! Finds the real programs. `cargo xtask setup` installs each one when a test first asks for it. If this host cannot have it,
+//! the test is skipped.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, PoisonError};
 
-use crate::skip::report_skip;
+use crate::skip::{require_success, skip, unless_skipped};
+use crate::timing::{is_timed_test, list_etcdctl_timeouts};
 
 /// The minor versions of etcd that are tested.
 pub const ETCD_VERSIONS: &[&str] = &["3.4", "3.5", "3.6", "3.7"];
+
+/// The exit code of `cargo xtask setup NAME` for a program that this host cannot have.
+const UNAVAILABLE: i32 = 77;
 
 /// The programs of one etcd version.
 #[derive(Debug, Clone)]
@@ -21,73 +28,74 @@ impl EtcdPrograms {
     pub fn program(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
-}
 
-fn cache_dir() -> PathBuf {
-    let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty()).map(PathBuf::from);
-    let base = || var("XDG_CACHE_HOME").or_else(|| var("HOME").map(|home| home.join(".cache")));
-    let cache = var("ETCDSH_CACHE").or_else(|| base().map(|base| base.join("etcdsh")));
-    cache.expect("neither ETCDSH_CACHE nor HOME is set")
-}
-
-/// Returns the programs of the newest installed patch release of a minor version, for example `3.6`.
-///
-/// 3.4 comes from Debian and is not available on every machine. If setup has noted that, the result is none, and a skip is reported.
-pub fn find_etcd(minor: &str) -> Option<EtcdPrograms> {
-    let directory = cache_dir().join("etcd");
-    let names = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let mut found: Vec<(Vec<u32>, String)> = names
-        .filter_map(|name| name.into_string().ok())
-        .filter(|name| name.starts_with(&format!("{minor}.")) && directory.join(name).join("etcd").exists())
-        .map(|name| (name.split('.').filter_map(|part| part.parse().ok()).collect(), name))
-        .collect();
-    found.sort();
-    if let Some((_, version)) = found.pop() {
-        return Some(EtcdPrograms { directory: directory.join(&version), version });
+    /// Returns the minor version, for example 3.6.
+    pub fn minor(&self) -> &str {
+        self.version.rsplit_once('.').expect("a version has three numbers").0
     }
-    let is_note = |entry: std::fs::DirEntry| {
-        entry.file_name().into_string().is_ok_and(|name| name.starts_with(minor) && name.ends_with(".missing"))
-    };
-    let is_unavailable = std::fs::read_dir(&directory).into_iter().flatten().flatten().any(is_note);
-    assert!(is_unavailable, "etcd {minor} is missing: run `cargo xtask setup`");
-    report_skip(&format!("etcd {minor} is not available on this machine"));
-    None
 }
 
-/// Returns a tree of programs, such as a system that test machines boot. If setup has noted that it cannot run here, a skip is reported.
-pub(crate) fn find_system(name: &str) -> Option<PathBuf> {
-    if let Ok(reason) = std::fs::read_to_string(cache_dir().join(format!("{name}.missing"))) {
-        report_skip(&reason);
-        return None;
+/// Returns the path of a program, or of a tree of them, by its name in `xtask/src/setup/on_demand.rs`.
+pub fn find_tool(name: &str) -> PathBuf {
+    let output = run_once(Command::new(find_program("xtask")).args(["setup", name]));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let answer = printed.lines().last().unwrap_or_default();
+
+    match output.status.code() {
+        Some(0) => answer.into(),
+        Some(UNAVAILABLE) => skip(answer),
+        _ => panic!("`cargo xtask setup {name}` failed; its error is further up"),
     }
-    let directory = cache_dir().join(name);
-    assert!(directory.exists(), "the system {name} is missing: run this test with `cargo xtask test`");
-    Some(directory)
+}
+
+/// Runs a command, unless this process has run it before. Its standard error shows the progress of an installation.
+fn run_once(command: &mut Command) -> Output {
+    static OUTPUTS: Mutex<BTreeMap<String, Output>> = Mutex::new(BTreeMap::new());
+    let mut outputs = OUTPUTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let line = format!("{command:?}");
+    let run = || command.stderr(Stdio::inherit()).output().unwrap_or_else(|error| panic!("{line}: {error}"));
+    outputs.entry(line.clone()).or_insert_with(run).clone()
+}
+
+/// Returns the programs of a minor version, for example `3.6`, or else those of [`find_only_etcd`].
+pub fn find_etcd(minor: &str) -> EtcdPrograms {
+    find_only_etcd().unwrap_or_else(|| inspect_etcd(find_tool(&format!("etcd-{minor}"))))
+}
+
+/// Returns the etcd that takes the place of every version. The smoke tests get it from `cargo xtask test`.
+pub(crate) fn find_only_etcd() -> Option<EtcdPrograms> {
+    std::env::var_os("ETCDSH_TEST_ETCD").map(|directory| inspect_etcd(directory.into()))
+}
+
+fn inspect_etcd(directory: PathBuf) -> EtcdPrograms {
+    let output = run_once(Command::new(directory.join("etcd")).arg("--version"));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let version = printed.lines().find_map(|line| line.strip_prefix("etcd Version: ")).expect("a version");
+    EtcdPrograms { directory, version: version.to_owned() }
+}
+
+/// Returns the programs of each tested version, and reports a skip for those that this host cannot have.
+pub fn list_etcd_releases() -> Vec<EtcdPrograms> {
+    ETCD_VERSIONS.iter().filter_map(|minor| unless_skipped(|| find_etcd(minor))).collect()
 }
 
 /// Returns the path of the real Nushell, in the version of the nu crates.
 pub fn find_nu() -> PathBuf {
-    find_nu_release("0.115.1")
+    find_tool("nu")
 }
 
 /// Returns each tested release of Nushell with its path. Those that have to be built are part of the full test only.
 pub fn list_nu_releases() -> Vec<(&'static str, PathBuf)> {
     let releases = include_str!("../../nu-plugin/nushell-versions.txt").lines().filter_map(|line| line.split_once(' '));
     let releases = releases.filter(|(_, source)| *source == "npm" || crate::versions::is_full_run());
-    releases.map(|(version, _)| (version, find_nu_release(version))).collect()
+    releases.map(|(version, _)| (version, find_tool(&format!("nu-{version}")))).collect()
 }
 
-fn find_nu_release(version: &str) -> PathBuf {
-    let path = cache_dir().join("nu").join(version).join("nu");
-    assert!(path.exists(), "nu {version} is missing: run `cargo xtask setup`");
-    path
-}
-
-/// Returns the path of `versitygw`, `age`, `age-keygen`, `zstd` or `promtool`.
-pub fn find_tool(name: &str) -> PathBuf {
-    let path = cache_dir().join("tools").join(name);
-    assert!(path.exists(), "{name} is missing: run `cargo xtask setup`");
-    path
+/// Returns the path of strace. Some containers forbid tracing.
+pub fn find_strace() -> PathBuf {
+    let strace = find_tool("strace");
+    require_success(&format!("'{}' -o /dev/null true", strace.display()));
+    strace
 }
 
 /// Returns the path of a program of this workspace. It was built into the directory above that of the test.
@@ -99,17 +107,19 @@ pub fn find_program(name: &str) -> PathBuf {
     path
 }
 
-/// Returns the variables that save a third of the CPU time of a small etcd. Tests that run alone measure time, and get Go's defaults.
+/// Returns the variables that save a third of the CPU time of a small etcd.
 pub(crate) fn list_go_variables() -> Vec<(String, String)> {
-    let is_alone = std::env::var_os("RUST_TEST_THREADS").is_some_and(|threads| threads == "1");
-    let variables = [("GOGC", "400"), ("GOMAXPROCS", "1")].into_iter().filter(|_| !is_alone);
-    variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    if is_timed_test() {
+        return Vec::new();
+    }
+    [("GOGC", "400"), ("GOMAXPROCS", "1")].map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 
-/// Returns an etcdctl command that uses API version 3.
+/// Returns an etcdctl command that uses API version 3 and the long timeout. A later flag overrides the timeout.
 pub fn etcdctl_command(tools: &EtcdPrograms) -> Command {
     let mut command = Command::new(tools.program("etcdctl"));
     command.envs(list_go_variables());
+    command.args(list_etcdctl_timeouts());
     if tools.version.starts_with("3.4") {
         command.env("ETCDCTL_API", "3");
     }

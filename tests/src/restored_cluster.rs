@@ -7,8 +7,10 @@ use std::process::{Child, Command, Stdio};
 use etcdsh_core::restore::{KeptAlarms, RestoreSpec};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{find_free_port, run_command};
+use crate::cluster::run_command;
+use crate::ports::find_free_port;
 use crate::programs::{EtcdPrograms, etcdctl_command};
+use crate::timing::list_election_flags;
 use crate::wait::wait_until;
 
 /// The start configuration of a member.
@@ -39,7 +41,7 @@ impl MemberConfig {
     }
 
     /// Starts the member with all internal checks of etcd.
-    fn start(&self, tools: &EtcdPrograms) -> Child {
+    fn start(&self, tools: &EtcdPrograms, cluster_size: usize) -> Child {
         let log = File::options().create(true).append(true).open(self.log_path()).expect("a log");
         let mut command = Command::new(tools.program("etcd"));
         command.env_clear().env("ETCD_VERIFY", "all").args(["--name", &self.name, "--logger", "zap"]);
@@ -47,8 +49,10 @@ impl MemberConfig {
         let advertised = self.client_url.split(',').next().unwrap_or_default();
         command.args(["--listen-client-urls", &self.client_url, "--advertise-client-urls", advertised]);
         command.args(["--initial-cluster", &format!("{}={}", self.name, self.peer_url)]);
-        // Half the defaults, because most of the time is spent waiting for a leader.
-        command.args(["--heartbeat-interval", "50", "--election-timeout", "500"]);
+        // A single member gets half the defaults, because it spends most of its time waiting for its own election.
+        command
+            .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
+            .args(list_election_flags(cluster_size));
         command.arg("--data-dir").arg(&self.data_dir);
         if let Some(wal) = &self.wal_dir {
             command.arg("--wal-dir").arg(wal);
@@ -75,7 +79,7 @@ impl RestoredCluster {
     /// # Panics
     /// One of them has exited.
     pub fn start(members: &[MemberConfig], tools: &EtcdPrograms) -> Self {
-        let children = members.iter().map(|member| member.start(tools)).collect();
+        let children = members.iter().map(|member| member.start(tools, members.len())).collect();
         let mut cluster = RestoredCluster { members: members.to_vec(), children, tools: tools.clone() };
         wait_until("the restored members serve", || {
             for (member, child) in cluster.members.iter().zip(&mut cluster.children) {

@@ -12,8 +12,8 @@ use aws_lc_rs::{digest, hmac};
 use etcdsh_core::file::to_hex;
 
 use crate::certs::{CertAuthority, CertValidity};
-use crate::cluster::find_free_port;
 use crate::home::{ProgramOutput, TestHome};
+use crate::ports::find_free_port;
 use crate::programs::find_tool;
 use crate::wait::{wait_until, wait_until_within};
 

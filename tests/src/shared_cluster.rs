@@ -22,8 +22,7 @@ impl SharedCluster {
     pub fn join(tls: bool) -> Self {
         static RUNNING: [Mutex<Weak<TestCluster>>; 2] = [const { Mutex::new(Weak::new()) }; 2];
         let mut running = RUNNING[usize::from(tls)].lock().unwrap_or_else(PoisonError::into_inner);
-        let start =
-            || TestCluster::start("3.6", SandboxOptions { tls, ..SandboxOptions::default() }).expect("etcd 3.6");
+        let start = || TestCluster::start("3.6", SandboxOptions { tls, ..SandboxOptions::default() });
         let cluster = running.upgrade().unwrap_or_else(|| Arc::new(start()));
         *running = Arc::downgrade(&cluster);
         let (caller, sandbox) = (TestCaller::new(), cluster.sandbox.directory());

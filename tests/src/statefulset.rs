@@ -36,17 +36,17 @@ pub struct TestStatefulSet {
 }
 
 impl TestStatefulSet {
-    /// Creates a set of a kind with its switches, such as `plain tls`, and starts its client. Returns none where no node can run.
-    pub fn create(kind: &str) -> Option<Self> {
-        static NODE: OnceLock<Option<KubeadmCluster>> = OnceLock::new();
+    /// Creates a set of a kind with its switches, such as `plain tls`, and starts its client.
+    pub fn create(kind: &str) -> Self {
+        static NODE: OnceLock<KubeadmCluster> = OnceLock::new();
         static CREATED: AtomicUsize = AtomicUsize::new(0);
         let node = NODE.get_or_init(|| {
-            let node = KubeadmCluster::boot(1)?;
+            let node = KubeadmCluster::boot(1);
             node.run_shell(1, &format!("{SCRIPTS}/node.sh prepare"));
-            Some(node)
+            node
         });
         let namespace = format!("set{:03}", CREATED.fetch_add(1, Ordering::Relaxed));
-        let set = TestStatefulSet { node: node.as_ref()?, kind: kind.to_owned(), namespace, home: TestHome::new() };
+        let set = TestStatefulSet { node, kind: kind.to_owned(), namespace, home: TestHome::new() };
         set.home.write_file(".kube/config", &set.run_shell(&format!("{SCRIPTS}/node.sh kubeconfig")));
         std::fs::create_dir(set.home.bin()).expect("a directory");
         let kubectl = set.node.home.path().join("machines/base/usr/local/bin/kubectl");
@@ -56,7 +56,7 @@ impl TestStatefulSet {
         }
         set.run_shell(&format!("sts create {kind}; sts start-writer"));
         set.wait_for_write();
-        Some(set)
+        set
     }
 
     /// Returns true if this is the set's kind, or one of its switches.

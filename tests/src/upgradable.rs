@@ -19,9 +19,9 @@ pub struct UpgradableCluster {
 }
 
 impl UpgradableCluster {
-    /// Starts a cluster of a minor version, and waits for its storage version. Returns none if this host cannot have the version.
-    pub fn start(version: &str, options: SandboxOptions) -> Option<Self> {
-        let program = find_etcd(version)?.program("etcd");
+    /// Starts a cluster of a minor version, and waits for its storage version.
+    pub fn start(version: &str, options: SandboxOptions) -> Self {
+        let program = find_etcd(version).program("etcd");
         let links = tempfile::tempdir().expect("a directory for the links");
         let mut only = options.only;
         for number in 1..=options.members {
@@ -30,9 +30,9 @@ impl UpgradableCluster {
             let member: &mut MemberOptions = only.entry(name).or_default();
             member.etcd = Some(path.to_string_lossy().into_owned());
         }
-        let cluster = TestCluster::start(version, SandboxOptions { only, ..options })?;
+        let cluster = TestCluster::start(version, SandboxOptions { only, ..options });
         cluster.wait_for_storage_version();
-        Some(UpgradableCluster { cluster, links })
+        UpgradableCluster { cluster, links }
     }
 
     /// Sets the etcd binary for the next start of a member.
@@ -47,7 +47,7 @@ impl UpgradableCluster {
     /// # Errors
     /// It did not start.
     pub fn restart_with_version(&self, member: &str, version: &str) -> Result<()> {
-        let tools = find_etcd(version).unwrap_or_else(|| panic!("etcd {version} is not available on this machine"));
+        let tools = find_etcd(version);
         self.set_etcd(member, &tools.program("etcd"));
         shared_runner().block_on(self.cluster.member(member).restart(TIMEOUT)).map(drop)
     }

@@ -4,7 +4,8 @@ use std::sync::{Condvar, Mutex, PoisonError};
 
 use etcdsh_core::sandbox::SandboxOptions;
 
-use crate::programs::{ETCD_VERSIONS, find_etcd};
+use crate::programs::{find_etcd, find_only_etcd};
+use crate::skip::unless_skipped;
 
 /// The version and options of one of the clusters on which a test runs.
 pub struct VersionSetup {
@@ -28,11 +29,15 @@ impl VersionSetup {
 /// Returns the versions for a long test that hardly depends on the version: this one, or all of `versions` with `cargo xtask test --full`.
 /// Each test names another version, so that all are tested. If this host cannot have the version, all are returned too.
 pub fn select_versions(version: &str, versions: &'static [&'static str]) -> &'static [&'static str] {
-    let position = versions.iter().position(|known| *known == version).filter(|_| find_etcd(version).is_some());
+    let position = versions.iter().position(|known| *known == version);
     match position {
-        Some(index) if !is_full_run() => versions.get(index..=index).unwrap_or(versions),
+        Some(index) if !is_full_run() && is_available(version) => &versions[index..=index],
         _ => versions,
     }
+}
+
+fn is_available(version: &str) -> bool {
+    unless_skipped(|| find_etcd(version)).is_some()
 }
 
 /// Checks whether all tests run on all versions, and procedures crash at all points. That takes more than an hour.
@@ -40,17 +45,17 @@ pub fn is_full_run() -> bool {
     std::env::var_os("ETCDSH_FULL_TEST").is_some()
 }
 
-/// Runs a test on each of these versions that is installed, in parallel threads. Returns the number of versions.
+/// Runs a test on each of these versions, in parallel threads. A version that this host cannot have is skipped.
 ///
 /// # Panics
-/// The test failed on one of them, or none is installed.
-pub fn run_on_versions(versions: &[&str], test: impl Fn(VersionSetup) + Sync) -> usize {
-    let installed: Vec<&'static str> = ETCD_VERSIONS
-        .iter()
-        .copied()
-        .filter(|version| versions.contains(version) && find_etcd(version).is_some())
-        .collect();
-    assert!(!installed.is_empty(), "no etcd of {versions:?} is installed");
+/// The test failed on one of them.
+pub fn run_on_versions(versions: &[&'static str], test: impl Fn(VersionSetup) + Sync) {
+    assert!(!versions.is_empty(), "the test has no version");
+    let installed: Vec<&'static str> = match find_only_etcd() {
+        Some(etcd) => vec![etcd.minor().to_owned().leak()],
+        None => versions.iter().copied().filter(|version| is_available(version)).collect(),
+    };
+
     let new_setup = |number: usize, version: &'static str| {
         let (tls, auth) = match version {
             "3.4" => (true, false),
@@ -71,7 +76,7 @@ pub fn run_on_versions(versions: &[&str], test: impl Fn(VersionSetup) + Sync) ->
             let thread = std::thread::Builder::new().name(name);
             let run = move || {
                 let _slot = TestSlot::wait_for_one();
-                test(setup);
+                unless_skipped(|| test(setup));
             };
             thread.spawn_scoped(scope, run).expect("a thread")
         };
@@ -81,7 +86,6 @@ pub fn run_on_versions(versions: &[&str], test: impl Fn(VersionSetup) + Sync) ->
             std::panic::resume_unwind(first);
         }
     });
-    installed.len()
 }
 
 /// The right to run a test on one version. Each test has up to four of them, and all at once would be too many clusters.

@@ -139,7 +139,7 @@ fn check_exit_without_data(host: &BlockingHost) {
 #[ignore = "slow"]
 fn a_sandbox_member_is_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        check_sandbox_host(&TestCluster::start(setup.version, setup.options).unwrap())
+        check_sandbox_host(&TestCluster::start(setup.version, setup.options))
     });
 }
 
@@ -163,14 +163,14 @@ fn check_sandbox_host(cluster: &TestCluster) {
 }
 
 /// Starts a cluster without TLS, so that new members need no certificate.
-fn start_plain_cluster(version: &str) -> Option<TestCluster> {
+fn start_plain_cluster(version: &str) -> TestCluster {
     TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() })
 }
 
 #[test]
 fn a_systemd_unit_is_replaced() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version).unwrap();
+        let cluster = start_plain_cluster(setup.version);
         let unit = SystemdUnit::new(&cluster, &["--wal-dir=$HOME/wal"]);
         let host = unit.blocking_host(&format!("wal_dir = \"{}/wal\"", unit.machine_dir().display()));
         assert!(host.describe_driver().contains("etcd.service"), "{}", host.describe_driver());
@@ -184,7 +184,7 @@ fn a_systemd_unit_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn a_unit_with_a_configuration_file_is_replaced() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);
     let command = unit.read_file("command");
     let (program, flags) = command.split_once(' ').unwrap();
@@ -199,7 +199,7 @@ fn a_unit_with_a_configuration_file_is_replaced() {
 #[test]
 fn a_static_pod_is_replaced() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version).unwrap();
+        let cluster = start_plain_cluster(setup.version);
         let kubelet = KubeletHost::new(&cluster);
         let host = kubelet.blocking_host("");
         check_member_lifecycle(&cluster, &host, "infra4", &kubelet.peer_url);
@@ -208,7 +208,7 @@ fn a_static_pod_is_replaced() {
 
 #[test]
 fn only_a_large_database_extends_the_startup_probe() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
     let manifest = kubelet.machine_dir().join("etcdsh-parked/etcd.yaml");
     let read = || std::fs::read_to_string(&manifest).unwrap();
@@ -226,7 +226,7 @@ fn only_a_large_database_extends_the_startup_probe() {
 #[case::in_the_container("inside")]
 #[ignore = "slow"]
 fn a_static_pod_with_another_data_dir_in_the_container_is_replaced(#[case] directory: &str) {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
     kubelet.mount_data_at("inside");
     let host = kubelet.blocking_host(&format!("data_dir = \"{}/{directory}\"", kubelet.machine_dir().display()));
@@ -244,7 +244,7 @@ const ODD: &str = "a 'b' \"c\" $HOME `d` *;é\\";
 #[ignore = "slow"]
 fn a_member_on_another_machine_is_replaced(#[case] kind: &str) {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        check_remote_host(&start_plain_cluster(setup.version).unwrap(), kind)
+        check_remote_host(&start_plain_cluster(setup.version), kind)
     });
 }
 
@@ -284,7 +284,7 @@ fn check_remote_host(cluster: &TestCluster, kind: &str) {
 
 #[test]
 fn special_characters_in_paths_reach_another_machine() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);
     let log = unit.machine_dir().join(ODD);
     std::fs::write(&log, "{\"level\":\"fatal\",\"msg\":\"told\"}\n").unwrap();
@@ -297,7 +297,7 @@ fn special_characters_in_paths_reach_another_machine() {
 #[test]
 #[ignore = "slow"]
 fn a_parked_manifest_is_found() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
     let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
     let (placed, parked) = (home.join("manifests/etcd.yaml"), home.join("etcdsh-parked/etcd.yaml"));
@@ -322,7 +322,7 @@ fn a_parked_manifest_is_found() {
 #[test]
 #[ignore = "slow"]
 fn a_static_pod_with_a_configuration_file_is_replaced() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
     let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
     let (parked, file) = (home.join("etcdsh-parked/etcd.yaml"), home.join("etcd.yml"));
@@ -346,7 +346,7 @@ fn a_static_pod_with_a_configuration_file_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn a_member_of_an_idle_cluster_is_replaced() {
-    let cluster = start_plain_cluster("3.7").unwrap();
+    let cluster = start_plain_cluster("3.7");
     // The leader keeps 5,000 entries, so it has to send a snapshot.
     std::thread::scope(|scope| (0..22).for_each(|_| drop(scope.spawn(|| cluster.put_repeatedly("key", 250)))));
     let args = json!({ "member": "infra2", "allow": ["member_healthy"] });
@@ -382,7 +382,7 @@ fn file_names_in(directory: &std::path::Path) -> Vec<String> {
 #[case("3.5", "wiped", "has already been bootstrapped")]
 #[ignore = "slow"]
 fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #[case] why: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     cluster.call("sandbox break", json!({ "member": "infra2", "how": how })).unwrap();
     // A check reads the disks only within its time limit, which a busy machine may exceed.
     let health = etcdsh_tests::wait_until("the disk was read", || {
@@ -399,7 +399,7 @@ fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #
 
 #[test]
 fn members_without_a_host_in_the_profile_have_no_driver() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);
     assert!(BlockingHost::new(&unit.write_profile(""), &unit.dirs, "infra1").is_none());
 }

@@ -16,14 +16,14 @@ struct KubeadmOutage {
 }
 
 impl KubeadmOutage {
-    fn boot(size: usize) -> Option<Self> {
+    fn boot(size: usize) -> Self {
         let start = Instant::now();
-        let outage = KubeadmOutage { cluster: KubeadmCluster::boot(size)?, objects: Vec::new(), start };
+        let outage = KubeadmOutage { cluster: KubeadmCluster::boot(size), objects: Vec::new(), start };
         outage.run_etcdsh("profile init k8s --ssh root@10.99.0.1 --copy-key");
         let file = outage.cluster.home.path().join("config/etcdsh/config.toml");
         let config = std::fs::read_to_string(&file).unwrap();
         std::fs::write(file, config.replace("[profiles.k8s]\n", "[profiles.k8s]\nbackups = \"~/backups\"\n")).unwrap();
-        Some(outage)
+        outage
     }
 
     fn try_etcdsh(&self, line: &str) -> ProgramOutput {
@@ -136,7 +136,7 @@ impl KubeadmOutage {
 }
 
 fn run_outages(size: usize) {
-    let Some(mut outage) = KubeadmOutage::boot(size) else { return };
+    let mut outage = KubeadmOutage::boot(size);
     // This comes first, because only a cluster that was never restored has the ID that its first member bootstraps.
     outage.recover_wiped_node();
     outage.recover_corrupt_page();
@@ -160,7 +160,7 @@ fn three_nodes_survive_their_outages() {
 #[test]
 #[ignore = "slow"]
 fn expired_certificates_are_renewed() {
-    let Some(mut outage) = KubeadmOutage::boot(1) else { return };
+    let mut outage = KubeadmOutage::boot(1);
     outage.create_object("kept");
     let cluster = &outage.cluster;
     let ca = cluster.run_shell(1, "cd /etc/kubernetes/pki/etcd && cat ca.crt ca.key");

@@ -7,6 +7,10 @@
     reason = "a failed precondition ends the test"
 )]
 
+// Every `#[test]` of this binary, including those that rstest generates, is the one that can be skipped.
+#[macro_use]
+extern crate etcdsh_test_macros;
+
 mod backup;
 mod changes;
 mod cli;

@@ -32,7 +32,7 @@ fn read_stdout(command: &mut Command) -> String {
 /// Lines with sudo run on a node that has no configuration, and all others on a workstation with a profile.
 #[test]
 fn machine_runs_the_readme() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     add_etcdsh_to_path(&machines.home);
     read_stdout(machines.command("bash").args(["-ec", &read_page("tests/manual/node.sh")]));
     // Under load, a line can meet an election.
@@ -72,7 +72,7 @@ fn machine_runs_the_readme() {
 fn tutorial_runs_with_one_etcd_binary() {
     let (home, page) = (TestHome::new(), read_page("docs/getting-started/tutorial.md"));
     add_etcdsh_to_path(&home);
-    symlink(find_etcd("3.6").unwrap().program("etcd"), home.bin().join("etcd")).unwrap();
+    symlink(find_etcd("3.6").program("etcd"), home.bin().join("etcd")).unwrap();
     let (mut script, mut expected) = (read_page("tests/manual/tutorial.sh"), Vec::new());
     for (language, text) in list_blocks(&page) {
         match language {
@@ -96,7 +96,7 @@ fn tutorial_runs_with_one_etcd_binary() {
 /// The tour of `cargo xtask try`, with the etcd that it gets on Debian 12. The script checks the exit codes.
 #[test]
 fn tour_recovers_from_lost_quorum() {
-    let Some(etcd) = find_etcd("3.4") else { return };
+    let etcd = find_etcd("3.4");
     let home = TestHome::new();
     add_etcdsh_to_path(&home);
     symlink(etcd.program("etcd"), home.bin().join("etcd")).unwrap();

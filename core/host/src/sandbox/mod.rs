@@ -4,19 +4,16 @@
 //! outlive the command that started them. Callers use [`Sandbox`] and its members.
 
 mod breakage;
+mod ephemeral;
 mod error;
 mod ports;
 pub mod process;
 mod session;
 mod start;
 mod state;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
 use std::ops::Deref;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +28,13 @@ use serde::Deserialize;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 
-use error::io_error;
 use session::LockedSandbox;
-use state::{SandboxLock, SandboxState, delete_path, make_dir, rename_path};
+use state::SandboxState;
 
 pub use breakage::Breakage;
+pub use ephemeral::EphemeralSandbox;
 pub use error::SandboxError;
+pub use ports::PortPool;
 pub(crate) use process::{find_etcd_path, find_exit_message, find_last_error, last_messages as end_of_log};
 pub use session::{MemberHandle, MemberRow, ProcessState};
 
@@ -223,6 +221,14 @@ impl Sandbox {
         Ok(())
     }
 
+    /// Sets the timeout in the sandbox's profile, or restores the default.
+    pub async fn set_timeout(&self, timeout: Option<Duration>) -> Result<()> {
+        let mut session = self.lock_and_load().await?;
+        session.state.timeout = timeout;
+        session.save_state()?;
+        self.write_profile(&session.state)
+    }
+
     /// Wraps the cluster in a guard that kills its processes when it is dropped.
     pub fn into_guard(self) -> SandboxGuard {
         SandboxGuard(self)
@@ -313,6 +319,10 @@ pub struct SandboxOptions {
     pub detached: bool,
     /// The time that the members may take to become healthy.
     pub wait: Duration,
+    /// The timeout in the sandbox's profile, if it is not the default.
+    pub timeout: Option<Duration>,
+    /// The source of the members' ports.
+    pub ports: &'static PortPool,
     /// Data for the members before their first start. Without it they start empty.
     pub seed: Option<DataSeed>,
 }
@@ -342,6 +352,8 @@ impl Default for SandboxOptions {
             only: BTreeMap::new(),
             detached: true,
             wait: Duration::from_secs(60),
+            timeout: None,
+            ports: &ports::SANDBOX_PORTS,
             seed: None,
         }
     }
@@ -404,85 +416,4 @@ impl Sandbox {
         let members = self.load_state().map(|state| state.members).unwrap_or_default();
         members.iter().filter_map(|member| member.process.as_ref()).for_each(|process| process.kill_now());
     }
-}
-
-// Sandboxes that exist only during one call. If the call is killed, the sandbox's processes keep running, so the next such call
-// cleans up.
-
-/// The suffix of the file that a running call keeps locked.
-const ALIVE: &str = ".alive";
-
-/// A sandbox of one call. It does not react to Ctrl-C, so that it is always cleaned up. After a killed call, the next one cleans up.
-pub struct EphemeralSandbox {
-    sandbox: Sandbox,
-    alive: PathBuf,
-    /// The lock that protects the sandbox from being cleaned up by another call. It is dropped last.
-    _lock: File,
-    ended: bool,
-}
-
-impl EphemeralSandbox {
-    /// Deletes the sandboxes of killed calls, and chooses an unused name for a new one. Returns the names of the deleted ones too.
-    ///
-    /// # Errors
-    /// The directory of the sandboxes is not writable.
-    pub async fn new(dirs: &CallerDirs) -> Result<(Self, Vec<String>)> {
-        make_dir(&dirs.sandbox_dir())?;
-        let deleted = delete_leftovers(dirs).await;
-        let name = format!("drill-{:08x}", etcdsh_base::random::random_number() & 0xffff_ffff);
-        let sandbox = Sandbox::with_name(dirs, &name)?;
-        let alive = dirs.sandbox_dir().join(format!(".{name}{ALIVE}"));
-        let part = alive.with_extension("part");
-        let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
-        let lock = opened.map_err(io_error(format!("write {}", part.display())))?;
-        // The file is locked before it gets the name that other calls look for. Without file locks, nothing is cleaned up.
-        let _ = lock.try_lock();
-        rename_path(&part, &alive)?;
-        Ok((EphemeralSandbox { sandbox, alive, _lock: lock, ended: false }, deleted))
-    }
-
-    pub fn name(&self) -> &str {
-        self.sandbox.name()
-    }
-
-    /// Stops the sandbox's processes and deletes its files.
-    ///
-    /// # Errors
-    /// A process could not be stopped, or a file could not be deleted.
-    pub async fn stop_and_delete(mut self) -> Result<()> {
-        self.ended = true;
-        delete_sandbox(&self.sandbox).await?;
-        Ok(delete_path(&self.alive)?)
-    }
-}
-
-impl Drop for EphemeralSandbox {
-    fn drop(&mut self) {
-        if !self.ended {
-            // The call was aborted, and `drop` cannot wait.
-            self.sandbox.kill_now();
-            let _ = delete_path(&self.sandbox.directory);
-            let _ = SandboxLock::delete_lock_file(&self.sandbox.directory);
-            let _ = delete_path(&self.alive);
-        }
-    }
-}
-
-async fn delete_sandbox(sandbox: &Sandbox) -> Result<()> {
-    sandbox.stop(false).await?;
-    Ok(SandboxLock::delete_lock_file(&sandbox.directory)?)
-}
-
-/// Deletes the sandboxes of killed calls. The next call retries those that cannot be deleted.
-async fn delete_leftovers(dirs: &CallerDirs) -> Vec<String> {
-    let mut deleted = Vec::new();
-    for entry in std::fs::read_dir(dirs.sandbox_dir()).into_iter().flatten().flatten() {
-        let file = entry.file_name().to_string_lossy().into_owned();
-        let Some(name) = file.strip_prefix('.').and_then(|name| name.strip_suffix(ALIVE)) else { continue };
-        let (Ok(sandbox), Ok(lock)) = (Sandbox::with_name(dirs, name), File::open(entry.path())) else { continue };
-        if lock.try_lock().is_ok() && delete_sandbox(&sandbox).await.is_ok() && delete_path(&entry.path()).is_ok() {
-            deleted.push(name.to_owned());
-        }
-    }
-    deleted
 }

@@ -14,7 +14,7 @@ use etcdsh_client::rpc::{Cluster, ReadConsistency};
 use futures_util::future::join_all;
 
 use super::error::{SandboxError, members_were, with_state_left};
-use super::ports::ReservedPort;
+use super::ports::{ReservedPort, SANDBOX_PORTS};
 use super::process::{self, find_etcd};
 use super::session::{LockedSandbox, ProcessState};
 use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_dir};
@@ -121,7 +121,7 @@ impl Sandbox {
         }
         let mut held = Vec::new();
         let mut take_port = || -> Result<u16> {
-            let new = self.reserve_port()?;
+            let new = self.reserve_port(options.ports)?;
             let port = new.port;
             held.push(new);
             Ok(port)
@@ -133,6 +133,7 @@ impl Sandbox {
             environment: options.environment.clone(),
             token: format!("{}-{}", self.name, chrono::Utc::now().timestamp_micros()),
             flags: options.flags.clone(),
+            timeout: options.timeout,
             password: None,
             members: Vec::new(),
         };
@@ -236,9 +237,12 @@ impl LockedSandbox<'_> {
         let known = self.state.find_member(name);
         let mut member = match (known, self.state.members.first()) {
             (Some(member), _) => member.clone(),
-            (None, Some(other)) => {
-                StoredMember::new(name.to_owned(), other.etcd.clone(), self.sandbox.reserve_port()?.port, 0)
-            }
+            (None, Some(other)) => StoredMember::new(
+                name.to_owned(),
+                other.etcd.clone(),
+                self.sandbox.reserve_port(&SANDBOX_PORTS)?.port,
+                0,
+            ),
             (None, None) => return Err(etcdsh_base::Error::internal("a sandbox without members")),
         };
         if known.is_none_or(|known| self.state.peer_url(known) != url) {
@@ -412,7 +416,7 @@ impl Sandbox {
     ///
     /// # Errors
     /// A process exited, or the timeout passed.
-    pub(crate) async fn wait_ready(&self, names: &[String], timeout: Duration) -> Result<()> {
+    pub async fn wait_ready(&self, names: &[String], timeout: Duration) -> Result<()> {
         if timeout.is_zero() {
             return Ok(());
         }

@@ -39,6 +39,9 @@ pub(super) struct SandboxState {
     pub(super) flags: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) environment: Vec<(String, String)>,
+    /// The timeout in the profile, if it is not the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) timeout: Option<std::time::Duration>,
     /// The password of `root`, if authentication is enabled.
     pub(super) password: Option<String>,
     pub(super) members: Vec<StoredMember>,
@@ -252,6 +255,9 @@ impl Sandbox {
         if let Some(password) = &state.password {
             table.insert("user".to_owned(), text(USER.to_owned()));
             table.insert("password".to_owned(), text(password.clone()));
+        }
+        if let Some(timeout) = state.timeout {
+            table.insert("timeout".to_owned(), text(format!("{}ms", timeout.as_millis())));
         }
         let hosts = [("driver", "sandbox"), ("sandbox", self.name())];
         let hosts = hosts.map(|(name, value)| (name.to_owned(), text(value.to_owned())));

@@ -305,9 +305,7 @@ fn doctor_hints_recordings_and_scripts_support_object_storage() {
 
 #[test]
 fn a_full_state_directory_is_explained() {
-    if !etcdsh_tests::can_mount_or_skip() {
-        return;
-    }
+    etcdsh_tests::require_mounts();
     let setup = BucketSetup::start();
     let endpoint = setup.cluster.member("infra1").client_url().to_owned();
     let mut command = setup.program("unshare".into());

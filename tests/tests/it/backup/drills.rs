@@ -23,9 +23,10 @@ fn with_all_versions(mut cluster: TestCluster) -> TestCluster {
 }
 
 fn start_plain_member(version: &str) -> TestCluster {
-    with_all_versions(
-        TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap(),
-    )
+    with_all_versions(TestCluster::start(
+        version,
+        SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() },
+    ))
 }
 
 /// Returns a column.
@@ -101,7 +102,7 @@ fn a_drill_converts_the_data_for_another_version() {
         let file = save_snapshot(&cluster, "other.db");
         let newer = setup.version == "3.7";
         for (version, target) in [("3.4", "3.5.0"), ("3.5", "3.5.0"), ("3.6", "3.6.0"), ("3.7", "")] {
-            if version == setup.version || find_etcd(version).is_none() {
+            if version == setup.version || etcdsh_tests::unless_skipped(|| find_etcd(version)).is_none() {
                 continue;
             }
             let report = run_drill(&cluster, json!({ "file": file, "etcd": version }));
@@ -186,7 +187,7 @@ fn a_drill_rejects_the_same_files_as_a_restore() {
 fn a_drill_of_a_full_database_succeeds() {
     let flags = vec!["--quota-backend-bytes=2097152".to_owned()];
     let options = SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() };
-    let cluster = with_all_versions(TestCluster::start("3.6", options).unwrap());
+    let cluster = with_all_versions(TestCluster::start("3.6", options));
     let put = |round: usize| cluster.run_etcdctl_with_input(&["put", "big"], &round.to_string().repeat(1 << 18));
     assert!((10..60).any(|round| put(round).is_err()));
     assert!(cluster.call("alarm list", json!({})).unwrap().to_string().contains("nospace"));
@@ -343,9 +344,7 @@ fn a_drill_removes_what_a_killed_one_left() {
 #[test]
 fn a_drill_on_a_full_disk_leaves_nothing() {
     let mount = "mount -t tmpfs -o size=1m none";
-    if !etcdsh_tests::can_mount_or_skip() {
-        return;
-    }
+    etcdsh_tests::require_mounts();
     let cluster = start_plain_member("3.6");
     let file = save_snapshot(&cluster, "backup.db");
     let sandboxes = cluster.caller.dirs.sandbox_dir();

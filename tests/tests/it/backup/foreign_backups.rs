@@ -12,8 +12,7 @@ use etcdsh_tests::failures::error_text;
 
 #[test]
 fn v2_backup_is_refused_and_the_snapshot_in_it_is_suggested() {
-    let cluster =
-        TestCluster::start("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "a", "1"]);
     // Kubespray's layout: a v2 backup of the data directory, and a snapshot beside it.
     let directory = cluster.home().join("etcd-backup");
@@ -52,8 +51,7 @@ fn v2_backup_is_refused_and_the_snapshot_in_it_is_suggested() {
 
 #[test]
 fn backup_list_can_include_snapshots_of_other_tools() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "a", "1"]);
     let directory = cluster.home().join("backups");
     std::fs::create_dir_all(directory.join("2026-11-27T03:00:00Z-000001")).unwrap();
@@ -88,8 +86,7 @@ fn backup_list_can_include_snapshots_of_other_tools() {
 
 #[test]
 fn save_and_verify_return_the_same_sha256() {
-    let cluster =
-        TestCluster::start("3.5", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.5", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let path = cluster.home().join("backup.db");
     let saved = cluster.call("snapshot save", json!({ "path": path })).unwrap();
     let verified = cluster.call("snapshot verify", json!({ "file": path })).unwrap();
@@ -103,8 +100,7 @@ fn save_and_verify_return_the_same_sha256() {
 
 #[test]
 fn gzip_snapshots_are_supported() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "a", "1"]);
     let plain = save_snapshot(&cluster, "backup.db");
     run_command(Command::new("gzip").arg("--keep").arg(&plain), "").unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use etcdsh_core::observe::diagnosis::FindingCode;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::S3Server;
-use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, find_tool, wait_until};
+use etcdsh_tests::{LONG_TIMEOUT, ProgramOutput, TestCluster, TestHome, find_program, find_tool, wait_until};
 use serde_json::Value as Json;
 
 /// The findings that depend neither on the load of this host nor on the release of etcd.
@@ -39,7 +39,7 @@ fn format_profile(cluster: &TestCluster, name: &str, backups: &str, rules: &str)
     let files: String = files.into_iter().filter_map(|(name, path)| Some(format!("{name} = {:?}\n", path?))).collect();
     let sample = if rules.contains("sample") { "" } else { "sample = \"500ms\"" };
     format!(
-        "[profiles.{name}]\nendpoints = {endpoints:?}\n{files}timeout = \"20s\"\nbackups = {backups:?}\n\
+        "[profiles.{name}]\nendpoints = {endpoints:?}\n{files}timeout = \"{LONG_TIMEOUT:?}\"\nbackups = {backups:?}\n\
          [profiles.{name}.maintain]\nignore = {ignored:?}\n{sample}\n{rules}\n"
     )
 }
@@ -77,7 +77,7 @@ fn list_steps(report: &Json) -> Vec<String> {
 
 fn start_single(flags: &[&str]) -> TestCluster {
     let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    TestCluster::start("3.6", SandboxOptions { members: 1, flags, ..SandboxOptions::default() }).unwrap()
+    TestCluster::start("3.6", SandboxOptions { members: 1, flags, ..SandboxOptions::default() })
 }
 
 fn start_run(home: &TestHome) -> Child {
@@ -171,8 +171,7 @@ fn report_says_how_far_an_encrypted_backup_in_a_bucket_was_checked() {
 
 #[test]
 fn user_without_rights_gets_the_lock_and_the_check_but_no_installation() {
-    let cluster =
-        TestCluster::start("3.7", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.7", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["user", "add", "ann:secret"]);
     let home = create_machine(&cluster, "");
     home.write_file("password", "secret");

@@ -85,7 +85,7 @@ impl PastUser<'_> {
     }
 }
 
-fn start_single(version: &str) -> Option<TestCluster> {
+fn start_single(version: &str) -> TestCluster {
     TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
 }
 
@@ -123,7 +123,7 @@ fn follow_accident(user: &PastUser<'_>, address: &str, options: &str) -> Recover
 #[test]
 fn point_in_time_is_read_and_restored() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let Some(cluster) = start_single(setup.version) else { return };
+        let cluster = start_single(setup.version);
         let user = PastUser { cluster: &cluster, variables: vec![("TZ", "XXX-2".to_owned())] };
         let good = follow_accident(&user, "backups", "");
         check_extracted_files(&user, &good);
@@ -261,7 +261,7 @@ fn check_profile(user: &PastUser<'_>, good: &RecoveryTarget) {
     let (cluster, at) = (user.cluster, &good.time);
     let (endpoint, backups) = (&cluster.profile().endpoints[0], cluster.home().join("backups"));
     let config = format!("[profiles.prod]\nendpoints = [\"{endpoint}\"]\nbackups = {backups:?}\n");
-    cluster.write_file("config/etcdsh/config.toml", &config);
+    cluster.write_config(&config);
     let call = |line: &str| user.call(&format!("{line} --profile prod"));
     assert_eq!(call(&format!("backup extract --at {at} profile.db"))["revision"], good.revision);
     assert_eq!(call(&format!("kube get configmap app --at {at}"))["data"]["a"], "then");
@@ -319,7 +319,7 @@ fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
 
 #[test]
 fn encrypted_point_in_time_is_read_from_a_bucket() {
-    let (cluster, server) = (start_single("3.6").unwrap(), S3Server::start());
+    let (cluster, server) = (start_single("3.6"), S3Server::start());
     let key = cluster.home().join("key.txt");
     run_command(Command::new(find_tool("age-keygen")).arg("-o").arg(&key), "").unwrap();
     let recipient = run_command(Command::new(find_tool("age-keygen")).arg("-y").arg(&key), "").unwrap();

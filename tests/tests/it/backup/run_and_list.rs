@@ -38,7 +38,7 @@ fn backup_path(row: &Json) -> PathBuf {
 
 /// Starts one member without TLS, which takes the least time.
 pub(crate) fn start_plain_member(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap()
+    TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_killed_run_leaves_no_corrupt_backup_and_no_lock() {
         for when in 1..20 {
             cluster.run_etcdctl(&["put", "/k", &format!("{calls} {when}")]);
             let run = cluster.crash_command("sandbox", &[], None, "backup run", &args);
-            let mut command = cluster.command("strace".into());
+            let mut command = cluster.command(etcdsh_tests::find_strace());
             command.args(["-f", "-qq", "-o", log.to_str().unwrap(), "-e", &format!("trace={calls}"), "-e"]);
             command
                 .arg(format!("inject={calls}:signal=SIGKILL:when={when}"))
@@ -344,7 +344,7 @@ fn a_failed_backup_removes_no_file() {
 
 #[test]
 fn without_a_quorum_a_named_member_is_backed_up() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let directory = cluster.home().join("backups");
     let before = run_backup(&cluster, &directory, json!({ "keep_last": 1 }));
     cluster.kill(&["infra2", "infra3"]);
@@ -357,9 +357,7 @@ fn without_a_quorum_a_named_member_is_backed_up() {
 
 #[test]
 fn a_full_disk_leaves_no_partial_backup() {
-    if !etcdsh_tests::can_mount_or_skip() {
-        return;
-    }
+    etcdsh_tests::require_mounts();
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
     let size = run_backup(&cluster, &directory, json!({}))["saved"]["size"].as_u64().unwrap();

@@ -9,7 +9,7 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::certs::set_expiry;
 use etcdsh_tests::load::{LoadWriter, check_writes};
 use etcdsh_tests::{
-    CrashOutcome, ProgramOutput, TestCluster, can_mount_or_skip, find_program, get_column, run_command, wait_until,
+    CrashOutcome, ProgramOutput, TestCluster, find_program, get_column, require_mounts, run_command, wait_until,
     wait_until_within,
 };
 use rstest::rstest;
@@ -54,7 +54,8 @@ impl Deref for CertCluster {
 
 impl CertCluster {
     fn start(version: &str, members: usize, key: &str) -> Self {
-        let cluster = TestCluster::start(version, SandboxOptions { members, ..SandboxOptions::default() }).unwrap();
+        etcdsh_tests::find_tool("openssl");
+        let cluster = TestCluster::start(version, SandboxOptions { members, ..SandboxOptions::default() });
         let cluster = CertCluster { cluster, names: (1..=members).map(|number| format!("infra{number}")).collect() };
         let names = cluster.names.join(" ");
         cluster.run_shell(&format!(
@@ -299,13 +300,12 @@ fn renewal_that_cannot_be_complete_changes_nothing() {
             assert_eq!((cluster.read_files(), cluster.run_shell("ls -A ca certs")), before, "{fault}");
         });
     }
-    if can_mount_or_skip() {
-        let mut command = cluster.command("unshare".into());
-        command.args(["-rm", "sh", "-c", r#"mount --bind "$1" "$1" && "$0" cert renew --profile sandbox"#]);
-        let output =
-            ProgramOutput::run(command.arg(find_program("etcdsh")).arg(cluster.sandbox.directory().join(CLIENT)));
-        assert!(!output.status.success() && output.stderr.contains("mounted"), "{output:?}");
-    }
+
+    require_mounts();
+    let mut command = cluster.command("unshare".into());
+    command.args(["-rm", "sh", "-c", r#"mount --bind "$1" "$1" && "$0" cert renew --profile sandbox"#]);
+    let output = ProgramOutput::run(command.arg(find_program("etcdsh")).arg(cluster.sandbox.directory().join(CLIENT)));
+    assert!(!output.status.success() && output.stderr.contains("mounted"), "{output:?}");
 }
 
 #[test]

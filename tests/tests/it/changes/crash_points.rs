@@ -129,7 +129,7 @@ fn select_journals(version_index: usize) -> &'static [RemainingJournal] {
 #[case::others(&[COMPACT, DISARM, MOVE, ENABLE_DOWNGRADE, CANCEL_DOWNGRADE])]
 fn crashed_procedure_is_completed(#[case] procedures: &[Procedure]) {
     run_on_versions(ETCD_VERSIONS, |setup: VersionSetup| {
-        let cluster = TestCluster::start(setup.version, setup.options).unwrap();
+        let cluster = TestCluster::start(setup.version, setup.options);
         wait_until_healthy(&cluster);
         for procedure in procedures.iter().filter(|procedure| procedure.versions.contains(&setup.version)) {
             for &journal in select_journals(setup.index) {
@@ -144,7 +144,7 @@ fn crashed_procedure_is_completed(#[case] procedures: &[Procedure]) {
 /// The new member keeps its data, so nothing has to be compared with the quorum.
 #[test]
 fn replacement_is_resumed_while_the_new_database_is_written() {
-    let Some(cluster) = TestCluster::start_three("3.6") else { return };
+    let cluster = TestCluster::start_three("3.6");
     let (args, before) = (REPLACE.prepare)(&cluster);
     let outcome = cluster.run_until_crash("sandbox", &["step promote_member"], Some(1), REPLACE.operation, &args);
     assert_eq!(outcome, CrashOutcome::Crashed);
@@ -171,7 +171,7 @@ fn replaced_member_that_loses_its_data_gets_a_new_id() {
 }
 
 fn check_replacement_that_loses_its_data(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     cluster.kill(&["infra2"]);
     cluster.call("member replace", json!({ "member": "infra2" })).unwrap();
     let old_id = member_ids(&cluster)["infra2"].clone();
@@ -191,14 +191,14 @@ fn check_replacement_that_loses_its_data(version: &str) {
 fn new_run_waits_for_a_member_that_is_starting() {
     let directory = tempfile::tempdir().unwrap();
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup: VersionSetup| {
-        let etcd = etcdsh_tests::find_etcd(setup.version).unwrap().program("etcd");
+        let etcd = etcdsh_tests::find_etcd(setup.version).program("etcd");
         let slow_etcd = directory.path().join(setup.version);
         let script =
             format!("#!/bin/sh\ncase \"$1\" in --version) ;; *) sleep 2;; esac\nexec '{}' \"$@\"\n", etcd.display());
         write_program(&slow_etcd, &script);
         let only = MemberOptions { etcd: Some(slow_etcd.to_string_lossy().into_owned()), ..MemberOptions::default() };
         let only = ["infra1", "infra2", "infra3"].map(|name| (name.to_owned(), only.clone())).into();
-        let cluster = TestCluster::start(setup.version, SandboxOptions { only, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { only, ..setup.options });
         wait_until_healthy(&cluster);
         let member = cluster.list_followers().remove(1);
         let args = json!({ "members": [member], "settle": "0s" });

@@ -9,10 +9,10 @@ use etcdsh_tests::{TestCluster, UpgradableCluster, get_column, json_to_record, w
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
-fn start_ready_cluster(version: &str) -> Option<TestCluster> {
-    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() })?;
+fn start_ready_cluster(version: &str) -> TestCluster {
+    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() });
     cluster.wait_for_storage_version();
-    Some(cluster)
+    cluster
 }
 
 fn downgrade_status(cluster: &TestCluster) -> Json {
@@ -25,7 +25,7 @@ fn validate_downgrade(cluster: &TestCluster, version: &str) -> Json {
 
 #[rstest]
 fn versions_before_3_6_cannot_be_downgraded(#[values("3.4", "3.5")] version: &str) {
-    let Some(cluster) = start_ready_cluster(version) else { return };
+    let cluster = start_ready_cluster(version);
     let report = downgrade_status(&cluster);
     assert_eq!((&report["stage"], &report["target"]), (&json!("unknown"), &json!(null)), "{report}");
     let report = validate_downgrade(&cluster, "3.4");
@@ -40,7 +40,7 @@ fn versions_before_3_6_cannot_be_downgraded(#[values("3.4", "3.5")] version: &st
 #[case("3.6", "3.5")]
 #[case("3.7", "3.6")]
 fn a_downgrade_is_enabled_and_cancelled(#[case] version: &str, #[case] older: &str) {
-    let Some(cluster) = start_ready_cluster(version) else { return };
+    let cluster = start_ready_cluster(version);
     assert_eq!(downgrade_status(&cluster)["stage"], "inactive");
     let to = format!("{older}.0");
     let good = validate_downgrade(&cluster, older);
@@ -89,7 +89,7 @@ fn a_downgrade_is_enabled_and_cancelled(#[case] version: &str, #[case] older: &s
 #[case("3.7", "3.6", "--feature-gates=FastLeaseKeepAlive=true")]
 fn flags_that_the_older_version_lacks_are_reported(#[case] version: &str, #[case] older: &str, #[case] flag: &str) {
     let options = SandboxOptions { members: 1, flags: vec![flag.to_owned()], ..SandboxOptions::default() };
-    let upgradable = UpgradableCluster::start(version, options).unwrap();
+    let upgradable = UpgradableCluster::start(version, options);
     let cluster = &upgradable.cluster;
     let report = validate_downgrade(cluster, older);
     assert_eq!(

@@ -71,8 +71,7 @@ impl Drop for JoiningMember {
 fn member_add_without_quorum_returns_start_settings_again() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let cluster =
-            TestCluster::start(setup.version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
-                .unwrap();
+            TestCluster::start(setup.version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
         let peer = cluster.find_free_peer_url();
         cluster.run_etcdctl(&["member", "add", "infra2", "--peer-urls", &peer]);
         wait_until("the quorum is lost", || match call(&cluster, "quorum", json!({})) {
@@ -98,8 +97,7 @@ fn member_add_without_quorum_returns_start_settings_again() {
 /// Nothing is sent, because a server would connect to such a URL.
 #[test]
 fn remote_member_is_refused_while_peers_use_localhost() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let add = |url: &str| json!({ "name": "infra2", "peer_urls": [url], "dry_run": true });
     let refused = call(&cluster, "member add", add("http://0.0.0.0:2380"));
     assert_eq!(list_refusal_codes(&refused), ["peer_url_local"]);
@@ -111,10 +109,7 @@ fn remote_member_is_refused_while_peers_use_localhost() {
 #[rstest]
 fn max_learners_of_the_server_is_respected(#[values("3.6", "3.7")] version: &str) {
     let flags = vec!["--max-learners=2".to_owned()];
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { tls: false, flags, ..SandboxOptions::default() })
-    else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { tls: false, flags, ..SandboxOptions::default() });
     let add =
         |name: &str| cluster.call("member add", json!({ "name": name, "peer_urls": [cluster.find_free_peer_url()] }));
     for name in ["infra4", "infra5"] {
@@ -129,9 +124,7 @@ fn member_joins_with_reported_start_settings() {
 }
 
 fn check_joining_member(version: &str) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() });
     let (cluster, peer) = (&cluster, cluster.find_free_peer_url());
     let client_url = cluster.find_free_peer_url();
     let add = |more: Json| {
@@ -243,7 +236,7 @@ fn check_journal(report: &Json, entries: &[&str]) {
 #[rstest]
 fn promote_waits_for_lagging_learner(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     // The learner fetches the log through a proxy.
     let proxy = FaultProxy::start_to(Endpoint::parse(cluster.member("infra1").peer_url(), false).unwrap().port());
     let url = format!("http://127.0.0.1:{}", proxy.port);
@@ -299,7 +292,7 @@ fn members_are_removed_while_quorum_remains() {
 }
 
 fn check_member_removal(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let [dead, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let (cluster, leader) = (&cluster, cluster.wait_for_leader());
     cluster.kill(&[&dead]);

@@ -44,7 +44,7 @@ fn corrupt_member_is_replaced() {
 /// An existing file is never overwritten or used as the snapshot of this run, even after `change resume`.
 #[test]
 fn existing_file_is_not_used_as_snapshot() {
-    let Some(cluster) = TestCluster::start_three("3.6") else { return };
+    let cluster = TestCluster::start_three("3.6");
     cluster.kill(&["infra2"]);
     cluster.write_file("yesterday.db", "yesterday");
     let file = cluster.path().join("yesterday.db");
@@ -101,7 +101,7 @@ fn resume_replaces_member_whose_data_were_lost() {
 /// A closure that restarts no member stops the run before the next member.
 #[test]
 fn closure_without_restart_stops_the_run() {
-    let Some(cluster) = TestCluster::start_three("3.5") else { return };
+    let cluster = TestCluster::start_three("3.5");
     let called = Cell::new(0);
     let nothing = |_: Value| {
         called.set(called.get() + 1);
@@ -132,7 +132,7 @@ fn closure_without_restart_stops_the_run() {
 #[test]
 fn only_member_gets_new_name_and_peer_url() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         cluster.run_etcdctl(&["put", "kept", "before"]);
         let args = json!({ "member": "infra1", "name": "infra2", "peer_urls": [cluster.find_free_peer_url()] });
         let report = cluster.call("member replace", args).unwrap();
@@ -145,7 +145,7 @@ fn only_member_gets_new_name_and_peer_url() {
 /// The alarm of a removed member still blocks writes. `member remove` disarms the alarms of the member.
 #[test]
 fn alarm_of_removed_member_is_reported() {
-    let Some(cluster) = TestCluster::start_three("3.5") else { return };
+    let cluster = TestCluster::start_three("3.5");
     let old = list_member_ids(&cluster)["infra2"].clone();
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
     // etcdctl leaves the alarm.

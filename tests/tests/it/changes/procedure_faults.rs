@@ -27,7 +27,7 @@ pub(crate) fn start_without_tls(members: usize) -> TestCluster {
 
 /// Starts a cluster of an installed version.
 pub(crate) fn start_cluster(version: &str, options: SandboxOptions) -> TestCluster {
-    TestCluster::start(version, options).unwrap()
+    TestCluster::start(version, options)
 }
 
 /// Runs work on another thread, because the callback of a call must not wait for another call.

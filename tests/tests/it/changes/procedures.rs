@@ -48,7 +48,7 @@ fn describe_steps(report: &Json) -> String {
 
 #[rstest]
 fn replace_recovers_a_member_with_stale_data_in_one_call(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     wait_until_healthy(&cluster, 3);
     let broken = cluster.call("sandbox break", json!({ "member": "infra2", "how": "stale-data" })).unwrap();
     assert_eq!(broken["exit_code"], 2, "{broken}");
@@ -75,7 +75,7 @@ fn replace_recovers_a_member_with_stale_data_in_one_call(#[values("nu", "rhai")]
 #[rstest]
 #[ignore = "slow"]
 fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first")] front_end: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
     let (leader, before) = (cluster.wait_for_leader(), list_process_ids(&cluster));
     let report = match front_end {
@@ -107,7 +107,7 @@ fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first"
 #[rstest]
 #[ignore = "slow"]
 fn failing_closure_stops_the_run(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
     let before = list_process_ids(&cluster);
     let (code, message) = if front_end == "nu" {
@@ -150,7 +150,7 @@ fn failing_closure_stops_the_run(#[values("nu", "rhai")] front_end: &str) {
 /// A member that did not come up after its restart is restarted again by `change resume`.
 #[test]
 fn resume_repeats_a_restart_that_failed() {
-    let cluster = TestCluster::start_three("3.7").unwrap();
+    let cluster = TestCluster::start_three("3.7");
     wait_until_healthy(&cluster, 3);
     let (down, calls) = (std::cell::Cell::new(true), std::cell::RefCell::new(Vec::new()));
     let restart = |member: Value| {
@@ -194,7 +194,7 @@ fn resume_repeats_a_restart_that_failed() {
 /// The closure succeeds without starting the member.
 #[test]
 fn member_not_started_by_the_closure_is_an_error() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
     cluster.kill(&["infra3"]);
     let mut args = etcdsh_tests::json_to_record(json!({ "member": "infra3", "wait": "8s" }));
@@ -229,7 +229,7 @@ fn member_not_started_by_the_closure_is_an_error() {
 
 #[rstest]
 fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
     cluster.kill(&["infra3"]);
     let report = match front_end {
@@ -259,7 +259,7 @@ fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
 
 #[rstest]
 fn replace_moves_a_member_to_another_address(#[values("3.4", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     wait_until_healthy(&cluster, 3);
     let leader = cluster.wait_for_leader();
     let args = json!({ "member": leader, "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] });
@@ -278,11 +278,11 @@ fn replace_moves_a_member_to_another_address(#[values("3.4", "3.7")] version: &s
 fn procedures_work_with_mixed_versions(
     #[values(("3.4", "3.5"), ("3.5", "3.6"), ("3.6", "3.7"))] versions: (&str, &str),
 ) {
-    let newer = find_etcd(versions.1).unwrap();
+    let newer = find_etcd(versions.1);
     let newer = newer.program("etcd").to_string_lossy().into_owned();
     let only = [("infra3".to_owned(), MemberOptions { etcd: Some(newer), ..MemberOptions::default() })];
     let options = SandboxOptions { only: only.into_iter().collect(), ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(versions.0, options) else { return };
+    let cluster = TestCluster::start(versions.0, options);
     wait_until_healthy(&cluster, 3);
     for member in ["infra1", "infra3"] {
         cluster.kill(&[member]);
@@ -298,9 +298,7 @@ fn procedures_work_with_mixed_versions(
 #[rstest]
 #[ignore = "slow"]
 fn every_version_can_be_restarted_and_defragmented(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { auth: true, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { auth: true, ..SandboxOptions::default() });
     wait_until_healthy(&cluster, 3);
     let before = list_process_ids(&cluster);
     let can = cluster.call("can", json!({ "action": "restart", "member": "infra2" })).unwrap();
@@ -333,7 +331,7 @@ fn every_version_can_be_restarted_and_defragmented(#[values("3.4", "3.5", "3.6",
 /// One call replaces a member, however its data was lost.
 #[rstest]
 fn replace_recovers_every_kind_of_broken_member(#[values("wiped", "bad-disk", "lost-wal")] how: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
     if how == "lost-wal" {
         let member = cluster.member("infra2");

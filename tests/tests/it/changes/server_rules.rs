@@ -143,7 +143,7 @@ fn answers_to_three_members_are_predicted() {
 }
 
 fn check_three_members(version: &str) {
-    let cluster = TestCluster::start_three(version).unwrap();
+    let cluster = TestCluster::start_three(version);
     let (cluster, new, newer) = (&cluster, cluster.find_free_peer_url(), cluster.find_free_peer_url());
     let [follower, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let by_quorum = version != "3.4";
@@ -217,8 +217,7 @@ fn answers_after_quorum_loss_are_predicted() {
 }
 
 fn check_two_members_with_one_down(version: &str) {
-    let cluster =
-        TestCluster::start(version, SandboxOptions { members: 2, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start(version, SandboxOptions { members: 2, tls: false, ..SandboxOptions::default() });
     let (cluster, follower, new) = (&cluster, cluster.list_followers().remove(0), cluster.find_free_peer_url());
     // Its connections are old enough to count.
     assert!(check_prediction(cluster, &add_learner(&new)) && remove_member(cluster, &new));

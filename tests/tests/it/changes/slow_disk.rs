@@ -23,9 +23,7 @@ use etcdsh_tests::failures::error_text;
 
 /// Writes a program that runs etcd and delays one of its system calls. The tracer is a grandchild, so the process itself is etcd.
 fn write_slow_etcd(directory: &Path, etcd: &Path, call: &str, delay: Duration) -> PathBuf {
-    let path = std::env::var_os("PATH").unwrap();
-    let mut found = std::env::split_paths(&path).map(|directory| directory.join("strace"));
-    let strace = found.find(|path| path.exists()).expect("strace is missing: run `cargo xtask setup`");
+    let strace = etcdsh_tests::find_strace();
     let (script, trace) = (directory.join("slow-etcd"), directory.join("trace"));
     let text = format!(
         "#!/bin/sh\ncase \"$1\" in --version) exec '{etcd}' --version;; esac\n\
@@ -47,7 +45,7 @@ fn procedures_wait_for_a_slow_disk() {
 
 /// Starts a cluster in which the disk of infra2 is slow. Also returns the file that lists the delays.
 fn start_with_slow_disk(setup: VersionSetup, directory: &Path, call: &str, delay: Duration) -> (TestCluster, PathBuf) {
-    let tools = etcdsh_tests::find_etcd(setup.version).unwrap();
+    let tools = etcdsh_tests::find_etcd(setup.version);
     let slow = write_slow_etcd(directory, &tools.program("etcd"), call, delay);
     let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra2".to_owned(), only)]);
@@ -105,7 +103,7 @@ fn doctor_finds_a_slow_disk() {
 /// At 300 ms a write, the default sample of 4 s has room for 13 writes.
 #[test]
 fn doctor_finds_a_slow_disk_from_few_writes() {
-    let (directory, tools) = (tempfile::tempdir().unwrap(), etcdsh_tests::find_etcd("3.6").unwrap());
+    let (directory, tools) = (tempfile::tempdir().unwrap(), etcdsh_tests::find_etcd("3.6"));
     let slow = write_slow_etcd(directory.path(), &tools.program("etcd"), "fdatasync", Duration::from_millis(300));
     let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra1".to_owned(), only)]);
@@ -127,8 +125,7 @@ fn write_pages(cluster: &TestCluster) {
     for batch in 0..8 {
         let puts: String = (0..100).map(|number| format!("put page/{batch}/{number:03} {value}\n")).collect();
         let mut etcdctl = cluster.etcdctl_for_profile(&fast);
-        run_command(etcdctl.args(["--command-timeout=30s", "--dial-timeout=30s", "txn"]), &format!("\n{puts}\n\n"))
-            .unwrap();
+        run_command(etcdctl.args(["txn"]), &format!("\n{puts}\n\n")).unwrap();
     }
 }
 

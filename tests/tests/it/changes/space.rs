@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 /// The quota of the databases; a dozen values of a megabyte fill it.
 const QUOTA: i64 = 16 << 20;
 
-fn start_with_quota(version: &str, members: usize) -> Option<TestCluster> {
+fn start_with_quota(version: &str, members: usize) -> TestCluster {
     let flags = vec![format!("--quota-backend-bytes={QUOTA}")];
     TestCluster::start(version, SandboxOptions { members, tls: false, flags, ..SandboxOptions::default() })
 }
@@ -49,7 +49,7 @@ fn list_outcomes(report: &Json) -> Vec<(&str, &str)> {
 
 #[rstest]
 fn space_recover_enables_writes_again(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_with_quota(version, 3) else { return };
+    let cluster = start_with_quota(version, 3);
     fill_database(&cluster, |_| "load/one/key".to_owned());
     let refusal = expect_error(&cluster, "alarm disarm", json!({}));
     assert_eq!(refusal.code(), "space_not_free", "{refusal:?}");
@@ -106,7 +106,7 @@ fn space_recover_is_refused_when_live_data_fill_the_quota(
     #[case] below: &str,
     #[case] kubernetes: bool,
 ) {
-    let Some(cluster) = start_with_quota(version, 1) else { return };
+    let cluster = start_with_quota(version, 1);
     // The file grows in large steps, so it still has free pages when the quota is first exceeded.
     for round in 0.. {
         fill_database(&cluster, |number| format!("{below}/{round:02}/{number:02}"));
@@ -153,7 +153,7 @@ fn space_recover_is_refused_when_live_data_fill_the_quota(
 
 #[rstest]
 fn compact_keeps_the_requested_revisions(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_with_quota(version, 1) else { return };
+    let cluster = start_with_quota(version, 1);
     for number in 0..20 {
         cluster.run_etcdctl(&["put", "key", &number.to_string()]);
     }
@@ -200,7 +200,7 @@ fn defrag_rule_selects_members() {
 fn check_defrag_rule(version: &str) {
     // Eight megabytes may exceed the small quota, so this cluster has the usual one.
     let options = SandboxOptions { members: 3, tls: false, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     let value = "x".repeat(1 << 20);
     for _ in 0..8 {
         cluster.run_etcdctl_with_input(&["put", "big"], &value).unwrap();
@@ -244,7 +244,7 @@ fn defrag_skips_members_without_free_space() {
 
 fn check_defrag_of_members_without_free_space(version: &str) {
     let options = SandboxOptions { members: 3, tls: false, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     // With larger values, etcd would copy them whenever a key is added to their page.
     (0..40).for_each(|_| cluster.put_hundred(&"x".repeat(9_000)));
     let defragmented = |args: Json| -> Vec<String> {
@@ -263,7 +263,7 @@ fn check_defrag_of_members_without_free_space(version: &str) {
 
 #[test]
 fn the_only_member_is_defragmented_too() {
-    let cluster = start_with_quota("3.6", 1).unwrap();
+    let cluster = start_with_quota("3.6", 1);
     let value = "x".repeat(1 << 20);
     for _ in 0..4 {
         cluster.run_etcdctl_with_input(&["put", "big"], &value).unwrap();
@@ -286,8 +286,7 @@ fn wait_for_span(span: Duration) {
 fn space_recover_is_refused_when_small_keys_fill_the_quota() {
     let flags = vec![format!("--quota-backend-bytes={}", 3 << 20)];
     let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() })
-            .unwrap();
+        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() });
     for round in 0.. {
         let puts: String = (0..128).map(|number| format!("put small/{round:03}{number:03} v\n")).collect();
         if let Err(error) = cluster.run_etcdctl_with_input(&["txn"], &format!("\n{puts}\n\n")) {
@@ -323,7 +322,7 @@ fn physical_compaction_waits_for_every_member() {
 fn check_physical_compaction(version: &str) {
     let slowly = ["--compaction-batch-limit=100", "--compaction-sleep-interval=100ms"].map(str::to_owned);
     let options = SandboxOptions { members: 3, tls: false, flags: slowly.to_vec(), ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     let overwrite = || (0..20).for_each(|_| cluster.put_hundred(&"x".repeat(2_000)));
     overwrite();
     let slow_member = &cluster.list_followers()[0];
@@ -351,7 +350,7 @@ fn check_physical_compaction(version: &str) {
 
 #[rstest]
 fn corrupt_alarm_is_disarmed_by_member_and_kind(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_with_quota(version, 3) else { return };
+    let cluster = start_with_quota(version, 3);
     cluster.run_etcdctl(&["put", "key", "value"]);
     cluster.raise_alarm(AlarmType::Corrupt, "infra2");
     assert!(cluster.run_etcdctl(&["alarm", "list"]).contains("CORRUPT"), "the alarm was not raised");

@@ -11,9 +11,7 @@ use etcdsh_core::value::Value;
 use etcdsh_tests::load::{
     AvailabilityReport, AvailabilitySampler, FLOOR, LoadWriter, MemberOutage, WriteLog, check_writes,
 };
-use etcdsh_tests::{
-    TestCluster, UpgradableCluster, find_etcd, get_row, json_to_record, value_to_json as to_json, wait_until,
-};
+use etcdsh_tests::{TestCluster, UpgradableCluster, get_row, json_to_record, value_to_json as to_json, wait_until};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -146,13 +144,11 @@ fn find_member_id(cluster: &TestCluster, name: &str) -> String {
 #[case(3, "3.6", "3.7")]
 fn procedures_lose_no_acknowledged_write(#[case] members: usize, #[case] version: &str, #[case] next: &str) {
     let _alone = lock_load();
-    if find_etcd(version).is_some() {
-        repeat_until_fast_enough(|| run_all_procedures(members, version, next));
-    }
+    repeat_until_fast_enough(|| run_all_procedures(members, version, next));
 }
 
 fn run_all_procedures(members: usize, version: &str, next: &str) -> Option<()> {
-    let upgradable = UpgradableCluster::start(version, SandboxOptions { members, ..SandboxOptions::default() })?;
+    let upgradable = UpgradableCluster::start(version, SandboxOptions { members, ..SandboxOptions::default() });
     let cluster = &upgradable.cluster;
     let old = find_member_id(cluster, "infra2");
     let load = LoadedCluster::start(cluster);
@@ -196,7 +192,7 @@ fn restart_members(cluster: &TestCluster, load: &LoadedCluster<'_>) {
 }
 
 fn run_with_load(title: &str, members: usize, work: impl Fn(&TestCluster, &LoadedCluster<'_>)) -> Option<()> {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() })?;
+    let cluster = TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() });
     let load = LoadedCluster::start(&cluster);
     work(&cluster, &load);
     load.end(title)

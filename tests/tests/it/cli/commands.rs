@@ -39,13 +39,13 @@ impl CliOutput {
 }
 
 fn start_cluster(members: usize) -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() }).expect("etcd 3.6")
+    TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() })
 }
 
 #[test]
 fn cli_commands_return_what_scripts_get() {
     run_on_versions(&["3.4", "3.7"], |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         cluster.run_etcdctl(&["put", "/a/1", "x"]);
         cluster.run_etcdctl(&["put", "/b", "y"]);
         for (words, expression) in [

@@ -8,14 +8,13 @@ use etcdsh_tests::{ProgramOutput, TestCluster, find_program};
 use crate::fixtures::terminal::TestTerminal;
 
 fn start_guarded() -> TestCluster {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let config = format!(
         "profile = 'prod'\n[profiles.prod]\nendpoints = ['{}']\nconfirm = true\nbackups = '~/backups'\n\
          hosts = {{ driver = 'sandbox', sandbox = 'sandbox' }}\n",
         cluster.member("infra1").client_url()
     );
-    cluster.write_file("config/etcdsh/config.toml", &config);
+    cluster.write_config(&config);
     cluster
 }
 

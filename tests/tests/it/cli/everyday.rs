@@ -106,8 +106,7 @@ fn import_shows_a_diff_and_refuses_stale_or_ambiguous_rows() {
 
 #[rstest]
 fn dry_run_names_what_etcd_would_reject(#[values("3.4", "3.7")] version: &str) {
-    let cluster =
-        TestCluster::start(version, SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() });
     for (size, is_accepted) in [(1_573_000, false), (1_572_700, true)] {
         let rows = json!([{ "key": "/a", "value": "" }, { "key": "/big", "value": "x".repeat(size) }]);
         let report = cluster.call("import", json!({ "rows": rows, "dry_run": true })).unwrap();

@@ -31,7 +31,7 @@ fn log_field<'l>(line: &'l str, name: &str) -> Option<&'l str> {
 
 #[rstest]
 fn calls_and_steps_are_logged(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     let view = cluster.observe().unwrap();
     let mut members: Vec<String> = view.members.iter().map(|m| m.member.display_name_with_id()).collect();
     let target = cluster.list_followers().remove(0);
@@ -81,7 +81,7 @@ fn calls_and_steps_are_logged(#[values("nu", "rhai")] front_end: &str) {
 
 #[rstest]
 fn failed_calls_are_logged_with_their_error_code(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     cluster.kill(&["infra1"]);
     let output = ProgramOutput::run(&mut command_with_log(&cluster, front_end, "etcd health", "etcd.health()"));
     let dead = cluster.member("infra1").client_url().to_owned();

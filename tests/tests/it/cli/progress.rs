@@ -17,8 +17,7 @@ const COLUMNS: u16 = 40;
 
 /// Returns a cluster of two stopped members. A restart of one of them times out.
 fn start_without_quorum() -> TestCluster {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 2, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 2, tls: false, ..SandboxOptions::default() });
     cluster.kill(&["infra1", "infra2"]);
     cluster
 }
@@ -113,7 +112,7 @@ fn terminals_without_colour_or_erasing_are_supported() {
 
 #[test]
 fn shell_shows_steps_as_progress_and_erases_it() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     let leader = cluster.wait_for_leader();
     let mut command = cluster.command(find_program("etcdsh"));
     command.args(["--profile", "sandbox"]);
@@ -191,8 +190,7 @@ fn events_are_json_lines(#[values("eval", "run")] front_end: &str) {
 
 #[rstest]
 fn snapshot_shows_its_progress(#[values("eval", "nu")] front_end: &str) {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let value = "x".repeat(1 << 20);
     for number in 0..20 {
         cluster.run_etcdctl_with_input(&["put", &format!("big/{number}")], &value).unwrap();

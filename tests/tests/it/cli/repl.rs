@@ -26,7 +26,7 @@ pub(crate) struct ClusterShell {
 impl ClusterShell {
     pub(crate) fn start(members: usize) -> Self {
         let options = SandboxOptions { members, tls: false, ..SandboxOptions::default() };
-        let cluster = TestCluster::start("3.6", options).expect("etcd 3.6");
+        let cluster = TestCluster::start("3.6", options);
         let shell = ClusterShell { terminal: TestTerminal::start(&Self::shell_command(&cluster), 40, 120), cluster };
         shell.wait_for_prompt();
         shell

@@ -1,7 +1,5 @@
 //! Local test clusters.
 
-use std::net::TcpListener;
-
 use etcdsh_core::sandbox::{Sandbox, SandboxOptions};
 use etcdsh_tests::{TestCluster, find_program, wait_until};
 use rstest::rstest;
@@ -9,7 +7,7 @@ use serde_json::{Value, json};
 
 #[rstest]
 fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let call = |name: &str, args: Value| cluster.call(name, args).unwrap();
     let infra2 = call("sandbox break", json!({"member": "infra2", "how": "stale-data"}));
     assert_eq!((&infra2["state"], &infra2["exit_code"]), (&json!("exited"), &json!(2)), "{infra2}");
@@ -20,7 +18,7 @@ fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
     call("member remove", json!({"member": "infra2"}));
     let wiped = call("sandbox wipe", json!({"member": "infra2"}));
     assert!(std::path::Path::new(wiped["moved_to"].as_str().unwrap()).is_dir(), "{wiped}");
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let free = etcdsh_tests::find_free_port();
     for (name, url) in [("infra2", infra2["peer_url"].clone()), ("infra4", json!(format!("https://127.0.0.1:{free}")))]
     {
         let added = call("member add", json!({"name": name, "peer_urls": [url], "wait": "1min"}));
@@ -42,7 +40,7 @@ fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
 #[test]
 fn sandbox_outlives_the_command_that_started_it() {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).expect("3.6 is in the matrix");
+    let cluster = TestCluster::start("3.6", options);
     let etcd = cluster.tools.program("etcd");
     let script = format!(
         "etcd.sandbox_start(#{{ name: \"other\", members: 1, etcd: {etcd:?} }});
@@ -63,7 +61,7 @@ fn sandbox_outlives_the_command_that_started_it() {
 
 #[rstest]
 fn members_run_with_wrong_data(#[values("3.4", "3.6")] version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let break_member =
         |name: &str, how: &str| cluster.call("sandbox break", json!({"member": name, "how": how})).unwrap();
     assert_eq!(break_member("infra2", "changed-value")["state"], "running");
@@ -84,7 +82,7 @@ fn members_run_with_wrong_data(#[values("3.4", "3.6")] version: &str) {
 
 #[rstest]
 fn members_are_broken_without_a_quorum(#[values("3.4", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let break_member = |name: &str, how: &str, leave_stopped: bool| {
         cluster.call("sandbox break", json!({"member": name, "how": how, "leave_stopped": leave_stopped}))
     };
@@ -100,6 +98,7 @@ fn members_are_broken_without_a_quorum(#[values("3.4", "3.7")] version: &str) {
     let before = cluster.member(last).to_row().unwrap().pid;
     let restarted = break_member(last, "restarted", false).unwrap();
     assert!(restarted["state"] == "running" && restarted["pid"] != json!(before), "{restarted}");
+    cluster.use_default_timeouts();
     assert_eq!(state_after(last, "frozen", false), "paused");
     assert_eq!(state_after(last, "changed-value", true), "stopped");
     let count_keys = |name: &str| {

@@ -15,7 +15,7 @@ struct ScreenRecorder {
 
 impl ScreenRecorder {
     fn start() -> Self {
-        let cluster = TestCluster::start_three("3.6").unwrap();
+        let cluster = TestCluster::start_three("3.6");
         cluster.wait_for_storage_version();
         ScreenRecorder { cluster, page: String::new() }
     }

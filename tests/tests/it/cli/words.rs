@@ -38,8 +38,7 @@ pub(crate) fn check_cli_language(text: &str) {
 
 #[test]
 fn dash_is_standard_input_or_output() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() });
     let read = |line: &str| run(&cluster, 0, line).stdout;
     assert_eq!(
         read("printf 'a\\n' | etcdsh put a --file - -q; etcdsh put b - -q; etcdsh get a -o raw; etcdsh get b -o raw"),
@@ -208,9 +207,8 @@ fn backup_run_tells_of_lost_data_and_restore_cluster_brings_it_back() {
 
 #[test]
 fn upgrade_stops_at_an_old_program_and_is_resumed_as_the_message_says() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
-    let install =
-        |version: &str| cluster.write_file("installed", find_etcd(version).unwrap().program("etcd").to_str().unwrap());
+    let cluster = TestCluster::start_three("3.5");
+    let install = |version: &str| cluster.write_file("installed", find_etcd(version).program("etcd").to_str().unwrap());
     assert_eq!(run(&cluster, 0, "etcdsh cluster upgrade-check --fail-on never --columns to -o raw").stdout, "3.6\n");
     install("3.5");
     let host = r#"'sh -c "etcdsh sandbox restart {name} --etcd $(cat installed)"'"#;
@@ -250,7 +248,7 @@ fn unused_certificates_are_reported_for_other_machines() {
     // 0.0.0.0 leads to the test's own server, but is no loopback address.
     let cluster = start_without_tls(1);
     let (url, tls) = (cluster.member("infra1").client_url().replace("127.0.0.1", "0.0.0.0"), SandboxOptions::default());
-    let issuer = TestCluster::start("3.6", SandboxOptions { members: 1, ..tls }).unwrap();
+    let issuer = TestCluster::start("3.6", SandboxOptions { members: 1, ..tls });
     let words = format!("member list --endpoints {url} --cacert {}", issuer.profile().tls.cacert.unwrap().display());
     for output in [run(&cluster, 0, &format!("etcdsh {words}")), cluster.run_nu(&format!("etcd {words}"))] {
         assert!(output.stderr.contains("not encrypted"), "{output:?}");

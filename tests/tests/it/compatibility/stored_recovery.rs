@@ -29,7 +29,7 @@ fn steps_of_c63ae7b_are_read_whole() {
 /// The disks are empty, as after the old data were archived. So only the journal leads to the data.
 #[test]
 fn interrupted_recovery_of_c63ae7b_is_resumed() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     for name in ["infra1", "infra2", "infra3"] {
         cluster.kill(&[name]);
         std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();

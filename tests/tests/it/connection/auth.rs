@@ -15,7 +15,7 @@ use etcdsh_tests::failures::file_names;
 const WITHOUT_PERMISSION: [&str; 5] = ["health", "status", "quorum", "member list", "alarm list"];
 
 /// Starts a cluster with authentication, tokens that expire after a second, and a log that shows this.
-fn start_with_auth(version: &str, options: SandboxOptions) -> Option<TestCluster> {
+fn start_with_auth(version: &str, options: SandboxOptions) -> TestCluster {
     let flags = ["--auth-token-ttl=1", "--log-level=debug"];
     let flags = flags.map(str::to_owned).to_vec();
     TestCluster::start(version, SandboxOptions { auth: true, flags, ..options })
@@ -57,7 +57,7 @@ fn calls_that_need_permission(cluster: &TestCluster) -> Vec<(&'static str, Json)
 
 #[rstest]
 fn users_can_do_what_their_roles_permit(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_with_auth(version, SandboxOptions::default()) else { return };
+    let cluster = start_with_auth(version, SandboxOptions::default());
     let cluster = &cluster;
     for command in [
         "user add plain:plain-canary",
@@ -180,7 +180,7 @@ fn check_changes_as_root(cluster: &TestCluster) {
 
 #[rstest]
 fn an_expired_token_is_renewed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_with_auth(version, one_member()) else { return };
+    let cluster = start_with_auth(version, one_member());
     let cluster = &cluster;
     cluster.run_etcdctl(&["put", "a", "1"]);
     let url = cluster.member("infra1").client_url().to_owned();
@@ -253,7 +253,7 @@ fn an_expired_token_is_renewed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
 
 #[rstest]
 fn a_user_is_ignored_without_authentication(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start(version, one_member()) else { return };
+    let cluster = TestCluster::start(version, one_member());
     cluster.run_etcdctl(&["put", "a", "1"]);
     let root = profile_with_user(&cluster, "root", "any-canary");
     for name in WITHOUT_PERMISSION {
@@ -270,9 +270,7 @@ fn a_user_is_ignored_without_authentication(#[values("3.4", "3.5", "3.6", "3.7")
 /// etcd needs a quorum to authenticate a user. Without one, only the hosts show the state of the members.
 #[test]
 fn a_lost_quorum_is_reported_although_no_user_can_log_in() {
-    let Some(cluster) = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     cluster.kill(&["infra2", "infra3"]);
     let profile = Profile { timeout: Duration::from_secs(5), ..cluster.profile() };
     // The hosts show which members are stopped.

@@ -56,8 +56,7 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
 
 #[test]
 fn endpoints_of_two_clusters_are_rejected_before_any_change() {
-    let one =
-        || TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let one = || TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let (first, second) = (one(), one());
     let caller = &first.caller;
     let ids: Vec<Value> =
@@ -93,7 +92,7 @@ fn endpoints_of_two_clusters_are_rejected_before_any_change() {
 
 #[rstest]
 fn keys_are_complete_after_a_broken_connection(#[values("3.6", "3.7")] version: &str) {
-    let Some(proxied) = ProxiedCluster::start_version(version, false) else { return };
+    let proxied = ProxiedCluster::start_version(version, false);
     proxied.fill(20);
     let ProxiedCluster { cluster, proxy } = &proxied;
     let through = test_profile(&cluster.caller, &format!("http://127.0.0.1:{}", proxy.port), &[]);
@@ -209,7 +208,7 @@ fn reads_are_repeated_after_a_broken_connection_and_changes_are_not() {
 
 #[test]
 fn a_lost_leader_between_two_steps_stops_the_change() {
-    let cluster = TestCluster::start("3.6", SandboxOptions::default()).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions::default());
     let leader = cluster.wait_for_leader();
     let profile = cluster.profile();
     let plan = cluster.call("member remove", json!({"member": leader, "dry_run": true})).unwrap();

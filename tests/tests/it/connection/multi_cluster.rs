@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
 fn start_cluster(members: usize) -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() }).unwrap()
+    TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() })
 }
 
 fn describe_endpoints(name: &str, endpoints: &[String]) -> String {
@@ -26,7 +26,8 @@ fn describe_endpoints(name: &str, endpoints: &[String]) -> String {
 fn describe_profile(name: &str, Profile { endpoints, tls, .. }: &Profile) -> String {
     let files = [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)];
     let files = files.map(|(setting, path)| format!("{setting} = {:?}\n", path.as_ref().unwrap()));
-    describe_endpoints(name, &endpoints.iter().map(ToString::to_string).collect::<Vec<_>>()) + &files.concat()
+    let profile = describe_endpoints(name, &endpoints.iter().map(ToString::to_string).collect::<Vec<_>>());
+    etcdsh_tests::add_long_timeout(&profile) + &files.concat()
 }
 
 /// Returns a port that refuses connections, and that no other test can take.

@@ -17,7 +17,7 @@ fn run(cluster: &TestCluster, line: &str) -> ProgramOutput {
 #[test]
 fn cluster_is_maintained_while_its_only_endpoint_is_unreachable() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { auth: true, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { auth: true, ..setup.options });
         let name = cluster.list_followers().remove(0);
         let url = cluster.member(&name).client_url().to_owned();
         let whole = std::fs::read_to_string(cluster.dirs.sandbox_dir().join("sandbox/profile.toml")).unwrap();

@@ -22,7 +22,7 @@ fn path_text(path: &Path) -> &str {
 
 #[rstest]
 fn a_member_is_reached_by_its_unix_socket(#[values("3.5", "3.6", "3.7")] version: &str) {
-    let Some(tools) = find_etcd(version) else { return };
+    let tools = find_etcd(version);
     let caller = TestCaller::new();
     let mut configs = MemberConfig::for_members(1, caller.home(), false);
     let directory = caller.home().join("run");
@@ -61,7 +61,7 @@ fn check_both_read(cluster: &TestCluster, variables: &[(&str, &str)]) {
 #[rstest]
 fn etcdctl_variables_work_without_tls(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     cluster.run_etcdctl(&["put", "a", "1"]);
     let url = cluster.member("infra1").client_url().to_owned();
     let address = url.strip_prefix("http://").unwrap();
@@ -91,7 +91,7 @@ fn etcdctl_variables_work_without_tls(#[values("3.4", "3.5", "3.6", "3.7")] vers
 
 #[test]
 fn etcdctl_variables_work_with_tls() {
-    let cluster = TestCluster::start("3.7", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.7", SandboxOptions { members: 1, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "a", "1"]);
     let url = cluster.member("infra1").client_url().to_owned();
     let address = url.strip_prefix("https://").unwrap();
@@ -116,13 +116,15 @@ fn etcdctl_variables_work_with_tls() {
 fn a_jwt_token_replaces_the_user() {
     let directory = tempfile::tempdir().unwrap();
     let (private, public) = (directory.path().join("jwt.key"), directory.path().join("jwt.pub"));
-    let openssl = |args: &[&str]| run_command(std::process::Command::new("openssl").args(args), "").unwrap();
+    let openssl = |args: &[&str]| {
+        run_command(std::process::Command::new(etcdsh_tests::find_tool("openssl")).args(args), "").unwrap()
+    };
     openssl(&["genrsa", "-out", path_text(&private), "2048"]);
     openssl(&["rsa", "-in", path_text(&private), "-pubout", "-out", path_text(&public)]);
     let keys = format!("pub-key={},priv-key={}", public.display(), private.display());
     let flags = vec![format!("--auth-token=jwt,{keys},sign-method=RS256,ttl=10m")];
     let options = SandboxOptions { members: 1, tls: false, auth: true, flags, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.7", options).unwrap();
+    let cluster = TestCluster::start("3.7", options);
     cluster.run_etcdctl(&["put", "a", "1"]);
     let (profile, url) = (cluster.profile(), cluster.member("infra1").client_url().to_owned());
     let user = profile.user.unwrap();
@@ -170,7 +172,7 @@ fn encode_as_windows(text: &str, wide: bool) -> Vec<u8> {
 #[rstest]
 fn files_saved_on_windows_are_read(#[values(false, true)] wide: bool) {
     let options = SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).unwrap();
+    let cluster = TestCluster::start("3.6", options);
     cluster.run_etcdctl(&["put", "a", "1"]);
     let profile = cluster.profile();
     let directory = cluster.home().join("config/etcdsh");

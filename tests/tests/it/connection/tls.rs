@@ -35,12 +35,12 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     let pem = std::fs::read_to_string(&ca).unwrap();
     let corrupt = file("damaged.crt", &pem.replacen("\nM", "\nX", 1));
     let der = home.join("der.crt");
-    let status = std::process::Command::new("openssl")
+    let status = std::process::Command::new(etcdsh_tests::find_tool("openssl"))
         .args(["x509", "-in", path_text(&ca), "-outform", "der", "-out", path_text(&der)])
         .status();
     assert!(status.unwrap().success());
     let encrypted = home.join("encrypted.key");
-    let status = std::process::Command::new("openssl")
+    let status = std::process::Command::new(etcdsh_tests::find_tool("openssl"))
         .args([
             "pkey",
             "-in",
@@ -185,7 +185,7 @@ struct TlsServer {
 
 impl TlsServer {
     fn start() -> Self {
-        let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+        let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
         let authority = CertAuthority::new(cluster.home(), "test", CertValidity::Current);
         TlsServer { cluster, authority }
     }
@@ -303,7 +303,7 @@ fn self_signed_certificate_is_its_own_ca() {
     let (cert, key) = (directory.join("infra1.crt"), directory.join("infra1.key"));
     let shows = |name: &str| {
         let name = format!("subjectAltName={name}");
-        let mut openssl = std::process::Command::new("openssl");
+        let mut openssl = std::process::Command::new(etcdsh_tests::find_tool("openssl"));
         openssl.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=etcd", "-addext", &name]);
         run_command(openssl.args(["-keyout", path_text(&key), "-out", path_text(&cert)]), "").unwrap();
         TlsSettings { cacert: Some(cert.clone()), ..server.cluster.profile().tls }

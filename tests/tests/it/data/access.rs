@@ -46,7 +46,7 @@ fn check_no_secret(directory: &Path, secrets: &[&str]) {
 fn authentication_is_enabled_only_if_root_can_log_in() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let options = SandboxOptions { auth: false, ..setup.options };
-        let cluster = &TestCluster::start(setup.version, options).unwrap();
+        let cluster = &TestCluster::start(setup.version, options);
         let call = |profile: &Profile, name: &str, args: Json| cluster.call_with_profile(profile, name, args);
         let done = |profile: &Profile, name: &str, args: Json| {
             let report = call(profile, name, args).unwrap_or_else(|error| panic!("{name}: {}", error_text(&error)));
@@ -139,7 +139,7 @@ fn check_roles(cluster: &TestCluster, root: &Profile) {
 #[test]
 fn revoked_lease_takes_its_keys() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         let grant = |key: &str| {
             let granted = cluster.run_etcdctl(&["lease", "grant", "600"]);
             let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
@@ -162,7 +162,7 @@ fn revoked_lease_takes_its_keys() {
 #[test]
 fn front_ends_read_new_passwords() {
     let options = SandboxOptions { members: 1, tls: false, auth: true, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).unwrap();
+    let cluster = TestCluster::start("3.6", options);
     let etcdsh = |args: &[&str]| {
         let mut command = cluster.command(find_program("etcdsh"));
         command.env("ETCDSH_PROFILE", "sandbox").args(args);

@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 use etcdsh_tests::failures::error_text;
 
 fn start_member(version: &str, options: SandboxOptions) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, ..options }).unwrap()
+    TestCluster::start(version, SandboxOptions { members: 1, ..options })
 }
 
 fn run(cluster: &TestCluster, name: &str, args: Json) -> Json {

@@ -20,7 +20,7 @@ use etcdsh_tests::failures::error_text;
 const MANY: usize = 1_100;
 
 fn start_member(version: &str, options: SandboxOptions) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, ..options }).unwrap()
+    TestCluster::start(version, SandboxOptions { members: 1, ..options })
 }
 
 fn read_history(cluster: &TestCluster, key: &str) -> Json {

@@ -10,7 +10,7 @@ use rstest::rstest;
 use serde_json::{Value as Json, json};
 
 fn start_one(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap()
+    TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })
 }
 
 fn etcdsh(cluster: &TestCluster, args: &[&str]) -> Command {
@@ -156,7 +156,7 @@ fn lock_excludes_etcdctl_and_passes_on_the_exit_code(#[values("3.4", "3.7")] ver
         )
     };
     let mut etcdctl = cluster.etcdctl_for_profile(&cluster.profile());
-    etcdctl.current_dir(cluster.home()).args(["--dial-timeout=30s", "lock", "/l", "--", "sh", "-c", &hold("first")]);
+    etcdctl.current_dir(cluster.home()).args(["lock", "/l", "--", "sh", "-c", &hold("first")]);
     let first = spawn(etcdctl);
     wait_for_keys(1);
     let late = ProgramOutput::run(&mut etcdsh(&cluster, &["lock", "/l", "--wait", "1s", "--", "touch", "ran"]));

@@ -18,7 +18,7 @@ const COLUMNS: [&str; 7] = ["key", "value", "size", "version", "mod_revision", "
 const MANY: usize = 5_000;
 
 /// Starts one member that accepts large transactions.
-fn start_member(version: &str) -> Option<TestCluster> {
+fn start_member(version: &str) -> TestCluster {
     let flags = vec!["--max-txn-ops=10000".to_owned()];
     TestCluster::start(version, SandboxOptions { members: 1, flags, ..SandboxOptions::default() })
 }
@@ -99,7 +99,7 @@ pub(crate) fn decode_base64(text: &Json) -> Vec<u8> {
 
 #[rstest]
 fn keys_are_the_same_as_with_etcdctl(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_member(version) else { return };
+    let cluster = start_member(version);
     assert_eq!(read_keys(&cluster, &[]), []);
     put_many_keys(&cluster);
     let granted = cluster.run_etcdctl(&["lease", "grant", "600"]);
@@ -178,7 +178,7 @@ fn check_parameters(cluster: &TestCluster, all: &[Record]) {
 
 #[rstest]
 fn all_pages_of_a_read_have_one_revision(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_member(version) else { return };
+    let cluster = start_member(version);
     put_many_keys(&cluster);
     // Each write changes the first key and the last one together, and adds one in the middle.
     let keys = |n: usize| {
@@ -221,7 +221,7 @@ fn all_pages_of_a_read_have_one_revision(#[values("3.4", "3.5", "3.6", "3.7")] v
 #[test]
 fn read_continues_after_the_death_of_the_leader() {
     let flags = vec!["--max-txn-ops=10000".to_owned()];
-    let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() });
     put_many_keys(&cluster);
     // The read begins at the first endpoint.
     cluster.call("leader move", serde_json::json!({ "member": "infra1" })).unwrap();
@@ -237,7 +237,7 @@ fn read_continues_after_the_death_of_the_leader() {
 
 #[rstest]
 fn old_revisions_are_read_until_a_compaction(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_member(version) else { return };
+    let cluster = start_member(version);
     for value in ["one", "two", "three"] {
         put_bytes(&cluster, b"k", value.as_bytes(), &[]);
     }
@@ -270,7 +270,7 @@ fn old_revisions_are_read_until_a_compaction(#[values("3.4", "3.5", "3.6", "3.7"
 fn lease_list_counts_many_keys() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let options = SandboxOptions { members: 1, ..setup.options };
-        let cluster = TestCluster::start(setup.version, options).unwrap();
+        let cluster = TestCluster::start(setup.version, options);
         let granted = cluster.run_etcdctl(&["lease", "grant", "3600"]);
         let lease = granted.split_whitespace().nth(1).unwrap();
         // The names are longer than 4 MiB, the usual limit of a gRPC message.

@@ -71,14 +71,14 @@ pub(crate) fn put_objects(cluster: &TestCluster) {
     put("example.com/databases/prod/main", database.to_string().as_bytes());
 }
 
-pub(crate) fn start_member(version: &str) -> Option<TestCluster> {
+pub(crate) fn start_member(version: &str) -> TestCluster {
     TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
 }
 
 #[test]
 fn kube_operations_return_the_same_on_a_snapshot() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let Some(cluster) = start_member(setup.version) else { return };
+        let cluster = start_member(setup.version);
         put_objects(&cluster);
         let flunder = encode_object("wardle.example.com/v1", "Flunder", &[(1, "one"), (3, "prod")], b"");
         put_value(&cluster, "/registry/wardle.example.com/flunders/prod/one", &flunder);
@@ -161,7 +161,7 @@ fn check_errors(cluster: &TestCluster) {
 
 #[test]
 fn object_is_shown_in_its_history_and_on_the_command_line() {
-    let cluster = start_member("3.6").unwrap();
+    let cluster = start_member("3.6");
     put_objects(&cluster);
     let key = "/registry/configmaps/prod/app";
     let newer = encode_object("v1", "ConfigMap", &[(1, "app"), (3, "prod")], &encode_field(9, b"?"));
@@ -199,7 +199,7 @@ fn object_is_shown_in_its_history_and_on_the_command_line() {
 /// Compares a sample of each stored kind in each form. Go fetches them, as it does etcd.
 #[test]
 fn published_samples_of_all_kinds_are_equal() {
-    let mut go = Command::new("go");
+    let mut go = Command::new(etcdsh_tests::find_tool("go"));
     go.args(["mod", "download", "-json", SAMPLES]).current_dir(std::env::temp_dir()).env("GOWORK", "off");
     let output = go.output().expect("Go runs");
     let module: Json = serde_json::from_slice(&output.stdout).unwrap();
@@ -230,7 +230,7 @@ fn published_samples_of_all_kinds_are_equal() {
 #[test]
 fn unreadable_object_is_restored_or_deleted() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let Some(cluster) = start_member(setup.version) else { return };
+        let cluster = start_member(setup.version);
         put_objects(&cluster);
         let (edited, corrupt, healthy) =
             ["prod/app", "prod/damaged", "default/app"].map(|path| format!("/registry/configmaps/{path}")).into();

@@ -8,7 +8,7 @@ use crate::data::rights::CliUser;
 
 #[test]
 fn rare_stores_and_values_are_understood() {
-    let cluster = &start_member("3.6").unwrap();
+    let cluster = &start_member("3.6");
     let user = &CliUser(cluster, "");
     put_value(cluster, "/registry/events/a/e", &encode_object("v1", "Event", &[(1, "e")], b""));
     user.run("snapshot save events.db");

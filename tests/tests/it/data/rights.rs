@@ -81,8 +81,7 @@ fn own_keys_are_enough_for_every_operation_on_them() {
         let proxy = DenyingProxy::start();
         let member = MemberOptions { advertise_client_url: Some(proxy.url.clone()), ..MemberOptions::default() };
         let only = BTreeMap::from([("infra1".to_owned(), member)]);
-        let cluster =
-            &TestCluster::start(setup.version, SandboxOptions { auth: true, only, ..build_options(&[]) }).unwrap();
+        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, only, ..build_options(&[]) });
         proxy.rules.lock().unwrap().target = cluster.profile().endpoints[0].port();
         add_user(cluster, "app", &["readwrite /app/ --prefix", "readwrite /single", "read /registry/ --prefix"]);
         cluster.run_etcdctl(&["put", "/foreign", "1", "--lease", &grant_lease(cluster)]);
@@ -139,7 +138,7 @@ fn check_own_keys(app: &CliUser<'_>, directory: &str) {
 #[ignore = "slow"]
 fn long_history_of_own_keys_is_complete() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
+        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) });
         add_user(cluster, "app", &["readwrite /app/ --prefix"]);
         cluster.put_together(|n| vec![("/app/a".to_owned(), n.to_string())], |n| n < 2_100);
         let app = CliUser(cluster, "--user app:pw");
@@ -154,7 +153,7 @@ fn long_history_of_own_keys_is_complete() {
 #[test]
 fn denial_names_the_grant_that_ends_it() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
+        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) });
         let (root, mon) = (CliUser(cluster, ""), CliUser(cluster, "--user mon:pw"));
         put_value(cluster, "/a b", b"1");
         put_value(cluster, "/registry/configmaps/a/x", b"{}");
@@ -188,7 +187,7 @@ fn denial_names_the_grant_that_ends_it() {
 #[ignore = "slow"]
 fn user_without_a_password_gets_none() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
+        let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) });
         let root = CliUser(cluster, "");
         for line in ["user add ann --no-password", "user grant ann root", "user add bob --no-password"] {
             root.run(line);
@@ -203,7 +202,7 @@ fn user_without_a_password_gets_none() {
 #[test]
 fn api_servers_and_the_caller_keep_their_access() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = &TestCluster::start(setup.version, SandboxOptions { tls: true, ..build_options(&[]) }).unwrap();
+        let cluster = &TestCluster::start(setup.version, SandboxOptions { tls: true, ..build_options(&[]) });
         let (root, by_certificate) = (CliUser(cluster, "--user root:pw"), CliUser(cluster, ""));
         add_user(cluster, "root", &[]);
         put_value(cluster, "/registry/shop/instance-1", b"no object");
@@ -246,7 +245,7 @@ fn api_servers_and_the_caller_keep_their_access() {
 
 #[test]
 fn lost_root_password_costs_no_key() {
-    let cluster = &TestCluster::start("3.6", SandboxOptions { auth: true, ..build_options(&[]) }).unwrap();
+    let cluster = &TestCluster::start("3.6", SandboxOptions { auth: true, ..build_options(&[]) });
     cluster.run_etcdctl(&["put", "/a", "kept"]);
     let user = CliUser(cluster, "");
     user.run("sandbox stop infra1");
@@ -274,7 +273,7 @@ fn lost_root_password_costs_no_key() {
 fn lists_and_values_follow_the_limits_of_the_server() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let options = build_options(&["--max-txn-ops=100", "--max-request-bytes=2500000"]);
-        let cluster = &TestCluster::start(setup.version, options).unwrap();
+        let cluster = &TestCluster::start(setup.version, options);
         let user = CliUser(cluster, "");
         for size in [2, 3, 9] {
             cluster.write_file(&format!("{size}.bin"), &"x".repeat(size * 1_000_000));

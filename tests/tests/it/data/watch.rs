@@ -16,8 +16,8 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::stream::ValueStream;
 use etcdsh_tests::load::{LoadWriter, WriteLog, WriteRecord};
 use etcdsh_tests::{
-    ETCD_VERSIONS, ProgramOutput, TestCluster, VersionSetup, find_etcd, find_program, get_column, is_full_run,
-    json_to_record, run_on_versions, shared_runner, value_to_json, wait_until_within,
+    ETCD_VERSIONS, ProgramOutput, TestCluster, VersionSetup, find_program, get_column, is_full_run, json_to_record,
+    run_on_versions, shared_runner, value_to_json, wait_until_within,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
@@ -72,13 +72,13 @@ fn check_changes(rows: &[Json], log: &WriteLog) {
 #[test]
 fn watch_under_load_has_every_change_once_through_restarts() {
     // One version after the other, because each writer needs the whole machine.
-    for version in ETCD_VERSIONS.iter().filter(|version| find_etcd(version).is_some()) {
+    for version in ETCD_VERSIONS {
         run_on_versions(&[version], check_watch_under_load);
     }
 }
 
 fn check_watch_under_load(setup: VersionSetup) {
-    let cluster = TestCluster::start(setup.version, setup.options).unwrap();
+    let cluster = TestCluster::start(setup.version, setup.options);
     // The watch prefers the first endpoint that serves.
     let profile = cluster.profile_of_members(&["infra1", "infra2", "infra3"]);
     let reader = read_until_end(start_watch(&cluster, profile, json!({ "prefix": "load/" })).unwrap());
@@ -118,7 +118,7 @@ fn check_watch_under_load(setup: VersionSetup) {
 #[test]
 fn watch_returns_changes_of_keys_prefixes_and_revisions() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         let watch = |args: Json| start_watch(&cluster, cluster.profile(), args);
         let read = |args: Json| -> Vec<Json> { watch(args).unwrap().map(|row| value_to_json(&row.unwrap())).collect() };
         let mut key = watch(json!({ "key": "/a", "limit": 3, "previous": true })).unwrap();
@@ -159,7 +159,7 @@ fn watch_returns_changes_of_keys_prefixes_and_revisions() {
 #[test]
 fn lost_cluster_ends_the_watch() {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).unwrap();
+    let cluster = TestCluster::start("3.6", options);
     let mut rows = start_watch(&cluster, cluster.profile(), json!({ "prefix": "", "wait": "2s" })).unwrap();
     cluster.run_etcdctl(&["put", "/a", "1"]);
     assert!(rows.next().unwrap().is_ok());
@@ -185,7 +185,7 @@ fn lost_cluster_ends_the_watch() {
 
 #[test]
 fn front_ends_show_each_change_at_once() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     for args in [&["watch", "/a"][..], &["watch", "/a", "-o", "jsonl"], &["watch", "/a", "-o", "csv"]] {
         let mut command = cluster.command(find_program("etcdsh"));
         command.env("ETCDSH_PROFILE", "sandbox").args(args).stdout(Stdio::piped()).stderr(Stdio::piped());

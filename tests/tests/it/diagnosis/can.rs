@@ -21,7 +21,7 @@ fn can_knows_each_kind_of_member() {
 }
 
 fn check_each_kind_of_member(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let cluster = &cluster;
     let all = cluster.profile();
     let leader = cluster.wait_for_leader();

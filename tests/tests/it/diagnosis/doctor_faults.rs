@@ -99,7 +99,7 @@ fn faults_of_the_member_list_are_found() {
 
 #[test]
 fn different_versions_are_found() {
-    let etcd = find_etcd("3.6").unwrap().program("etcd").to_string_lossy().into_owned();
+    let etcd = find_etcd("3.6").program("etcd").to_string_lossy().into_owned();
     let newer = MemberOptions { etcd: Some(etcd), ..MemberOptions::default() };
     let cluster = start_cluster("3.5", only_second(newer));
     assert_eq!(severity_of(&examine_quickly(&cluster), "versions_differ"), "warning");

@@ -12,7 +12,7 @@ use etcdsh_tests::{
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
-fn start_plain_cluster(version: &str, members: usize) -> Option<TestCluster> {
+fn start_plain_cluster(version: &str, members: usize) -> TestCluster {
     TestCluster::start(version, SandboxOptions { members, tls: false, ..SandboxOptions::default() })
 }
 
@@ -33,7 +33,7 @@ fn verdict_and_minority(report: &Json) -> (&str, Vec<&str>) {
 
 #[rstest]
 fn members_with_the_same_data_are_consistent(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_plain_cluster(version, 3) else { return };
+    let cluster = start_plain_cluster(version, 3);
     for number in 0..5 {
         cluster.run_etcdctl(&["put", "a", &number.to_string()]);
     }
@@ -68,7 +68,7 @@ fn members_with_the_same_data_are_consistent(#[values("3.4", "3.5", "3.6", "3.7"
 #[test]
 fn hashes_are_not_comparable_after_a_compaction_to_the_newest_revision() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_plain_cluster(setup.version, 3).unwrap();
+        let cluster = start_plain_cluster(setup.version, 3);
         for number in 0..5 {
             cluster.run_etcdctl(&["put", "a", &number.to_string()]);
         }
@@ -92,7 +92,7 @@ fn hashes_are_not_comparable_after_a_compaction_to_the_newest_revision() {
 
 #[rstest]
 fn members_are_consistent_during_writes_and_compactions(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_plain_cluster(version, 3) else { return };
+    let cluster = start_plain_cluster(version, 3);
     let (cluster, done, written) = (&cluster, AtomicBool::new(false), AtomicU32::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -125,9 +125,7 @@ fn members_are_consistent_during_writes_and_compactions(#[values("3.4", "3.5", "
 
 #[rstest]
 fn hashes_are_compared_with_tls_and_a_user(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { auth: true, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { auth: true, ..SandboxOptions::default() });
     assert_eq!(verdict_and_minority(&hash_report(&cluster)).0, "consistent");
 }
 
@@ -150,7 +148,7 @@ const VALUE: &str = "a value to search for";
 
 #[rstest]
 fn the_member_with_different_data_is_named(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_plain_cluster(version, 3) else { return };
+    let cluster = start_plain_cluster(version, 3);
     cluster.run_etcdctl(&["put", "a", VALUE]);
     let victim = cluster.list_followers().remove(0);
     corrupt_value(&cluster, &victim, VALUE.as_bytes());
@@ -176,7 +174,7 @@ fn the_member_with_different_data_is_named(#[values("3.4", "3.5", "3.6", "3.7")]
 
 #[rstest]
 fn keys_that_differ_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_plain_cluster(version, 5) else { return };
+    let cluster = start_plain_cluster(version, 5);
     let compare = || cluster.call("hash", json!({ "keys": true, "wait": "5s" })).unwrap();
     // More keys than fit into the first page.
     for batch in 0..7 {
@@ -213,7 +211,7 @@ fn keys_that_differ_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
 #[ignore = "slow"]
 fn a_member_with_different_data_can_be_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version, 3).unwrap();
+        let cluster = start_plain_cluster(setup.version, 3);
         cluster.run_etcdctl(&["put", "a", VALUE]);
         // The leader is the harder case: the new member must not copy its data.
         let victim = if setup.index % 2 == 0 { cluster.wait_for_leader() } else { cluster.list_followers().remove(0) };
@@ -247,7 +245,7 @@ fn profile_of_restored(source: &TestCluster, configs: &[MemberConfig]) -> etcdsh
 #[ignore = "slow"]
 fn members_from_different_backups_are_divergent() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let source = start_plain_cluster(setup.version, 1).unwrap();
+        let source = start_plain_cluster(setup.version, 1);
         let save = |name: &str| {
             let file = source.home().join(name);
             source.call("snapshot save", json!({ "path": file })).unwrap();
@@ -313,7 +311,7 @@ fn check_minority_is_known(caller: &TestCluster, profile: &Profile, minority: &s
 #[ignore = "slow"]
 fn a_lagging_member_is_consistent() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version, 3).unwrap();
+        let cluster = start_plain_cluster(setup.version, 3);
         let lagging = cluster.list_followers().remove(0);
         for _ in 0..3 {
             cluster.pause(&lagging);
@@ -327,7 +325,7 @@ fn a_lagging_member_is_consistent() {
 
 #[rstest]
 fn members_without_a_hash_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = start_plain_cluster(version, 3) else { return };
+    let cluster = start_plain_cluster(version, 3);
     let added =
         cluster.call("member add", json!({ "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
     let initial_cluster = added["start"]["ETCD_INITIAL_CLUSTER"].as_str().unwrap();
@@ -350,7 +348,7 @@ fn members_without_a_hash_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] versi
 #[ignore = "slow"]
 fn a_suspended_leader_has_an_error_instead_of_a_hash() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = TestCluster::start(setup.version, setup.options).unwrap();
+        let cluster = TestCluster::start(setup.version, setup.options);
         for _ in 0..3 {
             let leader = cluster.wait_for_leader();
             cluster.pause(&leader);

@@ -66,9 +66,7 @@ fn healthy_cluster_matches_etcdctl(
     #[values("3.4", "3.5", "3.6", "3.7")] version: &str,
     #[values(true, false)] tls: bool,
 ) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { tls, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { tls, ..SandboxOptions::default() });
     cluster.wait_for_storage_version();
     let leader = cluster.wait_for_leader();
     let theirs: Json = serde_json::from_str(&cluster.run_etcdctl(&["member", "list", "-w", "json"])).unwrap();
@@ -147,9 +145,7 @@ fn check_discovery(cluster: &TestCluster, tls: bool) {
 
 #[rstest]
 fn cluster_of_one_is_healthy_or_down(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
     assert_eq!(get_column(&call_operation(&cluster, "health"), "verdict"), ["healthy"]);
     assert_eq!(get_column(&call_operation(&cluster, "status"), "role"), ["leader"]);
     assert_eq!(get_column(&call_operation(&cluster, "member list"), "is_leader"), [true]);
@@ -167,18 +163,15 @@ fn cluster_of_one_is_healthy_or_down(#[values("3.4", "3.5", "3.6", "3.7")] versi
 #[rstest]
 fn disabled_quota_is_null(#[values("3.6", "3.7")] version: &str) {
     let flags = vec!["--quota-backend-bytes=-1".to_owned()];
-    let Some(cluster) =
-        TestCluster::start(version, SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() })
-    else {
-        return;
-    };
+    let cluster =
+        TestCluster::start(version, SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() });
     let member = call_operation(&cluster, "status")[0].clone();
     assert_eq!((&member["db_quota"], &member["error"]), (&json!(null), &json!(null)), "{member}");
 }
 
 #[rstest]
 fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let peer = cluster.find_free_peer_url();
     let added = cluster.call("member add", json!({ "name": "infra4", "peer_urls": [peer] })).unwrap();
     let id = &added["member_id"];
@@ -221,9 +214,7 @@ fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7"
 #[rstest]
 fn nospace_alarm_is_reported(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let flags = vec!["--quota-backend-bytes=4194304".to_owned()];
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { flags, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { flags, ..SandboxOptions::default() });
     let value = "x".repeat(1 << 20);
     let full = (0..10).any(|number| {
         let put = ["put", &format!("big/{number}")];
@@ -283,10 +274,7 @@ fn unreachable_client_url_is_reported(#[values("3.4", "3.5", "3.6", "3.7")] vers
     let dead = "http://127.0.0.1:1".to_owned();
     let wrong = MemberOptions { advertise_client_url: Some(dead.clone()), ..MemberOptions::default() };
     let only = [("infra2".to_owned(), wrong)].into();
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { tls: false, only, ..SandboxOptions::default() })
-    else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { tls: false, only, ..SandboxOptions::default() });
     // An endpoint of the caller is preferred to the advertised URL.
     let health = call_operation(&cluster, "health");
     let (verdict, endpoint) = (&get_row(&health, "infra2")["verdict"], &get_row(&health, "infra2")["endpoint"]);

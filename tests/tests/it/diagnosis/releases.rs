@@ -6,7 +6,7 @@ use std::process::Command;
 
 use etcdsh_core::releases::{SETTINGS, SettingEffect, SettingOrigin, find_unsupported};
 use etcdsh_core::version::Version;
-use etcdsh_tests::{ETCD_VERSIONS, EtcdPrograms, find_etcd};
+use etcdsh_tests::{EtcdPrograms, list_etcd_releases};
 use rstest::rstest;
 
 /// An invalid setting, and the error that etcd prints for it once all other settings are accepted. The server exits before it uses data.
@@ -52,7 +52,7 @@ fn accepts_setting(tools: &EtcdPrograms, origin: SettingOrigin, name: &str, valu
 /// Checks every flag that only some servers list, and every flag in the table.
 #[test]
 fn flags_are_accepted_as_the_table_says() {
-    let servers: Vec<EtcdPrograms> = ETCD_VERSIONS.iter().filter_map(|minor| find_etcd(minor)).collect();
+    let servers = list_etcd_releases();
     let lists: Vec<_> = servers.iter().map(list_flags).collect();
     let named = SETTINGS.iter().flat_map(|row| row.names).filter(|name| !name.contains(['*', '=']));
     let mut flags: BTreeSet<String> = named.map(ToString::to_string).collect();
@@ -85,7 +85,7 @@ fn unsupported_settings_have_the_listed_effect(
     let mut cases: Vec<(&str, &str)> =
         SETTINGS.iter().flat_map(|row| row.names).filter_map(|name| name.split_once('=')).collect();
     cases.extend([("enable-v2", "false"), ("experimental-memory-mlock", "false"), ("memory-mlock", "false")]);
-    for tools in ETCD_VERSIONS.iter().filter_map(|minor| find_etcd(minor)) {
+    for tools in list_etcd_releases() {
         for (name, value) in &cases {
             let value = if *name == "feature-gates" { format!("{value}=true") } else { (*value).to_owned() };
             let found = find_unsupported(parse_version(&tools), origin, name, &value);

@@ -32,7 +32,7 @@ fn find_part<'p>(page: &'p str, id: &str) -> &'p str {
 
 #[test]
 fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     let home = cluster.caller.test_home();
     for key in
         [format!("/a/{MARKUP}/1").as_bytes(), "/b/\u{202e}\u{1b}[2J/1".as_bytes(), b"/c/\xff<b>/1", b"/d/e/own-name"]
@@ -103,14 +103,14 @@ impl Drop for EtcdProcess {
 fn name_of_a_member_stays_text() {
     let (home, name) = (TestHome::new(), format!("{MARKUP}\u{202e}"));
     let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", find_free_port()));
-    let mut etcd = home.command(find_etcd("3.6").unwrap().program("etcd"));
+    let mut etcd = home.command(find_etcd("3.6").program("etcd"));
     etcd.args(["--name", &name, "--initial-cluster", &format!("{name}={peer}")])
         .arg("--data-dir")
         .arg(home.path().join("data"));
     etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     let _etcd = EtcdProcess(etcd.stderr(Stdio::null()).spawn().unwrap());
-    home.write_file("config/etcdsh/config.toml", &format!("[profiles.sandbox]\nendpoints = [{client:?}]\n"));
+    home.write_config(&format!("[profiles.sandbox]\nendpoints = [{client:?}]\n"));
     wait_until("etcd serves", || {
         let output = run(&home, &["health"]);
         output.status.success().then_some(()).ok_or(output.stderr)

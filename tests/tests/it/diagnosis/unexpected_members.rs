@@ -128,7 +128,7 @@ fn stopped_member_behind_a_shared_address_is_down() {
 /// In a cluster of 3.4 and 3.5, a token is valid only on members of the version that issued it.
 #[test]
 fn login_works_with_mixed_versions() {
-    let other = etcdsh_tests::find_etcd("3.5").unwrap().program("etcd").to_string_lossy().into_owned();
+    let other = etcdsh_tests::find_etcd("3.5").program("etcd").to_string_lossy().into_owned();
     let only = MemberOptions { etcd: Some(other), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra3".to_owned(), only)]);
     let cluster = start_cluster("3.4", SandboxOptions { tls: false, auth: true, only, ..SandboxOptions::default() });

@@ -31,9 +31,7 @@ fn healthy_cluster_can_be_upgraded(
     #[case] unread: &[&str],
     #[case] advice: &[&str],
 ) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() });
     cluster.wait_for_storage_version();
     let report = check_upgrade(&cluster, next);
     assert_eq!((&report["ok"], &report["from"]), (&json!(true), &json!(cluster.tools.version)), "{report}");
@@ -67,14 +65,11 @@ fn healthy_cluster_can_be_upgraded(
 #[case("3.5", "3.6")]
 #[case("3.6", "3.7")]
 fn started_upgrade_can_be_continued(#[case] older: &str, #[case] newer: &str) {
-    let Some(newest) = find_etcd(newer) else { return };
+    let newest = find_etcd(newer);
     let program = newest.program("etcd").to_string_lossy().into_owned();
     let only = MemberOptions { etcd: Some(program), ..MemberOptions::default() };
     let only = [("infra1".to_owned(), only)].into_iter().collect();
-    let Some(cluster) = TestCluster::start(older, SandboxOptions { tls: false, only, ..SandboxOptions::default() })
-    else {
-        return;
-    };
+    let cluster = TestCluster::start(older, SandboxOptions { tls: false, only, ..SandboxOptions::default() });
     let report = check_upgrade(&cluster, newer);
     assert_eq!((&report["ok"], &report["from"]), (&json!(true), &json!(cluster.tools.version)), "{report}");
     assert!(list_codes(&report, "info").contains(&"under_way".to_owned()), "{report}");
@@ -92,22 +87,22 @@ fn started_upgrade_can_be_continued(#[case] older: &str, #[case] newer: &str) {
 #[test]
 fn authentication_forbids_a_rolling_upgrade_to_3_5() {
     let options = SandboxOptions { members: 1, tls: false, auth: true, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start("3.4", options.clone()) else { return };
+    let cluster = TestCluster::start("3.4", options.clone());
     let report = check_upgrade(&cluster, "3.5");
     assert_eq!(
         (&report["ok"], list_codes(&report, "error")),
         (&json!(false), vec!["auth_enabled".to_owned()]),
         "{report}"
     );
-    let cluster = TestCluster::start("3.5", options).unwrap();
+    let cluster = TestCluster::start("3.5", options);
     assert_eq!(list_codes(&check_upgrade(&cluster, "3.6"), "error"), Vec::<String>::new());
 }
 
 /// Starts a member of 3.4 with the v2 API, writes a v2 key, and upgrades the member to 3.5, which disables the API.
-fn start_with_v2_key(flags: &[&str]) -> Option<UpgradableCluster> {
+fn start_with_v2_key(flags: &[&str]) -> UpgradableCluster {
     let flags = flags.iter().map(ToString::to_string).collect();
     let options = SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() };
-    let upgradable = UpgradableCluster::start("3.4", options)?;
+    let upgradable = UpgradableCluster::start("3.4", options);
     let cluster = &upgradable.cluster;
     let script = cluster.home().join("etcd-with-v2");
     let program = cluster.tools.program("etcd");
@@ -123,7 +118,7 @@ fn start_with_v2_key(flags: &[&str]) -> Option<UpgradableCluster> {
     stream.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
     upgradable.restart_with_version("infra1", "3.5").unwrap();
-    Some(upgradable)
+    upgradable
 }
 
 /// Data of the v2 API keep 3.6 from starting, whether they are in the WAL or in the store.
@@ -131,7 +126,7 @@ fn start_with_v2_key(flags: &[&str]) -> Option<UpgradableCluster> {
 #[case::in_the_log(&[])]
 #[case::in_the_store(&["--snapshot-count=1"])]
 fn v2_data_prevent_the_upgrade_to_3_6(#[case] flags: &[&str]) {
-    let Some(upgradable) = start_with_v2_key(flags) else { return };
+    let upgradable = start_with_v2_key(flags);
     let cluster = &upgradable.cluster;
     cluster.run_etcdctl(&["put", "a", "b"]);
     let report = check_upgrade(cluster, "3.6");
@@ -148,8 +143,7 @@ fn unsupported_flags_prevent_the_upgrade(#[case] version: &str, #[case] next: &s
     let upgradable = UpgradableCluster::start(
         version,
         SandboxOptions { members: 1, flags: vec![flag.to_owned()], ..SandboxOptions::default() },
-    )
-    .unwrap();
+    );
     let report = check_upgrade(&upgradable.cluster, next);
     let errors = list_codes(&report, "error");
     assert_eq!((&report["ok"], errors), (&json!(false), vec!["unsupported_flag".to_owned()]), "{report}");
@@ -170,8 +164,7 @@ fn unsupported_flags_prevent_the_upgrade(#[case] version: &str, #[case] next: &s
 #[case::at_once(false)]
 #[case::restarted(true)]
 fn old_wal_entries_prevent_the_upgrade_to_3_7(#[case] once_more: bool) {
-    let upgradable =
-        UpgradableCluster::start("3.5", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let upgradable = UpgradableCluster::start("3.5", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let cluster = &upgradable.cluster;
     cluster.run_etcdctl(&["put", "key", "value"]);
     for _ in 0..=usize::from(once_more) {
@@ -188,7 +181,7 @@ fn old_wal_entries_prevent_the_upgrade_to_3_7(#[case] once_more: bool) {
 /// etcd accepts this downgrade, because the cluster version is that of the oldest member.
 #[test]
 fn downgrade_during_an_upgrade_is_refused() {
-    let upgradable = UpgradableCluster::start("3.6", SandboxOptions::default()).unwrap();
+    let upgradable = UpgradableCluster::start("3.6", SandboxOptions::default());
     let cluster = &upgradable.cluster;
     upgradable.restart_with_version("infra1", "3.7").unwrap();
     let error = cluster.call("downgrade enable", json!({ "version": "3.5" })).unwrap_err();
@@ -209,12 +202,12 @@ fn downgrade_during_an_upgrade_is_refused() {
 
 #[test]
 fn restart_with_an_older_version_needs_a_downgrade() {
-    let upgradable = UpgradableCluster::start("3.6", SandboxOptions::default()).unwrap();
+    let upgradable = UpgradableCluster::start("3.6", SandboxOptions::default());
     let cluster = &upgradable.cluster;
     let restart = |version: &str| {
         cluster.call("rolling-restart", json!({ "expect_version": version, "members": ["infra1"], "settle": "0s" }))
     };
-    upgradable.set_etcd("infra1", &find_etcd("3.5").unwrap().program("etcd"));
+    upgradable.set_etcd("infra1", &find_etcd("3.5").program("etcd"));
     assert_eq!(restart("3.8").unwrap_err().code(), "version_skew");
     let refused = restart("3.5").unwrap_err();
     assert_eq!(refused.code(), "version_skew");

@@ -65,9 +65,7 @@ fn newest_revision(cluster: &TestCluster) -> i64 {
 
 #[rstest]
 fn a_snapshot_has_the_keys_of_its_server(#[values("3.4", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
     let granted = cluster.run_etcdctl(&["lease", "grant", "3600"]);
     let lease = granted.split_whitespace().nth(1).unwrap();
     write_keys(&cluster, 0);

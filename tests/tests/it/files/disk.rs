@@ -59,9 +59,7 @@ fn create_output_dir(caller: &TestCaller) -> std::path::PathBuf {
 #[test]
 fn a_full_disk_leaves_no_file() {
     // The file system is mounted in a namespace that ends with the process.
-    if !etcdsh_tests::can_mount_or_skip() {
-        return;
-    }
+    etcdsh_tests::require_mounts();
     let caller = TestCaller::new();
     create_output_dir(&caller);
     let (server, go_on) = snapshot_server_with_pause();
@@ -80,7 +78,7 @@ fn a_full_disk_leaves_no_file() {
     let full = caller.home().join("full");
     wait_until("the disk is full", || if full.exists() { Ok(()) } else { Err("it is not".to_owned()) });
     go_on.notify_one();
-    let output = ProgramOutput::wait_with_timeout(child, std::time::Duration::from_secs(20));
+    let output = ProgramOutput::wait_with_timeout(child, std::time::Duration::from_secs(120));
     check_error(&output.stdout, "disk_full", "No space left on device (os error 28)");
     // Only the file that fills the disk is left.
     assert_eq!(output.stdout.lines().skip(3).collect::<Vec<_>>(), ["fill"], "{output:?}");
@@ -102,15 +100,12 @@ fn a_file_size_limit_leaves_no_file() {
 
 #[test]
 fn failed_flushes_and_renames_are_errors() {
-    if !etcdsh_tests::probe_or_skip("strace -o /dev/null true") {
-        return;
-    }
     let caller = TestCaller::new();
     let out = create_output_dir(&caller);
     let server = FakeEtcd::new();
     server.set_answer("Snapshot", snapshot_messages().iter().map(send_step));
     let run = |fault: &str| {
-        let mut command = caller.test_home().command("strace".into());
+        let mut command = caller.test_home().command(etcdsh_tests::find_strace());
         let log = caller.home().join("strace.log");
         command.args(["-f", "-qq", "-o", log.to_str().unwrap(), "-e", "trace=fsync,renameat2,linkat", "-e"]);
         let output = ProgramOutput::run(command.arg(format!("inject={fault}")).args(etcdsh_command(&server)));

@@ -17,8 +17,8 @@ use serde_json::{Value as Json, json};
 use crate::files::offline::save_snapshot;
 
 /// Starts one member with keys, leases, users, large values and deletions, and returns its newest revision.
-pub(crate) fn start_with_revisions(version: &str) -> Option<(TestCluster, i64)> {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })?;
+pub(crate) fn start_with_revisions(version: &str) -> (TestCluster, i64) {
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
     for round in 0..3 {
         cluster.put_each((0..20).map(|key| (format!("k/{key:03}"), format!("value {round}"))));
         cluster.run_etcdctl(&["del", &format!("k/00{round}")]);
@@ -32,7 +32,7 @@ pub(crate) fn start_with_revisions(version: &str) -> Option<(TestCluster, i64)> 
     cluster.run_etcdctl(&["user", "add", "bob:secret"]);
     cluster.run_etcdctl(&["user", "grant-role", "bob", "ops"]);
     let revision = hashkv_answer(&cluster, 0)["header"]["revision"].as_i64().unwrap();
-    Some((cluster, revision))
+    (cluster, revision)
 }
 
 fn hashkv_answer(cluster: &TestCluster, revision: i64) -> Json {
@@ -50,7 +50,7 @@ pub(crate) fn etcdutl_status(cluster: &TestCluster, file: &Path) -> Option<Json>
 
 #[rstest]
 fn counts_and_hashes_match_those_of_etcd(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some((cluster, revision)) = start_with_revisions(version) else { return };
+    let (cluster, revision) = start_with_revisions(version);
     let compacted = revision / 2;
     let before = (save_snapshot(&cluster, "before.db"), vec![0, revision - 1, revision - 3, compacted]);
     let hashes = |revisions: &[i64]| revisions.iter().map(|at| (*at, hashkv_answer(&cluster, *at))).collect::<Vec<_>>();
@@ -85,7 +85,7 @@ fn counts_and_hashes_match_those_of_etcd(#[values("3.4", "3.5", "3.6", "3.7")] v
 
 #[rstest]
 fn a_flipped_bit_is_detected(#[values("3.5", "3.6", "3.7")] version: &str) {
-    let Some((cluster, _)) = start_with_revisions(version) else { return };
+    let (cluster, _) = start_with_revisions(version);
     let path = save_snapshot(&cluster, "flipped.db");
     let mut bytes = std::fs::read(&path).unwrap();
     let value = bytes.windows(100).position(|window| window == [b'x'; 100]).unwrap();
@@ -99,7 +99,7 @@ fn a_flipped_bit_is_detected(#[values("3.5", "3.6", "3.7")] version: &str) {
 
 #[rstest]
 fn the_wal_of_a_killed_member_is_read(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some((cluster, _)) = start_with_revisions(version) else { return };
+    let (cluster, _) = start_with_revisions(version);
     let member = cluster.sandbox.members().unwrap().remove(0);
     let printed = cluster.run_etcdctl(&["endpoint", "status", "-w", "json"]);
     let status = serde_json::from_str::<Json>(&printed).unwrap()[0]["Status"].clone();

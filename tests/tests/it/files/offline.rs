@@ -13,7 +13,7 @@ use etcdsh_tests::failures::{error_fields, error_text};
 
 /// Starts one member with keys, a lease, a user and a role.
 pub(crate) fn start_with_data(version: &str, options: SandboxOptions) -> TestCluster {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..options }).unwrap();
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..options });
     write_test_data(&cluster);
     cluster
 }
@@ -251,10 +251,7 @@ fn check_data_dir(cluster: &TestCluster) {
 fn verify_recognizes_a_snapshot_of_another_cluster() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let options = || SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-        let (one, other) = (
-            TestCluster::start(setup.version, options()).unwrap(),
-            TestCluster::start(setup.version, options()).unwrap(),
-        );
+        let (one, other) = (TestCluster::start(setup.version, options()), TestCluster::start(setup.version, options()));
         for round in 0..5 {
             one.run_etcdctl(&["put", "/k", &format!("one {round}")]);
             other.run_etcdctl(&["put", "/k", &format!("other {round}")]);
@@ -303,7 +300,7 @@ fn wal_entries_that_the_database_lacks_are_reported() {
         // The member writes its database only when it stops in order.
         let flags = vec!["--backend-batch-interval=1h".to_owned()];
         let options = SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() };
-        let cluster = TestCluster::start(setup.version, options).unwrap();
+        let cluster = TestCluster::start(setup.version, options);
         let file = save_snapshot(&cluster, "before.db");
         for round in 0..3 {
             cluster.run_etcdctl(&["put", "/k", &round.to_string()]);

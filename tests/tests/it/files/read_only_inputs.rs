@@ -80,7 +80,7 @@ fn input_files_are_only_read() {
     let before = read_content(&[&snapshot, &data_dir]);
 
     let log = cluster.home().join("strace.log");
-    let mut command = cluster.command("strace".into());
+    let mut command = cluster.command(etcdsh_tests::find_strace());
     command.args(["-f", "-qq", "-o", log.to_str().unwrap(), "-e", "trace=%file"]);
     let output = ProgramOutput::run(
         command.arg(find_program("etcdsh")).args(["eval", &write_script(&snapshot, &data_dir, &made)]),

@@ -35,14 +35,14 @@ impl KilledMember {
     fn new(version: &str) -> Self {
         let flags = ["--snapshot-count=5", "--bcrypt-cost=4"].map(str::to_owned).to_vec();
         let options = SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() };
-        let cluster = TestCluster::start(version, options).unwrap();
+        let cluster = TestCluster::start(version, options);
         let run = |line: &str| cluster.run_etcdctl(&line.split(' ').collect::<Vec<_>>());
         run("user add root:secret");
         run("user grant-role root root");
         for round in 0..ROUNDS {
             let puts: String =
                 (0..KEYS_PER_ROUND).map(|key| format!("put /{round}/{key} value-{round}-{key}-{:0300}\n", 0)).collect();
-            cluster.run_etcdctl_with_input(&["txn", "--command-timeout=30s"], &format!("\n{puts}\n\n")).unwrap();
+            cluster.run_etcdctl_with_input(&["txn"], &format!("\n{puts}\n\n")).unwrap();
             if round == 2 || round == 8 {
                 let lease = run("lease grant 3600");
                 run(&format!("put /leased/{round} x --lease {}", lease.split(' ').nth(1).unwrap()));
@@ -340,7 +340,7 @@ fn writes_of_the_wal_are_never_dropped_silently() {
 
 #[test]
 fn running_member_and_larger_cluster_are_refused() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     let directory = cluster.member("infra1").data_dir().to_owned();
     let repair = || cluster.call("data-dir repair", json!({ "dir": directory, "in_place": true })).unwrap_err().code();
     assert_eq!(repair(), "file_in_use");
@@ -360,7 +360,7 @@ fn killed_installation_is_finished_by_the_next_one() {
         let directory = member.copy_files();
         drop(std::fs::remove_dir_all(&wal));
         std::fs::rename(directory.join("member/wal"), &wal).unwrap();
-        let mut command = member.cluster.command("strace".into());
+        let mut command = member.cluster.command(etcdsh_tests::find_strace());
         command.args([
             "-f",
             "-qq",

@@ -32,7 +32,7 @@ fn sha256sum(file: &Path) -> String {
 
 #[rstest]
 fn saved_snapshot_is_valid_for_etcdutl(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     cluster.wait_for_storage_version();
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("a.db");
@@ -84,7 +84,7 @@ fn failed_snapshot_leaves_no_file() {
 }
 
 fn check_failed_snapshot(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("a.db");
     let fails = |args: Json| {

@@ -12,8 +12,7 @@ use etcdsh_tests::fake_etcd::server_url;
 
 #[test]
 fn invalid_arguments_are_named_in_the_error() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let mut table = CaseTable::default();
     for (name, args, data) in [
         ("get", json!({"key": ""}), "`keys`"),

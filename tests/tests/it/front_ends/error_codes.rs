@@ -181,8 +181,7 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
 #[test]
 fn common_failures_are_the_same_in_core_nushell_and_rhai() {
     let caller = TestCaller::new();
-    let secure =
-        TestCluster::start("3.6", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() }).unwrap();
+    let secure = TestCluster::start("3.6", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() });
     let plain = ProxiedCluster::start(false);
     plain.fill(10);
     // Only a snapshot is so large.

@@ -12,7 +12,7 @@ use etcdsh_tests::failures::CaseTable;
 
 #[test]
 fn containers_and_scripts_are_checked_without_a_start() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);
     let home = unit.machine_dir().to_string_lossy().into_owned();
     let (bare, own) = (unit.blocking_host(""), unit.blocking_host(&format!("env_file = \"{home}/join.env\"")));
@@ -60,7 +60,7 @@ fn containers_and_scripts_are_checked_without_a_start() {
 
 #[test]
 fn a_process_is_found_by_a_link_to_its_data_dir() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);
     std::fs::create_dir_all(unit.machine_dir().join("data")).unwrap();
     std::os::unix::fs::symlink("data", unit.machine_dir().join("seen")).unwrap();

@@ -17,20 +17,19 @@ const AS_USER: &str = "runuser -u ops -- env -C / HOME=/home/ops";
 struct EtcdNodes(RealMachines);
 
 impl EtcdNodes {
-    fn boot() -> Option<Self> {
-        let machines = RealMachines::boot("3.6")?;
+    fn boot() -> Self {
+        let machines = RealMachines::boot("3.6");
         let kit = machines.home.path().join("machines/programs/usr/local/kit");
         std::fs::create_dir(&kit).unwrap();
         let sources = ["packaging/config.toml", "tests/machines/layouts.sh"].map(|path| work_tree_root().join(path));
-        let etcdctl = find_etcd("3.6")?.program("etcdctl");
+        let etcdctl = find_etcd("3.6").program("etcdctl");
         for file in
             sources.into_iter().chain([find_program("etcdsh"), etcdctl, machines.home.path().join("machines/key")])
         {
             std::fs::copy(&file, kit.join(file.file_name().unwrap())).unwrap();
         }
         if machines.try_shell(1, "/usr/local/kit/etcdsh --version").stderr.contains("GLIBC") {
-            etcdsh_tests::report_skip("this build needs a newer glibc than the test machines have");
-            return None;
+            etcdsh_tests::skip("this build needs a newer glibc than the test machines have");
         }
         let names = ["10.99.0.1", "10.99.0.2", "10.99.0.3", "fd99::1", "fd99::2", "fd99::3", "127.0.0.1", "::1"];
         let authority = CertAuthority::new(&kit, "kit", CertValidity::Current);
@@ -38,7 +37,7 @@ impl EtcdNodes {
         authority.issue_client("client", CertValidity::Current);
         authority.issue_server("server", &names, CertValidity::Current);
         authority.issue_member("member", &names, CertValidity::Current);
-        Some(EtcdNodes(machines))
+        EtcdNodes(machines)
     }
 
     fn set_up(&self, layouts: [&str; 3]) {
@@ -116,7 +115,7 @@ impl EtcdNodes {
 
 #[test]
 fn machine_is_discovered_and_gets_a_profile() {
-    let Some(nodes) = EtcdNodes::boot() else { return };
+    let nodes = EtcdNodes::boot();
     check_workstation(&nodes.0);
 
     nodes.set_up(["kubespray"; 3]);
@@ -129,7 +128,7 @@ fn machine_is_discovered_and_gets_a_profile() {
 #[test]
 #[ignore = "slow"]
 fn machine_with_units_needs_no_configuration() {
-    let Some(nodes) = EtcdNodes::boot() else { return };
+    let nodes = EtcdNodes::boot();
     nodes.set_up(["kubespray"; 3]);
     nodes.check_first_commands();
     nodes.check_recovery(1, "etcd", false);
@@ -194,7 +193,7 @@ fn check_limits(nodes: &EtcdNodes) {
 #[test]
 #[ignore = "slow"]
 fn machine_with_static_pods_needs_no_configuration() {
-    let Some(nodes) = EtcdNodes::boot() else { return };
+    let nodes = EtcdNodes::boot();
     for machine in MACHINES {
         let line = format!("PATH=/usr/sbin:/sbin:$PATH ip -n {machine} address add fd99::{machine}/64 dev eth0 nodad");
         assert!(nodes.0.command("sh").args(["-c", &line]).status().unwrap().success());

@@ -28,8 +28,8 @@ fn read_block(language: &str, size: usize) -> String {
 }
 
 impl ComposeProject {
-    fn start(size: usize) -> Option<Self> {
-        let operator = boot_docker_host()?;
+    fn start(size: usize) -> Self {
+        let operator = boot_docker_host();
         let service = read_block("yaml", size);
         let image = service.split_whitespace().skip_while(|word| *word != "image:").nth(1).unwrap();
         let (own, shared) = service.split_at(service.find("--initial-cluster=").unwrap());
@@ -43,7 +43,7 @@ impl ComposeProject {
         }
         operator.run_shell(1, &format!("mkdir app; cd app; echo '{file}' >docker-compose.yml; docker-compose up -d"));
         operator.home.write_file("config/etcdsh/config.toml", &read_block("toml", size));
-        Some(ComposeProject { operator, size })
+        ComposeProject { operator, size }
     }
 
     fn run_etcdsh(&self, line: &str) {
@@ -107,7 +107,7 @@ impl ComposeProject {
 #[test]
 #[ignore = "slow"]
 fn three_containers_are_restarted_replaced_restored_and_recovered() {
-    let Some(project) = ComposeProject::start(3) else { return };
+    let project = ComposeProject::start(3);
     project.put_value("first");
     project.run_etcdsh("rolling-restart");
     project.break_member(2, "rm -r member");
@@ -132,7 +132,7 @@ fn three_containers_are_restarted_replaced_restored_and_recovered() {
 #[test]
 #[ignore = "slow"]
 fn replacement_is_resumed_after_compose_has_started_the_container() {
-    let Some(project) = ComposeProject::start(3) else { return };
+    let project = ComposeProject::start(3);
     project.put_value("first");
     for (operation, args) in [("member replace", r#"{"member": "etcd2"}"#), ("cluster recover", "{}")] {
         project.break_member(2, CORRUPT_META_PAGES);
@@ -152,7 +152,7 @@ fn replacement_is_resumed_after_compose_has_started_the_container() {
 #[test]
 #[ignore = "slow"]
 fn single_container_is_repaired_and_restored() {
-    let Some(project) = ComposeProject::start(1) else { return };
+    let project = ComposeProject::start(1);
     project.put_value("first");
     project.break_member(1, CORRUPT_META_PAGES);
     project.run_etcdsh("cluster recover");

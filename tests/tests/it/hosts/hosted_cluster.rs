@@ -96,7 +96,7 @@ impl HostedCluster {
 
     /// The same with a separate WAL directory for each member below one directory, if `apart` is set.
     pub(crate) fn start_with_wal(version: &str, options: SandboxOptions, kind: HostKind, apart: bool) -> Self {
-        let cluster = TestCluster::start(version, options).unwrap();
+        let cluster = TestCluster::start(version, options);
         let rows = cluster.sandbox.member_rows().unwrap();
         let found = rows.iter().map(|row| (row.name.clone(), HostedMember::from_sandbox(&cluster, row, kind)));
         let mut dirs: BTreeMap<_, _> = found.collect();
@@ -216,7 +216,7 @@ impl HostedCluster {
         for name in self.member_names() {
             text += &format!("[profiles.prod.hosts.members.{name}]\n{}", entry(name));
         }
-        self.cluster.write_file("config/etcdsh/config.toml", &text);
+        self.cluster.write_config(&text);
     }
 
     /// Returns the settings of `--profile prod`.

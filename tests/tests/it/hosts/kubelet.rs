@@ -69,7 +69,7 @@ impl<'c> KubeletHost<'c> {
              data_dir = \"{home}/data\"\nlog = \"{home}/etcd.log\"\n[profiles.prod.hosts.members.infra4]\n{more}\n",
             self.endpoint
         );
-        self.cluster.write_file("config/etcdsh/config.toml", &text);
+        self.cluster.write_config(&text);
         let profile = self.cluster.caller.profile(&[("profile", "prod")]).unwrap_or_else(|error| panic!("{error:?}"));
         BlockingHost::new(&profile, &self.dirs, "infra4").unwrap()
     }

@@ -43,7 +43,7 @@ fn find_command<'t>(text: &'t Json, word: &str) -> &'t str {
 #[test]
 #[ignore = "slow"]
 fn talk_of_sudo_and_login_scripts_changes_nothing() {
-    let Some(machines) = RealMachines::boot("3.5") else { return };
+    let machines = RealMachines::boot("3.5");
     machines.remove_initial_cluster();
     machines.run_shell(1, "sed -i '1i echo No such file or directory >&2' .bashrc");
     machines.run_shell(2, "sed -i '1i printf welcome; trap \"echo bye\" EXIT' .bashrc");
@@ -65,7 +65,7 @@ fn talk_of_sudo_and_login_scripts_changes_nothing() {
 #[test]
 #[ignore = "slow"]
 fn commands_are_tried_before_anything_is_stopped() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     find_refusal(&machines, "can replace infra3", "host_start_configuration");
     machines.run_shell(3, "sed -i /initial-cluster/d /etc/systemd/system/etcd.service");
     expect_refusal(&machines, 3, "rolling-restart", &["daemon-reload"]);
@@ -117,7 +117,7 @@ members.infra3 = { host = "ops@10.99.0.3", sudo = true, start = "/start-etcd", s
 #[test]
 #[ignore = "slow"]
 fn custom_commands_bootstrap_no_cluster_after_a_power_cut() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     machines.remove_initial_cluster();
     let profile = std::fs::read_to_string(machines.home.path().join("config/etcdsh/config.toml")).unwrap();
     let profile = [profile.split_once("driver =").unwrap().0, CUSTOM_COMMANDS].concat();
@@ -148,7 +148,7 @@ fn custom_commands_bootstrap_no_cluster_after_a_power_cut() {
 #[test]
 #[ignore = "slow"]
 fn full_disks_are_refused_and_explained() {
-    let Some(machines) = RealMachines::boot("3.7") else { return };
+    let machines = RealMachines::boot("3.7");
     let fill = "cd /var/lib/etcd; mkdir member.aside-1; fallocate -l $(($(df -B1 --output=avail . | tail -1) - 17000000)) member.aside-1/a";
     machines.run_shell(1, fill);
     find_refusal(&machines, "can replace infra1", "disk_full");
@@ -167,7 +167,7 @@ fn full_disks_are_refused_and_explained() {
 #[test]
 #[ignore = "slow"]
 fn members_that_do_not_run_are_explained() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     machines.remove_initial_cluster();
     machines.run_shell(1, "systemctl stop etcd; chown -R root: /var/lib/etcd/member; ! systemctl start etcd");
     for command in ["health", "doctor"] {
@@ -208,7 +208,7 @@ fn members_that_do_not_run_are_explained() {
 #[test]
 #[ignore = "slow"]
 fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
-    let Some(machines) = RealMachines::boot("3.5") else { return };
+    let machines = RealMachines::boot("3.5");
     machines.remove_initial_cluster();
     machines.run_etcdsh("member remove infra3").parse_json();
     machines.run_etcdsh("member add infra3 --peer-urls https://10.99.0.3:2380").parse_json();

@@ -150,8 +150,10 @@ fn interrupt_and_resume(machines: &RealMachines, case: FaultCase<'_>, operation:
 }
 
 /// Boots machines whose etcd would bootstrap a cluster if it started without data.
-fn boot_machines(version: &str) -> Option<RealMachines> {
-    RealMachines::boot(version).inspect(RealMachines::remove_initial_cluster)
+fn boot_machines(version: &str) -> RealMachines {
+    let machines = RealMachines::boot(version);
+    machines.remove_initial_cluster();
+    machines
 }
 
 fn remove_old_data(machines: &RealMachines, machine: usize) {
@@ -171,14 +173,14 @@ fn interrupt_replacement(machines: &RealMachines, case @ (_, machine, ..): Fault
 
 #[test]
 fn power_cut_of_a_member_without_data_bootstraps_no_cluster() {
-    let Some(machines) = boot_machines("3.6") else { return };
+    let machines = boot_machines("3.6");
     interrupt_replacement(&machines, (PowerCut, 3, "acted set_data_aside", 1));
 }
 
 #[test]
 #[ignore = "slow"]
 fn interrupted_replacements_finish() {
-    let Some(machines) = boot_machines("3.6") else { return };
+    let machines = boot_machines("3.6");
     let chosen = [(Reboot, 2, "acted add_member", 1)];
     let steps = "save_snapshot move_leader stop_member remove_member set_data_aside add_member start_member promote_member compare_hashes await_healthy";
     let kinds: Vec<_> = steps.split(' ').map(|step| format!("acted {step}")).collect();
@@ -199,7 +201,7 @@ fn interrupted_replacements_finish() {
 #[test]
 #[ignore = "slow"]
 fn interrupted_restarts_finish() {
-    let Some(machines) = boot_machines("3.7") else { return };
+    let machines = boot_machines("3.7");
     run_cases(
         &[1, 2, 3, 4, 5, 6, 7, 8].map(|at| ("step,outcome", at)),
         &[(PowerCut, 2, "acted restart_member", 2)],
@@ -216,7 +218,7 @@ fn interrupted_restarts_finish() {
 #[test]
 #[ignore = "slow"]
 fn interrupted_restores_finish() {
-    let Some(machines) = boot_machines("3.5") else { return };
+    let machines = boot_machines("3.5");
     let restore = |case: FaultCase<'_>, before_resume: &dyn Fn()| {
         let (kept, old) = wait_until("a key is written", || write_key(&machines, 1).ok_or_else(String::new));
         let _ = std::fs::remove_file(machines.home.path().join("s.db"));

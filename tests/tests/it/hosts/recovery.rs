@@ -46,7 +46,7 @@ fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case
 
 #[test]
 fn real_machines_are_recovered_and_an_unreachable_one_must_be_declared_lost() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     let read = |machine, key: &str| machines.run_etcdctl(machine, &format!("get {key} --print-value-only")).stdout;
     // Without its first settings, systemd restarts a wiped member as a cluster of its own.
     machines.remove_initial_cluster();

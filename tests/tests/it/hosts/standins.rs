@@ -39,7 +39,7 @@ const STEPS: [(&str, &str, &str); 12] = [
 
 #[test]
 fn machine_responds_like_the_standins() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     let home = TestHome::new();
     let place = home.path().display().to_string();
     write_programs(home.path());

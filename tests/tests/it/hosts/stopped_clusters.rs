@@ -63,7 +63,7 @@ fn stopped_members_are_started_and_not_replaced_by_an_older_snapshot() {
 #[test]
 fn writes_of_a_killed_member_are_newer_too() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         cluster.run_etcdctl(&["put", "k", "old"]);
         let file = cluster.home().join("backup.db");
         cluster.call("snapshot save", json!({ "path": file })).unwrap();
@@ -82,7 +82,7 @@ fn writes_of_a_killed_member_are_newer_too() {
 
 #[test]
 fn member_without_its_data_is_not_started() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "k", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("sandbox wipe", json!({ "member": "infra3" })).unwrap();
@@ -108,7 +108,7 @@ fn member_without_its_data_is_not_started() {
 #[test]
 fn health_names_rejected_peer_certificates() {
     run_on_versions(select_versions("3.6", &["3.4", "3.6"]), |setup| {
-        let cluster = TestCluster::start(setup.version, SandboxOptions { tls: true, ..setup.options }).unwrap();
+        let cluster = TestCluster::start(setup.version, SandboxOptions { tls: true, ..setup.options });
         let all = ["infra1", "infra2", "infra3"];
         cluster.kill(&all);
         // Peers reject a client certificate of a server.

@@ -55,7 +55,7 @@ impl<'c> SystemdUnit<'c> {
              drop_in_dir = \"{home}/unit/drop_ins\"\n[profiles.prod.hosts.members.infra4]\n{more}\n",
             self.endpoint
         );
-        self.cluster.write_file("config/etcdsh/config.toml", &text);
+        self.cluster.write_config(&text);
         self.cluster.caller.profile(&[("profile", "prod")]).unwrap_or_else(|error| panic!("{error:?}"))
     }
 

@@ -189,7 +189,7 @@ fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
 /// A container on the same machine may run another etcd whose data directory has the same path inside the container.
 #[test]
 fn an_etcd_in_another_container_is_not_the_member() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
     let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
     let (own, other) = (home.join("data"), home.join("other"));
@@ -311,7 +311,7 @@ fn members_are_restarted_although_another_host_is_unreachable() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn unsuitable_hosts_are_reported_before_any_change() {
-    let cluster = start_plain_cluster("3.6").unwrap();
+    let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);
     let mut table = CaseTable::default();
     let away = unit.blocking_host("host = \"root@away.test\"").inspect_member().unwrap_err();

@@ -13,8 +13,10 @@ const REPLACE: &str = "member replace etcd-1 --allow member_healthy";
 const RESTORE: &str = "restore cluster saved.db --allow cluster_serves";
 const RESTART: &str = "rolling-restart --settle 0s";
 
-fn create_with_profile(kind: &str) -> Option<TestStatefulSet> {
-    TestStatefulSet::create(kind).inspect(TestStatefulSet::init_profile)
+fn create_with_profile(kind: &str) -> TestStatefulSet {
+    let set = TestStatefulSet::create(kind);
+    set.init_profile();
+    set
 }
 
 /// Returns all that a command has printed, without its line breaks.

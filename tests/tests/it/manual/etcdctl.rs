@@ -5,7 +5,7 @@ use std::path::Path;
 
 use etcdsh_core::frontend::foreign_words::{WordTranslation, translate_words};
 use etcdsh_tests::pages::read_page;
-use etcdsh_tests::{ETCD_VERSIONS, TestHome, find_etcd};
+use etcdsh_tests::{TestHome, list_etcd_releases};
 
 use super::read_stdout;
 
@@ -37,8 +37,7 @@ fn each_command_of_etcdctl_and_etcdutl_has_a_row_that_agrees_with_the_suggestion
     let (page, mut wrong) = (read_page("docs/getting-started/etcdctl.md"), Vec::new());
     for program in ["etcdctl", "etcdutl"] {
         let section = page.split("\n## ").find(|section| section.starts_with(program)).unwrap();
-        let versions = ETCD_VERSIONS.iter().filter(|version| (program, **version) != ("etcdutl", "3.4"));
-        let tools = versions.filter_map(|version| find_etcd(version));
+        let tools = list_etcd_releases().into_iter().filter(|tools| (program, tools.minor()) != ("etcdutl", "3.4"));
         let commands: BTreeSet<_> = tools.flat_map(|tools| list_commands(&tools.program(program))).collect();
         for command in commands {
             let mut rows = section.lines().filter_map(|line| line.split_once(" | "));

@@ -63,7 +63,7 @@ fn draw_screen(screen: &Screen) -> String {
 /// IDs, times and the leader differ in each run, so only the states are compared with the committed picture.
 #[test]
 fn picture_of_the_readme_shows_a_recovery() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     add_etcdsh_to_path(&cluster);
     let mut bash = cluster.command("bash".into());
     let terminal = TestTerminal::start(bash.args(["-c", &read_page("tests/manual/picture.sh")]), ROWS, COLUMNS);

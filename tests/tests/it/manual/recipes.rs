@@ -13,7 +13,7 @@ const CONFIG: &str =
     r#"{"ttl": 30, "id": 17250000000000000001, "postgresql": {"parameters": {"max_connections": 100}}}"#;
 
 fn prepare_cluster() -> TestCluster {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     add_etcdsh_to_path(&cluster);
     cluster.write_file(
         "bin/start-member",

@@ -41,7 +41,7 @@ fn members_complete_by_name_and_id() {
 
 #[test]
 fn keys_users_and_items_of_lists_complete() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     for key in ["/app/a", "/app/b/c", "/other"] {
         cluster.run_etcdctl(&["put", key, "x"]);
     }
@@ -72,7 +72,7 @@ fn keys_users_and_items_of_lists_complete() {
 
 #[test]
 fn sandboxes_and_their_members_complete() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let home: &TestHome = &cluster;
     let members = complete_line(home, "", "etcd sandbox kill inf");
     assert_eq!(list_values(&members), ["infra1", "infra2", "infra3"]);

@@ -11,7 +11,7 @@ use crate::fixtures::terminal::TestTerminal;
 #[case::closure(r#"{|| first 1 | to nuon | $"own hook: ($in)" }"#)]
 #[case::string(r#"'first 1 | to nuon | $"own hook: ($in)"'"#)]
 fn hook_shows_screens_and_passes_on_everything_else(#[case] previous: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let guide = read_page("docs/guides/nushell.md");
     let line = guide.lines().find(|line| line.contains("= etcd display-hook")).unwrap();
     let settings = "$env.config.show_banner = false; $env.ETCDSH_PROFILE = 'sandbox'; $env.PROMPT_COMMAND = 'ready'";

@@ -17,7 +17,7 @@ fn check_pipelines(cluster: &TestCluster, cases: &[(&str, Value)]) {
 
 #[test]
 fn piped_keys_are_used_or_refused() {
-    let (cluster, refused) = (TestCluster::start_three("3.6").unwrap(), || json!("etcd::invalid_input"));
+    let (cluster, refused) = (TestCluster::start_three("3.6"), || json!("etcd::invalid_input"));
     check_pipelines(
         &cluster,
         &[
@@ -66,7 +66,7 @@ fn piped_keys_are_used_or_refused() {
 
 #[test]
 fn piped_members_and_backups_are_the_target() {
-    let (cluster, refused) = (TestCluster::start_three("3.6").unwrap(), || json!("etcd::invalid_input"));
+    let (cluster, refused) = (TestCluster::start_three("3.6"), || json!("etcd::invalid_input"));
     let restarted = |input: &str| {
         format!(
             "{input} | etcd rolling-restart -n | get plan | where step == restart_member | get target | each {{ split row ' ' | first }} | sort"
@@ -132,7 +132,7 @@ fn piped_members_and_backups_are_the_target() {
 
 #[test]
 fn pipelines_of_the_help_have_their_results() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let script = "scope commands | where category == etcd | get examples | flatten | where example =~ ' \\| |^\\(' and example !~ '{\\|it' | to json";
     let examples = cluster.run_nu(script).parse_json();
     let examples = examples.as_array().unwrap();
@@ -152,7 +152,7 @@ fn pipelines_of_the_help_have_their_results() {
 
 #[test]
 fn recipes_of_the_manual_run() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let blocks = include_str!("../../../../docs/guides/nushell.md").split("```nushell").skip(1);
     let recipes: String = blocks.map(|block| block.split("```").next().unwrap()).collect();
     let recipes = recipes.replace("^etcdsh", &format!("^{}", etcdsh_tests::find_program("etcdsh").display()));

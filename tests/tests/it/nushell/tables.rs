@@ -35,7 +35,7 @@ fn check_one_line_a_row(cluster: &TestCluster, command: &str, rows: usize, words
 
 #[test]
 fn tables_say_who_and_what_is_wrong_in_one_line() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     check_one_line_a_row(&cluster, "etcd health", 3, &["infra1", "healthy"]);
     check_one_line_a_row(&cluster, "etcd status", 3, &["infra1"]);
     cluster.kill(&["infra3"]);

@@ -19,7 +19,7 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
     let options =
         SandboxOptions { tls: false, flags: vec!["--corrupt-check-time=2s".to_owned()], ..SandboxOptions::default() };
     let faults = [MemberFault { kind: ChangedValue, is_started: true }, Nothing.into(), Nothing.into()];
-    let broken = BrokenCluster::start_with("3.6", options, 1, &faults).unwrap();
+    let broken = BrokenCluster::start_with("3.6", options, 1, &faults);
     let cluster = &broken.cluster;
     // The first leader may raise the alarm before the leadership has moved.
     drop(cluster.call("leader move", json!({ "member": "infra1" })));
@@ -51,7 +51,7 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
 
 #[test]
 fn stopped_cluster_that_was_never_seen_gets_the_steps_for_its_endpoints() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     cluster.kill(&["infra1", "infra2", "infra3"]);
     drop(std::fs::remove_dir_all(cluster.caller.dirs.state.join("members")));
     let output = run_without_hosts(&cluster, "cluster recover --dry-run");

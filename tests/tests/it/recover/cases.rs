@@ -14,7 +14,7 @@ use super::faults::{BrokenCluster, MemberFault, damage_disk};
 use crate::diagnosis::doctor::replace_certificate;
 
 pub(super) fn break_cluster(version: &str, faults: &[Fault]) -> BrokenCluster {
-    BrokenCluster::start(version, 0, &faults.iter().map(|kind| (*kind).into()).collect::<Vec<_>>()).unwrap()
+    BrokenCluster::start(version, 0, &faults.iter().map(|kind| (*kind).into()).collect::<Vec<_>>())
 }
 
 pub(super) fn list_steps(report: &Json) -> Vec<&str> {
@@ -108,7 +108,7 @@ fn recovery_is_resumed_after_each_event(#[case] version: &str, #[case] faults: &
 #[ignore = "slow"]
 fn rebuild_keeps_tls_and_users(#[values("3.4", "3.7")] version: &str) {
     let options = SandboxOptions { tls: true, auth: true, ..SandboxOptions::default() };
-    let broken = BrokenCluster::start_with(version, options, 0, &[Killed, Wiped, Wiped].map(Into::into)).unwrap();
+    let broken = BrokenCluster::start_with(version, options, 0, &[Killed, Wiped, Wiped].map(Into::into));
     let report = broken.recover(json!({})).unwrap();
     assert!(report["ok"] == true && read_summary(&report).contains("may lack later writes"), "{report:#}");
     broken.check_recovered();
@@ -134,7 +134,7 @@ fn corrupt_leader_is_replaced_and_the_alarm_is_cleared(#[values("3.5", "3.6")] v
     let flag = if version == "3.5" { "--experimental-corrupt-check-time=2s" } else { "--corrupt-check-time=2s" };
     let options = SandboxOptions { flags: vec![flag.to_owned()], ..SandboxOptions::default() };
     let faults = [MemberFault { kind: ChangedValue, is_started: true }, Nothing.into(), Nothing.into()];
-    let broken = BrokenCluster::start_with(version, options, 1, &faults).unwrap();
+    let broken = BrokenCluster::start_with(version, options, 1, &faults);
     // The first leader may raise the alarm before the leadership has moved.
     drop(broken.cluster.call("leader move", json!({ "member": "infra1" })));
     etcdsh_tests::wait_until("etcd raises the alarm", || {
@@ -150,7 +150,7 @@ fn corrupt_leader_is_replaced_and_the_alarm_is_cleared(#[values("3.5", "3.6")] v
 fn full_quota_leads_into_space_recover() {
     let options =
         SandboxOptions { flags: vec!["--quota-backend-bytes=2000000".to_owned()], ..SandboxOptions::default() };
-    let broken = BrokenCluster::start_with("3.6", options, 0, &[Nothing; 3].map(Into::into)).unwrap();
+    let broken = BrokenCluster::start_with("3.6", options, 0, &[Nothing; 3].map(Into::into));
     while !broken.cluster.run_etcdctl(&["alarm", "list"]).contains("NOSPACE") {
         drop(broken.cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(200_000)));
     }
@@ -200,7 +200,7 @@ fn restore_refuses_an_older_snapshot_whatever_the_survivor_does(#[values(Nothing
 
 #[test]
 fn lock_keys_are_not_newer_data() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let file = cluster.home().join("backup.db");
     cluster.run_etcdctl(&["put", "k", "v"]);
     let saved = cluster.call("snapshot save", json!({ "path": file })).unwrap();
@@ -260,7 +260,7 @@ fn restore_refuses_to_drop_newer_users() {
 #[ignore = "slow"]
 fn quorum_with_the_same_ids_does_not_replace_the_only_copy() {
     let restarted = MemberFault { kind: Wiped, is_started: true };
-    let broken = BrokenCluster::start("3.6", 0, &[Killed.into(), restarted, restarted]).unwrap();
+    let broken = BrokenCluster::start("3.6", 0, &[Killed.into(), restarted, restarted]);
     let run = |args: &[&str]| broken.cluster.run_etcdctl_on("infra2", args);
     (0..30).for_each(|number| drop(run(&["put", &format!("/other/{number}"), "v"])));
     run(&["compact", "30", "--physical"]);
@@ -287,7 +287,7 @@ fn wal_of_a_restored_cluster_is_dropped_only_with_the_override() {
 
 #[test]
 fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let (backups, extracted) = (cluster.home().join("backups"), cluster.home().join("state.db"));
     let mut follow = cluster.command(etcdsh_tests::find_program("etcdsh"));
     let mut follow = follow.args(["backup", "follow", "--profile", "sandbox"]).arg(&backups).spawn().unwrap();
@@ -320,7 +320,7 @@ fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
 #[ignore = "slow"]
 fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] version: &str, #[case] auth: bool) {
     let options = SandboxOptions { auth, ..SandboxOptions::default() };
-    let broken = BrokenCluster::start_with(version, options, 0, &[Killed.into(); 3]).unwrap();
+    let broken = BrokenCluster::start_with(version, options, 0, &[Killed.into(); 3]);
     let cluster = &broken.cluster;
     let dry = broken.recover(json!({ "lost": ["infra1", "infra2"], "dry_run": true })).unwrap();
     assert!(read_summary(&dry).contains("declared lost, so its data (revision "), "{dry:#}");
@@ -353,7 +353,7 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] versio
 
 #[rstest]
 fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4", "3.5", "3.7")] version: &str) {
-    let Some(broken) = BrokenCluster::start(version, 0, &[CorruptWal.into()]) else { return };
+    let broken = BrokenCluster::start(version, 0, &[CorruptWal.into()]);
     let (cluster, backups) = (&broken.cluster, broken.cluster.home().join("later"));
     broken.recover(json!({})).unwrap();
     cluster.call("backup run", json!({ "folder": backups })).unwrap();
@@ -374,9 +374,7 @@ fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4"
 #[test]
 #[ignore = "slow"]
 fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
-    let Some(broken) = BrokenCluster::start_restored("3.4", 1, &[CorruptWal, Killed, Wiped].map(Into::into)) else {
-        return;
-    };
+    let broken = BrokenCluster::start_restored("3.4", 1, &[CorruptWal, Killed, Wiped].map(Into::into));
     broken.recover(json!({})).unwrap();
     broken.check_recovered();
 }
@@ -384,7 +382,7 @@ fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
 /// Only the content tells a backup from before a new bootstrap from a database whose WAL has lost its end.
 #[rstest]
 fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same_history: bool) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let (data, call) = (cluster.member("infra1").data_dir(), |name| cluster.call(name, json!({ "member": "infra1" })));
     let (wal, backup) = (data.join(super::faults::WAL), cluster.home().join("backup.db"));
     cluster.run_etcdctl(&["put", "/first", "v"]);
@@ -426,7 +424,7 @@ fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::P
 #[case::intact(false, "histories_differ")]
 #[case::corrupt(true, "writes_missing")]
 fn user_of_a_member_that_was_restored_by_hand_is_kept(#[case] is_corrupt: bool, #[case] code: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let (file, restore) = (cluster.home().join("backup.db"), prepare_restore_by_hand(&cluster));
     cluster.wait_for_storage_version();
     cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
@@ -454,7 +452,7 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
     #[case] is_newer: bool,
     #[case] source: Option<&str>,
 ) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let (file, restore) = (cluster.home().join("backup.db"), prepare_restore_by_hand(&cluster));
     let put = |value| cluster.run_etcdctl_on("infra1", &["put", "/key", value]);
     cluster.wait_for_storage_version();
@@ -492,7 +490,7 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
 #[case::nothing(true, false)]
 fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[case] has_backup: bool) {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();
-    let cluster = TestCluster::start("3.6", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { flags, ..SandboxOptions::default() });
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     let (database, backups) = (data("infra1").join("snap/db"), cluster.home().join("backups"));
     cluster.wait_for_storage_version();
@@ -531,7 +529,7 @@ fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[ca
 
 #[test]
 fn backup_of_another_cluster_in_the_profile_is_not_restored() {
-    let (broken, other) = (break_cluster("3.6", &[Wiped]), TestCluster::start_three("3.6").unwrap());
+    let (broken, other) = (break_cluster("3.6", &[Wiped]), TestCluster::start_three("3.6"));
     let backups = other.home().join("backups");
     other.call("backup run", json!({ "folder": backups })).unwrap();
     let mut profile = broken.cluster.profile();
@@ -573,7 +571,7 @@ fn restore_refuses_to_replace_a_newer_database_without_its_wal() {
 #[ignore = "slow"]
 fn members_that_each_run_alone_are_joined_on_the_chosen_data() {
     let own = MemberFault { kind: OwnCluster, is_started: true };
-    let broken = BrokenCluster::start("3.6", 0, &[own; 3]).unwrap();
+    let broken = BrokenCluster::start("3.6", 0, &[own; 3]);
     assert_eq!(broken.cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap()["ok"], true);
     assert_eq!(broken.read_healthy_keys()["/own"], "infra2");
 }
@@ -588,7 +586,7 @@ fn restore_refuses_to_drop_the_wal_beside_a_corrupt_database() {
 #[test]
 fn replacement_does_not_copy_data_that_another_member_contradicts() {
     let changed = MemberFault { kind: ChangedValue, is_started: true };
-    let broken = BrokenCluster::start("3.6", 1, &[changed, Nothing.into(), Wiped.into()]).unwrap();
+    let broken = BrokenCluster::start("3.6", 1, &[changed, Nothing.into(), Wiped.into()]);
     broken.cluster.wait_for_leader();
     let error = broken.cluster.call("member replace", json!({ "member": "infra3" })).unwrap_err();
     assert_eq!(error.code(), "data_differs", "{error:?}");
@@ -599,7 +597,7 @@ fn replacement_does_not_copy_data_that_another_member_contradicts() {
 #[test]
 fn login_at_a_member_without_authentication_does_not_stop_the_recovery() {
     let options = SandboxOptions { auth: true, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).unwrap();
+    let cluster = TestCluster::start("3.6", options);
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "own-cluster" })).unwrap();
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
 }
@@ -610,7 +608,7 @@ fn login_at_a_member_without_authentication_does_not_stop_the_recovery() {
 #[case(&["put", "/new", "1"], &["get", "/new"])]
 #[case(&["user", "add", "new", "--no-password"], &["user", "list"])]
 fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &[&str], #[case] read: &[&str]) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let [first, second, abandoned] = ["first.db", "second.db", "abandoned.db"].map(|name| cluster.home().join(name));
     let save = |path| cluster.call("snapshot save", json!({ "path": path })).unwrap();
     let restore = |file, bump: i64| {
@@ -638,7 +636,7 @@ fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &
 
 #[test]
 fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     let mut profile = cluster.profile();
     profile.backups = Some(cluster.home().join("backups"));
     cluster.run_etcdctl(&["put", "/k", "saved"]);
@@ -656,7 +654,7 @@ fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
 
 #[test]
 fn wiped_member_that_could_not_join_has_no_data() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.run_etcdctl(&["put", "/k", "v"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "wiped" })).unwrap();
     let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
@@ -665,7 +663,7 @@ fn wiped_member_that_could_not_join_has_no_data() {
 
 #[test]
 fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let profile = etcdsh_core::profile::Profile { hosts: None, cluster_id: None, ..cluster.profile() };
     cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
     cluster.kill(&["infra1", "infra3"]);
@@ -686,7 +684,7 @@ fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
 /// Lets infra1 and infra2 start again empty, and infra3 join them with its old data. Raft allows that only if both histories have the
 /// same terms; returns none if an election has prevented that.
 fn join_two_histories() -> Option<TestCluster> {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let write = |member: &str, prefix: &str, count: usize| {
         let put = |number| cluster.run_etcdctl_on(member, &["put", &format!("{prefix}{number}"), "v", "-w", "json"]);
         (0..count)
@@ -728,7 +726,7 @@ fn last_copy_that_has_joined_an_empty_quorum_is_not_outvoted() {
 /// A restarted member then hashes other revisions than the rest.
 #[test]
 fn diverged_member_is_found_after_a_compaction_to_the_newest_revision() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
     cluster.run_etcdctl_on("infra3", &["compact", "2", "--physical"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "changed-value" })).unwrap();
@@ -744,7 +742,7 @@ fn diverged_member_is_found_after_a_compaction_to_the_newest_revision() {
 #[test]
 fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
     let flags = vec!["--quota-backend-bytes=1000000".to_owned()];
-    let cluster = TestCluster::start("3.5", SandboxOptions { members: 1, flags, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.5", SandboxOptions { members: 1, flags, ..SandboxOptions::default() });
     // The value exceeds the quota, so the database stays almost empty.
     while !cluster.run_etcdctl(&["alarm", "list"]).contains("NOSPACE") {
         drop(cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(1_100_000)));
@@ -757,7 +755,7 @@ fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
 #[rstest]
 #[ignore = "slow"]
 fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(#[values("3.4", "3.6")] version: &str) {
-    let cluster = TestCluster::start_three(version).unwrap();
+    let cluster = TestCluster::start_three(version);
     cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
     let (leader, follower) = (cluster.wait_for_leader(), cluster.list_followers().remove(0));
     // A physical compaction also flushes the database of the member that is killed later.
@@ -788,7 +786,7 @@ fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(
 #[ignore = "slow"]
 fn member_is_replaced_under_an_alarm_after_a_compaction_to_the_newest_revision() {
     let flags = vec!["--quota-backend-bytes=2000000".to_owned()];
-    let cluster = TestCluster::start("3.4", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.4", SandboxOptions { flags, ..SandboxOptions::default() });
     while !cluster.run_etcdctl(&["alarm", "list"]).contains("NOSPACE") {
         drop(cluster.run_etcdctl_with_input(&["put", "large"], &"x".repeat(200_000)));
     }
@@ -816,7 +814,7 @@ fn wal_of_another_cluster_without_any_database_has_a_remedy() {
 
 #[test]
 fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let profile = etcdsh_core::profile::Profile { cluster_id: None, ..cluster.profile() };
     cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
     cluster.kill(&["infra1", "infra3"]);
@@ -831,7 +829,7 @@ fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
 
 #[test]
 fn denied_write_before_a_crash_is_no_failed_start() {
-    let cluster = TestCluster::start("3.5", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.5", SandboxOptions { auth: true, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["user", "add", "app:secret"]);
     let mut etcdctl = cluster.etcdctl_for_profile(&cluster.profile());
     let denied = etcdsh_tests::run_command(etcdctl.args(["--user", "app:secret", "put", "/key", "v"]), "");
@@ -845,7 +843,7 @@ fn denied_write_before_a_crash_is_no_failed_start() {
 #[test]
 #[ignore = "slow"]
 fn expired_certificates_are_named_instead_of_a_lost_quorum() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let expire = |name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1");
     expire("infra1");
     let report = cluster.call("cluster recover", json!({})).unwrap();
@@ -863,7 +861,7 @@ fn expired_certificates_are_named_instead_of_a_lost_quorum() {
 
 #[rstest]
 fn lease_change_that_the_quorum_lacks_is_a_write(#[values("grant", "revoke")] change: &str) {
-    let Some(cluster) = TestCluster::start_three("3.4") else { return };
+    let cluster = TestCluster::start_three("3.4");
     let (names, data) = (["infra1", "infra2", "infra3"], |name| cluster.member(name).data_dir().join("member"));
     let lease = cluster.run_etcdctl(&["lease", "grant", "900"]);
     cluster.run_etcdctl(&["put", "/key", "v"]);

@@ -62,7 +62,7 @@ fn member_that_was_wiped_and_started_again_is_no_copy() {
 #[ignore = "slow"]
 fn member_without_its_raft_snapshots_is_replaced() {
     let flags = ["--snapshot-count=5", "--max-wals=1"].map(str::to_owned).to_vec();
-    let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() });
     let (data, value) = (cluster.member("infra3").data_dir().join("member"), "x".repeat(1_400_000));
     (0..60).for_each(|_| drop(cluster.run_etcdctl_with_input(&["put", "/key"], &value).unwrap()));
     cluster.call("sandbox restart", json!({ "member": "infra3" })).unwrap();
@@ -78,7 +78,7 @@ fn member_without_its_raft_snapshots_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "/key", "v"]);
     std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member")).unwrap();
     let report = cluster.call("cluster recover", json!({})).unwrap();
@@ -96,7 +96,7 @@ fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
 #[test]
 #[ignore = "slow"]
 fn frozen_process_with_the_last_copy_is_not_killed() {
-    let cluster = TestCluster::start_three("3.4").unwrap();
+    let cluster = TestCluster::start_three("3.4");
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key", "v"]);
     let (pid, file) = (cluster.sandbox.member_rows().unwrap()[0].pid.unwrap(), cluster.home().join("copy.db"));
@@ -161,7 +161,7 @@ fn resumed_recovery_adds_a_member_again_that_was_removed_meanwhile() {
 /// Only infra3 has the last writes. Without it, infra2 would form a quorum with infra1.
 #[test]
 fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
-    let broken = BrokenCluster::start("3.6", 2, &[Stale, Stale, Killed].map(Into::into)).unwrap();
+    let broken = BrokenCluster::start("3.6", 2, &[Stale, Stale, Killed].map(Into::into));
     let (cluster, restart) = (&broken.cluster, |member: &str| json!({ "member": member, "how": "restarted" }));
     cluster.call("sandbox break", restart("infra1")).unwrap();
     for (at, member) in [(1, "infra2"), (2, "infra3")] {
@@ -178,7 +178,7 @@ fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
 }
 
 fn start_and_stop_one(version: &str) -> TestCluster {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
     cluster
@@ -220,7 +220,7 @@ fn health_names_the_state_of_a_member_that_is_too_large_to_verify() {
 
 #[test]
 fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let all = ["infra1", "infra2", "infra3"];
     cluster.kill(&all);
     all.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
@@ -240,7 +240,7 @@ fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
 #[test]
 #[ignore = "slow"]
 fn last_write_that_only_a_wal_beside_a_corrupt_database_has_is_named() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let (data, old) = (|name: &str| cluster.member(name).data_dir().join("member"), cluster.home().join("old"));
     cluster.wait_for_storage_version();
     cluster.call("leader move", json!({ "member": "infra3" })).unwrap();

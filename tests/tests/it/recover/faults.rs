@@ -122,30 +122,25 @@ pub(super) const DATABASE: &str = "member/snap/db";
 
 impl BrokenCluster {
     /// Starts a cluster, makes the member at `leader` its leader, and injects the faults.
-    pub(super) fn start(version: &str, leader: usize, faults: &[MemberFault]) -> Option<Self> {
+    pub(super) fn start(version: &str, leader: usize, faults: &[MemberFault]) -> Self {
         Self::start_with(version, SandboxOptions::default(), leader, faults)
     }
 
-    pub(super) fn start_with(
-        version: &str,
-        options: SandboxOptions,
-        leader: usize,
-        faults: &[MemberFault],
-    ) -> Option<Self> {
-        let cluster = TestCluster::start(version, SandboxOptions { members: faults.len(), ..options })?;
-        Some(Self::inject_faults(cluster, ClusterSetup { leader, ..ClusterSetup::default() }, faults))
+    pub(super) fn start_with(version: &str, options: SandboxOptions, leader: usize, faults: &[MemberFault]) -> Self {
+        let cluster = TestCluster::start(version, SandboxOptions { members: faults.len(), ..options });
+        Self::inject_faults(cluster, ClusterSetup { leader, ..ClusterSetup::default() }, faults)
     }
 
     /// Like [`start`](Self::start), for a cluster that was restored before.
-    pub(super) fn start_restored(version: &str, leader: usize, faults: &[MemberFault]) -> Option<Self> {
+    pub(super) fn start_restored(version: &str, leader: usize, faults: &[MemberFault]) -> Self {
         Self::start_as(version, ClusterSetup { leader, is_restored: true, is_live: false }, faults)
     }
 
-    pub(super) fn start_as(version: &str, setup: ClusterSetup, faults: &[MemberFault]) -> Option<Self> {
+    pub(super) fn start_as(version: &str, setup: ClusterSetup, faults: &[MemberFault]) -> Self {
         // Members that reject each other reconnect ten times per second, which is expensive with TLS.
         let options = SandboxOptions { members: faults.len(), tls: !setup.is_live, ..SandboxOptions::default() };
         let cluster =
-            if setup.is_live { TestCluster::grow(version, options)? } else { TestCluster::start(version, options)? };
+            if setup.is_live { TestCluster::grow(version, options) } else { TestCluster::start(version, options) };
         if setup.is_restored {
             let file = cluster.home().join("first.db");
             cluster.wait_for_storage_version();
@@ -158,7 +153,7 @@ impl BrokenCluster {
             // Its usual flags make it bootstrap one.
             faults[0].kind = Fault::Wiped;
         }
-        Some(Self::inject_faults(cluster, setup, &faults))
+        Self::inject_faults(cluster, setup, &faults)
     }
 
     fn inject_faults(cluster: TestCluster, setup: ClusterSetup, faults: &[MemberFault]) -> Self {
@@ -190,6 +185,9 @@ impl BrokenCluster {
             signal(&name, if fault.kind == Fault::Frozen { Signal::STOP } else { Signal::KILL });
         }
         members().enumerate().for_each(|(at, (name, fault))| damage_disk(&cluster, (at, &name), fault.kind));
+        if faults.iter().any(|fault| fault.kind == Fault::Frozen) {
+            cluster.use_default_timeouts();
+        }
         let has_log = |fault: MemberFault| {
             !matches!(fault.kind, Fault::Wiped | Fault::CorruptWal | Fault::CorruptDatabase | Fault::OwnCluster)
         };

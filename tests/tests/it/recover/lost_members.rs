@@ -14,7 +14,7 @@ const LOST: [&str; 2] = ["infra1", "infra2"];
 
 /// Interrupts a rebuild without two members before one of its steps.
 fn interrupt_rebuild(step: usize) -> TestCluster {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     let outcome =
@@ -76,7 +76,7 @@ fn repeated_rebuild_checks_the_names_and_kills_frozen_members() {
 
 #[test]
 fn member_that_waits_for_a_quorum_is_not_lost() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
@@ -127,7 +127,7 @@ fn hide_processes(cluster: &TestCluster, work: impl FnOnce()) {
 
 #[test]
 fn endpoint_with_a_bad_certificate_may_be_a_lost_member() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.kill(&["infra3"]);
     LOST.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
     hide_processes(&cluster, || {
@@ -138,9 +138,9 @@ fn endpoint_with_a_bad_certificate_may_be_a_lost_member() {
 
 #[test]
 fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     let mut change = cluster.etcdctl_for_profile(&cluster.profile());
-    change.args(["--command-timeout=30s", "--dial-timeout=30s", "user", "passwd", "root", "--interactive=false"]);
+    change.args(["user", "passwd", "root", "--interactive=false"]);
     run_command(&mut change, "new\n").unwrap();
     cluster.kill(&["infra3"]);
     wait_until("the other two have a leader", || match cluster.call("member list", json!({})) {
@@ -155,7 +155,7 @@ fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
 #[test]
 #[ignore = "slow"]
 fn frozen_members_are_killed_if_they_are_lost() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.run_etcdctl_on("infra3", &["put", "/key", "v"]);
     LOST.iter().for_each(|name| cluster.pause(name));
     assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap()["ok"], true);
@@ -164,7 +164,7 @@ fn frozen_members_are_killed_if_they_are_lost() {
 
 /// Rebuilds the cluster on the third member, which then gets the key `/new`.
 fn rebuild_alone(version: &str) -> TestCluster {
-    let cluster = TestCluster::start_three(version).unwrap();
+    let cluster = TestCluster::start_three(version);
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("cluster recover", json!({ "lost": LOST })).unwrap();
@@ -309,7 +309,7 @@ fn advice_without_hosts_starts_no_lost_member() {
 #[test]
 #[ignore = "slow"]
 fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     let (directory, backup) = (cluster.sandbox.directory(), cluster.sandbox.directory().join("backup.db"));
     let data = |name| cluster.member(name).data_dir().join("member");
     let corrupt = || LOST.map(|name| std::fs::write(data(name).join("snap/db"), [0xa5; 32 << 10]).unwrap());

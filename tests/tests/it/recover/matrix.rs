@@ -62,7 +62,7 @@ fn run_case(number: usize, kinds: &[Fault]) {
     };
     let expected = expect_outcome(setup, &faults);
     println!("case {number}: etcd {version}, {setup:?}, {faults:?}: {expected:?}");
-    let Some(mut broken) = BrokenCluster::start_as(version, setup, &faults) else { return };
+    let mut broken = BrokenCluster::start_as(version, setup, &faults);
     let start = std::time::Instant::now();
     match broken.recover(json!({})) {
         Ok(report) => {

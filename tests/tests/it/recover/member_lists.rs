@@ -38,8 +38,8 @@ fn list_with_dead_peer_url(cluster: &TestCluster, name: &str) {
 }
 
 /// Grows a cluster from one member to three, and gives infra1 its disk from before. It is stopped afterwards.
-fn grow_and_revert(version: &str) -> Option<TestCluster> {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })?;
+fn grow_and_revert(version: &str) -> TestCluster {
+    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
     let (data, old) = (cluster.member("infra1").data_dir(), cluster.home().join("old"));
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
     cluster.pause("infra1");
@@ -50,12 +50,12 @@ fn grow_and_revert(version: &str) -> Option<TestCluster> {
     cluster.run_etcdctl_on("infra2", &["put", "/key/2", "v"]);
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(old, data).unwrap();
-    Some(cluster)
+    cluster
 }
 
 #[test]
 fn disk_from_before_the_cluster_grew_is_not_started() {
-    let Some(cluster) = grow_and_revert("3.5") else { return };
+    let cluster = grow_and_revert("3.5");
     cluster.kill(&NAMES[1..]);
     let report = cluster.call("cluster recover", json!({})).unwrap();
     let start = &report["steps"][0];
@@ -80,7 +80,7 @@ fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
     #[case] copies: usize,
     #[case] has_host: bool,
 ) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let (data, old) = (|name| cluster.member(name).data_dir().join("member"), |name| cluster.home().join(name));
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
     for name in &NAMES[..copies] {
@@ -112,7 +112,7 @@ fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
 
 #[test]
 fn member_that_was_removed_unseen_is_no_reason_to_refuse() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     let profile = cluster.profile();
     let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
     cluster.kill(&["infra3"]);
@@ -128,7 +128,7 @@ fn member_that_was_removed_unseen_is_no_reason_to_refuse() {
 #[case::written("3.7", true)]
 #[ignore = "slow"]
 fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_written: bool) {
-    let Some(cluster) = grow_and_revert(version) else { return };
+    let cluster = grow_and_revert(version);
     // In a partition, infra1 elects itself before it hears of the other leader.
     list_with_dead_peer_url(&cluster, "infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
@@ -149,7 +149,7 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
 /// Only infra2 is left of the three, and does not know that its last write is committed.
 #[test]
 fn last_write_of_the_grown_cluster_is_not_left_behind() {
-    let Some(cluster) = grow_and_revert("3.5") else { return };
+    let cluster = grow_and_revert("3.5");
     cluster.kill(&NAMES[1..]);
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
@@ -162,7 +162,7 @@ fn last_write_of_the_grown_cluster_is_not_left_behind() {
 
 /// Stops infra1, writes a key to the others if one is given, kills them, and starts infra1 once with `--force-new-cluster`.
 fn force_beside_later_write(key: Option<&str>) -> TestCluster {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
@@ -297,7 +297,7 @@ fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
     #[case] version: &str,
     #[case] is_log_alone: bool,
 ) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let peers = depose_leader(&cluster, NAMES);
     if let Some(leader) = NAMES.iter().find(|name| is_log_alone && !peers.contains(name)) {
         std::fs::write(cluster.member(leader).data_dir().join("member/snap/db"), [0xa5; 32 << 10]).unwrap();
@@ -350,7 +350,7 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
 #[test]
 #[ignore = "slow"]
 fn copies_of_one_data_directory_are_explained() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.kill(&NAMES);
@@ -369,7 +369,7 @@ fn copies_of_one_data_directory_are_explained() {
 #[test]
 #[ignore = "slow"]
 fn swapped_data_directories_are_explained() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     let swap = || {
         let paths = [cluster.home().join("moved"), data("infra1"), data("infra3"), cluster.home().join("moved")];
@@ -399,7 +399,7 @@ fn swapped_data_directories_are_explained() {
 #[test]
 #[ignore = "slow"]
 fn copied_data_directory_with_the_last_write_can_be_the_source() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     cluster.kill(&["infra1", "infra3"]);
     std::fs::remove_dir_all(data("infra1")).unwrap();
@@ -418,7 +418,7 @@ fn copied_data_directory_with_the_last_write_can_be_the_source() {
 #[test]
 #[ignore = "slow"]
 fn rebuild_takes_the_peer_urls_of_the_profile() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     list_with_dead_peer_url(&cluster, "infra3");
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.kill(&NAMES);
@@ -430,7 +430,7 @@ fn rebuild_takes_the_peer_urls_of_the_profile() {
 
 #[test]
 fn removed_source_without_a_wal_does_not_bring_back_its_member_list() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
     wait_until_stored(&cluster, &["infra3"], "/key/1");
     let (profile, id) = (cluster.profile(), cluster.call("member list", json!({})).unwrap()[2]["member_id"].take());

@@ -12,7 +12,7 @@ use super::faults::{BrokenCluster, MemberFault, damage_disk};
 /// If infra3 has no fault, a backup gets its later writes before it is killed.
 fn serve_older_data(third: MemberFault) -> BrokenCluster {
     let options = SandboxOptions { tls: false, ..SandboxOptions::default() };
-    let broken = BrokenCluster::start_with("3.5", options, 2, &[Stale.into(), Stale.into(), third]).unwrap();
+    let broken = BrokenCluster::start_with("3.5", options, 2, &[Stale.into(), Stale.into(), third]);
     if third.kind == Nothing {
         broken.cluster.call("backup run", json!({ "folder": broken.backups, "member": "infra3" })).unwrap();
         broken.cluster.kill(&["infra3"]);

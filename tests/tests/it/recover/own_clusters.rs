@@ -15,7 +15,7 @@ use super::faults::{BrokenCluster, damage_disk, wait_until_stored};
 use crate::changes::procedure_faults::run_on_other_thread;
 
 fn start_with_own_cluster() -> TestCluster {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "own-cluster" })).unwrap();
     cluster
@@ -74,7 +74,7 @@ fn rebuild_warns_of_a_missing_wal_and_of_a_cluster_on_an_empty_mount_point() {
 fn keys_of_the_v2_api_are_not_dropped_without_an_override(#[case] version: &str, #[case] count: u32) {
     let flags = vec!["--enable-v2".to_owned(), format!("--snapshot-count={count}")];
     let options = SandboxOptions { flags, tls: false, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     let mut set = Command::new(cluster.tools.program("etcdctl"));
     set.env("ETCDCTL_API", "2").args(["--endpoints", &cluster.profile().endpoints[2].to_string(), "--no-sync"]);
     run_command(set.args(["set", "/old", "v"]), "").unwrap();
@@ -211,7 +211,7 @@ fn own_cluster_is_no_choice_while_the_other_disks_cannot_be_read() {
 #[test]
 #[ignore = "slow"]
 fn cluster_that_has_shrunk_to_one_member_is_no_cluster_of_its_own() {
-    let cluster = TestCluster::start_three("3.5").unwrap();
+    let cluster = TestCluster::start_three("3.5");
     cluster.run_etcdctl(&["put", "/key", "v"]);
     let profile = cluster.profile();
     for name in ["infra3", "infra2"] {

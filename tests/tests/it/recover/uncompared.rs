@@ -21,7 +21,7 @@ fn erase_pages(cluster: &TestCluster, text: &str) {
 #[rstest]
 fn user_without_the_root_role_is_refused(#[values("3.4", "3.7")] version: &str) {
     let options = SandboxOptions { tls: false, auth: true, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     cluster.run_etcdctl(&["user", "add", "app:secret"]);
     let error = cluster.call_with_profile(&profile_of(&cluster, "app", "secret"), "cluster recover", json!({}));
     assert_eq!(error.unwrap_err().code(), "permission_denied");
@@ -103,7 +103,7 @@ fn start_with_corrupt_leader(members: usize) -> BrokenCluster {
     // Without the start of the log, a new member receives the leader's file.
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();
     let options = SandboxOptions { flags, ..SandboxOptions::default() };
-    let broken = BrokenCluster::start_with("3.6", options, 2, &vec![Nothing.into(); members]).unwrap();
+    let broken = BrokenCluster::start_with("3.6", options, 2, &vec![Nothing.into(); members]);
     let cluster = &broken.cluster;
     for number in 0..6 {
         cluster.run_etcdctl(&["user", "add", &format!("UNHASHED-{number}-{}", "u".repeat(500)), "--no-password"]);

@@ -78,11 +78,11 @@ fn check_same_data_dirs(cluster: &TestCluster, tools: &EtcdPrograms, source: &Pa
 
 #[rstest]
 fn data_dirs_match_those_of_etcdutl(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let Some((cluster, _)) = start_with_revisions(version) else { return };
+    let (cluster, _) = start_with_revisions(version);
     let source = save_snapshot(&cluster, "source.db");
     cluster.kill(&["infra1"]);
     let stopped = cluster.member("infra1").data_dir().join("member/snap/db");
-    let tools = if version == "3.4" { find_etcd("3.5").unwrap() } else { cluster.tools.clone() };
+    let tools = if version == "3.4" { find_etcd("3.5") } else { cluster.tools.clone() };
     let home = cluster.home().join("made");
     let spec = |name: &str| single_member_restore(&home.join(name), None);
     let three = [("m2", "http://b:2380"), ("m1", "http://a:2380"), ("m2", "https://b:2381"), ("m3", "unix://c:23")];
@@ -146,7 +146,7 @@ fn restore_members(source: &Path, configs: &[MemberConfig], case: &RestoreCase) 
 
 /// Starts etcd with restored data directories, and checks the data, a write and a restart.
 fn check_etcd_starts(home: &Path, source: &Path, revision: i64, case: &RestoreCase) {
-    let Some(tools) = find_etcd(case.target) else { return };
+    let tools = find_etcd(case.target);
     let what = format!("{}, {} members, rewrite {}, bump {}", case.target, case.members, case.rewrite, case.bump);
     let directory = home.join(&what);
     std::fs::create_dir_all(&directory).unwrap();
@@ -191,7 +191,7 @@ fn check_etcd_starts(home: &Path, source: &Path, revision: i64, case: &RestoreCa
 #[rstest]
 #[ignore = "slow"]
 fn every_version_starts_with_restored_data(#[values("3.4", "3.5", "3.6", "3.7")] version: &'static str) {
-    let Some((cluster, revision)) = start_with_revisions(version) else { return };
+    let (cluster, revision) = start_with_revisions(version);
     cluster.wait_for_storage_version();
     let source = save_snapshot(&cluster, "source.db");
     cluster.kill(&["infra1"]);
@@ -216,7 +216,7 @@ const KILL_POINTS: &str = "mkdir,fstatfs,ftruncate,copy_file_range,write,fsync,f
 #[cfg(target_os = "linux")]
 #[test]
 fn killed_restore_does_not_block_the_next_one() {
-    let Some((cluster, revision)) = start_with_revisions("3.6") else { return };
+    let (cluster, revision) = start_with_revisions("3.6");
     let source = save_snapshot(&cluster, "source.db");
     cluster.kill(&["infra1"]);
     let (mut kills, mut names) = (0, 0);
@@ -225,7 +225,7 @@ fn killed_restore_does_not_block_the_next_one() {
             let home = cluster.home().join(format!("{call}{at}"));
             let (data, wal) = (home.join("data"), home.join("wal"));
             std::fs::create_dir(&home).unwrap();
-            let mut command = Command::new("strace");
+            let mut command = Command::new(etcdsh_tests::find_strace());
             command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={call}"), "-e"]);
             command.arg(format!("inject={call}:signal=KILL:when={at}"));
             command.arg(find_program("restore_once")).args([&source, &data, &wal]);

@@ -76,7 +76,7 @@ fn unknown_leader_is_a_warning() {
 fn v2_data_are_mentioned_only_if_they_exist() {
     let options =
         SandboxOptions { members: 1, tls: false, flags: vec!["--enable-v2".to_owned()], ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.5", options).unwrap();
+    let cluster = TestCluster::start("3.5", options);
     save_backup(&cluster);
     let mentions_v2 = || plan_restore(&cluster).unwrap()["advice"].to_string().contains("v2 API");
     assert!(!mentions_v2());
@@ -89,7 +89,7 @@ fn v2_data_are_mentioned_only_if_they_exist() {
 /// Each member would wait for its watcher, and the sandbox would give up waiting for the last one.
 #[test]
 fn watchers_do_not_hold_up_the_stop_of_all_members() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.run_etcdctl(&["put", "/k", "v"]);
     save_backup(&cluster);
     let watchers = ["infra1", "infra2", "infra3"].map(|name| {

@@ -62,9 +62,9 @@ fn wait_for_sender(primary: &PatroniNode<'_>) -> Pid {
 #[test]
 #[ignore = "slow"]
 fn postgres_keeps_every_committed_row() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
-    let Some(mut former) = PatroniNode::start(&cluster, "pg1") else { return };
-    let mut current = PatroniNode::start(&cluster, "pg2").unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let mut former = PatroniNode::start(&cluster, "pg1");
+    let mut current = PatroniNode::start(&cluster, "pg2");
     wait_for_sender(&former);
     former.query("create table t (id uuid)").unwrap();
     let mut writer = RowWriter { cluster: &cluster, committed: BTreeSet::new() };

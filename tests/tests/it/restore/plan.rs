@@ -402,7 +402,7 @@ fn check_refusals(cluster: &TestCluster, file: &std::path::Path, configs: &[Memb
 #[test]
 fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).unwrap();
+    let cluster = TestCluster::start("3.6", options);
     let run = |line: &str| {
         let mut etcdsh = cluster.command(find_program("etcdsh"));
         ProgramOutput::run(etcdsh.current_dir(cluster.home()).args(line.split(' ')))

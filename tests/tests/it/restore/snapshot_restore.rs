@@ -8,7 +8,7 @@ use etcdsh_tests::failures::{error_fields, error_text};
 
 #[test]
 fn three_members_are_restored_from_one_snapshot() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
     cluster.put_each((0..30).map(|number| (format!("/k/{number:02}"), "v".to_owned())));
     let file = cluster.home().join("backup.db");
     cluster.call("snapshot save", json!({ "path": file })).unwrap();
@@ -117,7 +117,7 @@ fn check_refusals(cluster: &TestCluster, configs: &[MemberConfig], args: &dyn Fn
 #[rstest::rstest]
 fn database_of_a_restore_does_not_fit_the_old_wal(#[values("3.4", "3.6", "3.7")] version: &str) {
     let options = SandboxOptions { members: 1, ..SandboxOptions::default() };
-    let Some(cluster) = TestCluster::start(version, options) else { return };
+    let cluster = TestCluster::start(version, options);
     let (file, new, old) =
         (cluster.home().join("a.db"), cluster.home().join("new"), cluster.member("infra1").data_dir());
     cluster.run_etcdctl(&["put", "a", "1"]);

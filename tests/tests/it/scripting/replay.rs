@@ -27,7 +27,7 @@ fn hide_free_space(plan: &str) -> String {
 fn compare_replay(cluster: &TestCluster, lines: &[String]) {
     let version = &cluster.tools.version;
     // A member is `unknown` if its host is not inspected within the timeout.
-    let live = "--profile sandbox --timeout 15s";
+    let live = "--profile sandbox";
     let recorded =
         run_cli(cluster, &format!("record r.json --sample 500ms --backups backups {live} -o json")).parse_json();
     assert_eq!(
@@ -62,8 +62,7 @@ fn replayed_doctor_and_dry_runs_equal_the_real_ones() {
         let mut options = setup.options;
         options.flags.push("--initial-cluster-token=token-of-the-test".to_owned());
         // An election between two commands would change their plans.
-        options.flags.extend(["--heartbeat-interval=300", "--election-timeout=3000"].map(str::to_owned));
-        let Some(cluster) = TestCluster::start(setup.version, options) else { return };
+        let cluster = TestCluster::start(setup.version, options);
         cluster.wait_for_storage_version();
         cluster.run_etcdctl(&["put", "/app/db/password", "value-of-the-test"]);
         assert_eq!(run_cli(&cluster, "backup run backups --profile sandbox").status.code(), Some(0));
@@ -93,9 +92,7 @@ fn replayed_doctor_and_dry_runs_equal_the_real_ones() {
 
 #[test]
 fn replay_changes_nothing_although_the_cluster_is_in_reach() {
-    let Some(cluster) = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     std::fs::write(cluster.home().join("notes.txt"), "mine").unwrap();
     assert_eq!(run_cli(&cluster, "record notes.txt --profile sandbox").status.code(), Some(2));
     assert_eq!(run_cli(&cluster, "record r.json --sample 500ms --profile sandbox").status.code(), Some(0));
@@ -119,7 +116,7 @@ fn replay_changes_nothing_although_the_cluster_is_in_reach() {
 
 #[test]
 fn each_test_gets_a_new_sandbox() {
-    let Some(etcd) = etcdsh_tests::find_etcd("3.6") else { return };
+    let etcd = etcdsh_tests::find_etcd("3.6");
     let home = TestHome::new();
     let script = r#"
         fn test_writes() { etcd.put("a", "1"); assume_down("infra3"); assert_eq(etcd.quorum().down, ["infra3"]); }

@@ -14,7 +14,7 @@ mod failure_events;
 mod procedures;
 
 fn start_cluster(members: usize) -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members, tls: false, ..SandboxOptions::default() }).expect("etcd 3.6")
+    TestCluster::start("3.6", SandboxOptions { members, tls: false, ..SandboxOptions::default() })
 }
 
 /// A directory without a cluster.
@@ -360,7 +360,7 @@ fn skip_hash_check_needs_db(directory: ScriptDir) {
 #[test]
 fn log_has_calls_and_no_secrets() {
     let options = SandboxOptions { members: 1, tls: true, auth: true, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).expect("etcd 3.6");
+    let cluster = TestCluster::start("3.6", options);
     let mut command = etcdsh(&cluster, &["eval", "etcd.quorum().verdict"]);
     let (code, out, err) = run_to_end(command.env("ETCDSH_LOG", "trace"));
     assert_eq!((code, out.as_str()), (0, "healthy\n"), "{err}");

@@ -49,7 +49,7 @@ fn write_shell_script(cluster: &TestCluster, name: &str, script: &str) -> PathBu
 
 #[rstest]
 fn doctor_script_exits_with_the_gravest_finding(#[values("doctor.nu", "doctor.rhai")] name: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     // The first two depend on the release.
     let ignore = &format!("version_faulty,upgrade_blocked,{}", TEST_HOST_CODES.join(","));
     let output = run_script(&cluster, name, false, &["--ignore", ignore]);
@@ -79,7 +79,7 @@ fn check_plan_is_printed(report: &serde_json::Value, printed: &str) {
 
 #[rstest]
 fn health_script_prints_a_line_for_each_member(#[values("health.nu", "health.rhai")] name: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let rows = cluster.call("health", json!({})).unwrap();
     let healthy = |row: &serde_json::Value| {
         let (id, url) = (row["member_id"].as_str().unwrap(), row["endpoint"].as_str().unwrap());
@@ -109,7 +109,7 @@ fn recover_member_script_replaces_a_member_with_stale_data(#[case] name: &str) {
 }
 
 fn check_recover_member_script(version: &str, name: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let broken = cluster.call("sandbox break", json!({"member": "infra2", "how": "stale-data"})).unwrap();
     assert_eq!(broken["exit_code"], 2, "{broken}");
     assert!(broken["last_log"].as_str().unwrap().contains("is out of range"), "{broken}");
@@ -152,7 +152,7 @@ fn rolling_restart_script_restarts_all_members(#[values("rolling-restart.nu", "r
 }
 
 fn check_rolling_restart_script(version: &str, name: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let before = list_process_ids(&cluster);
     let leader = cluster.wait_for_leader();
 
@@ -177,7 +177,7 @@ fn failing_reboot_command_stops_the_script(#[values("rolling-restart.nu", "rolli
 }
 
 fn check_failing_reboot_command(version: &str, name: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let before = list_process_ids(&cluster);
     let reboot = |command: &str, dry: bool| {
         let members = "--members=infra3,,infra1,";
@@ -218,9 +218,7 @@ fn nospace_script_frees_space(#[values("nospace.nu", "nospace.rhai")] name: &str
 
 fn check_nospace_script(version: &str, name: &str) {
     let flags = vec!["--quota-backend-bytes=16777216".to_owned()];
-    let Some(cluster) = TestCluster::start(version, SandboxOptions { flags, ..SandboxOptions::default() }) else {
-        return;
-    };
+    let cluster = TestCluster::start(version, SandboxOptions { flags, ..SandboxOptions::default() });
     let put = |round: usize| cluster.run_etcdctl_with_input(&["put", "big/one"], &round.to_string().repeat(1 << 19));
     let rounds = (10..60).take_while(|round| put(*round).is_ok()).count();
     assert!((3..40).contains(&rounds), "{rounds} values fit");

@@ -18,11 +18,11 @@ maintain = { keep_last = 3, every = "10min", sample = "500ms" }
 
 #[test]
 fn machine_runs_the_installed_units() {
-    let Some(machines) = RealMachines::boot("3.6") else { return };
+    let machines = RealMachines::boot("3.6");
     std::fs::copy(find_program("etcdsh"), machines.home.path().join("machines/programs/usr/local/bin/etcdsh")).unwrap();
     let version = machines.try_shell(1, "etcdsh --version");
     if version.stderr.contains("GLIBC") {
-        return etcdsh_tests::report_skip("this build needs a newer glibc than the test machines have");
+        etcdsh_tests::skip("this build needs a newer glibc than the test machines have");
     }
     machines
         .run_shell(1, &format!("mkdir /etc/etcdsh /srv/metrics; echo '{MACHINE_PROFILE}' > /etc/etcdsh/config.toml"));

@@ -73,7 +73,8 @@ struct SmallMachine {
 }
 
 impl SmallMachine {
-    fn start(cluster: &TestCluster) -> Option<Self> {
+    fn start(cluster: &TestCluster) -> Self {
+        etcdsh_tests::require_mounts();
         let home = TestHome::new();
         let rules = format!(
             "keep_last = 2\nkeep_daily = 12\ndefrag = \"db_free > 1MB\"\netcd = {:?}",
@@ -86,9 +87,10 @@ impl SmallMachine {
         assert!(compiled.status.success(), "{compiled:?}");
         let mut command = home.command("unshare".into());
         command.args(["-rm", "sh", "-c", "mkdir state && mount -t tmpfs -o size=1g none state && echo ready && cat"]);
-        let mut namespace = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?;
+        let mut namespace = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let is_ready = BufReader::new(namespace.stdout.take().unwrap()).lines().next().is_some();
-        is_ready.then_some(SmallMachine { home, namespace })
+        assert!(is_ready, "the disk is not mounted");
+        SmallMachine { home, namespace }
     }
 
     fn build_command(&self) -> Command {
@@ -176,10 +178,8 @@ fn list_news(report: &Json) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn week_reports_each_problem_once_and_loses_no_backup() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap();
-    let Some(machine) = SmallMachine::start(&cluster) else {
-        return etcdsh_tests::report_skip("`unshare -rm` does not work here");
-    };
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let machine = SmallMachine::start(&cluster);
     let (mut state, mut last_of_day, mut drills, mut defrags) = (WeekState::default(), BTreeMap::new(), Vec::new(), 0);
     let mut written = 0;
     for hour in 0..=168 {

@@ -1,7 +1,7 @@
 //! Compressed backups work wherever plain ones do, and standard tools unpack them.
 
 use etcdsh_tests::s3::S3Server;
-use etcdsh_tests::{ProgramOutput, can_mount_or_skip, find_etcd, find_tool, get_column};
+use etcdsh_tests::{ProgramOutput, find_etcd, find_tool, get_column, require_mounts, unless_skipped};
 use rstest::rstest;
 
 use super::fixtures::*;
@@ -30,7 +30,7 @@ fn location_with_both_kinds_is_read_checked_copied_and_pruned(#[values(false, tr
     assert_eq!(report["removed"].as_array().unwrap().len(), 6, "three in each location: {report}");
     assert_eq!(host.list_snapshots(), [report["saved"]["path"].as_str().unwrap()]);
 
-    let [age, zstd, etcdutl] = [find_tool("age"), find_tool("zstd"), find_etcd("3.6").unwrap().program("etcdutl")];
+    let [age, zstd, etcdutl] = [find_tool("age"), find_tool("zstd"), find_etcd("3.6").program("etcdutl")];
     let file = &report["copies"][0]["path"];
     host.paste(&format!("{age:?} -d -i {:?} {file} | {zstd:?} -d > plain.db", key.file));
     host.paste(&format!("{etcdutl:?} snapshot restore plain.db --data-dir restored"));
@@ -66,11 +66,12 @@ fn truncated_file_is_corrupt_but_a_full_disk_is_not() {
     member.put("/k", &"v".repeat(100_000));
     let file = host.save_backup("--compress");
     for line in [format!("snapshot verify {file}"), "backup list --check".to_owned()] {
-        if can_mount_or_skip() {
+        unless_skipped(|| {
+            require_mounts();
             let script = format!("mount -t tmpfs -o size=64k none /mnt && XDG_STATE_HOME=/mnt etcdsh {line}");
             let output = ProgramOutput::run(&mut host.shell_command(&format!("unshare -rm sh -c '{script}'")));
             assert!(has_error(&output, "disk_full") && output.stderr.contains("XDG_STATE_HOME"), "{output:?}");
-        }
+        });
     }
     let bytes = std::fs::read(&file).unwrap();
     // The last four bytes are only the checksum.

@@ -61,7 +61,7 @@ impl SingleMember {
     pub(super) fn restart_after(&mut self, change: impl FnOnce(&Path)) {
         self.stop();
         change(&self.config.data_dir);
-        self.running = Some(RestoredCluster::start(std::slice::from_ref(&self.config), &find_etcd("3.6").unwrap()));
+        self.running = Some(RestoredCluster::start(std::slice::from_ref(&self.config), &find_etcd("3.6")));
     }
 
     pub(super) fn stop(&mut self) {
@@ -74,8 +74,7 @@ impl SingleMember {
     }
 
     pub(super) fn run_etcdctl(&self, line: &str) -> String {
-        let words: Vec<_> =
-            ["--command-timeout=30s", "--dial-timeout=30s"].into_iter().chain(line.split(' ')).collect();
+        let words: Vec<_> = line.split(' ').collect();
         self.running.as_ref().unwrap().run_etcdctl(&words).unwrap_or_else(|error| panic!("etcdctl {line}: {error}"))
     }
 
@@ -141,7 +140,7 @@ impl BackupHost {
     pub(super) fn without_profile(location: &str) -> Self {
         let home = TestHome::new();
         std::fs::create_dir(home.bin()).unwrap();
-        for program in [find_program("etcdsh"), find_etcd("3.6").unwrap().program("etcd")] {
+        for program in [find_program("etcdsh"), find_etcd("3.6").program("etcd")] {
             std::os::unix::fs::symlink(&program, home.bin().join(program.file_name().unwrap())).unwrap();
         }
         BackupHost { home, location: location.to_owned(), endpoint: None, variables: vec![("TZ", "UTC".to_owned())] }
@@ -175,7 +174,7 @@ impl BackupHost {
     /// Replaces the profile atomically. These settings follow its endpoint and its location.
     pub(super) fn write_profile(&self, settings: &str) {
         let (endpoint, location) = (self.endpoint.as_ref().unwrap(), &self.location);
-        let limits = "timeout = \"30s\"\nconnect_timeout = \"30s\"";
+        let limits = format!("timeout = \"{:?}\"", etcdsh_tests::LONG_TIMEOUT);
         let text =
             format!("[profiles.prod]\nendpoints = [{endpoint:?}]\nbackups = {location:?}\n{limits}\n{settings}\n");
         self.home.write_file("config/etcdsh/new.toml", &text);

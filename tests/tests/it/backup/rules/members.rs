@@ -11,7 +11,7 @@ use super::fixtures::*;
 use crate::changes::procedure_faults::wait_until_healthy;
 
 fn start_three() -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }).unwrap()
+    TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() })
 }
 
 /// A changed value lets a transaction succeed on one follower alone, which then has the newest revision.

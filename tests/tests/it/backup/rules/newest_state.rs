@@ -176,7 +176,7 @@ fn three_commands_restore_the_state_before_a_bad_delete_from_an_empty_home() {
     assert!(start.contains(&format!("--listen-client-urls {url}")), "{start}");
     let etcd = BackgroundProcess::spawn(&mut operator.shell_command(&format!("exec {start}")));
     let state = wait_until("the restored member serves", || {
-        let mut etcdctl = etcdctl_command(&find_etcd("3.6").unwrap());
+        let mut etcdctl = etcdctl_command(&find_etcd("3.6"));
         run_command(etcdctl.args(["--endpoints", url, "get", "/", "--prefix", "-w", "json"]), "")
     });
     assert_eq!(parse_state(&state).keys, wanted.keys);

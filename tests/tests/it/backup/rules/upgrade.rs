@@ -15,7 +15,7 @@ fn start_stored_cluster(release: &str, name: &str, reader: &BackupHost, revision
     reader.run_json(&format!("backup extract {} state.db --revision {revision}", reader.location));
     let peer = std::fs::read_to_string(find_stored(release, name).join("peer-url.txt")).unwrap();
     SingleMember::start_with(|config| {
-        let mut etcdutl = Command::new(find_etcd("3.6").unwrap().program("etcdutl"));
+        let mut etcdutl = Command::new(find_etcd("3.6").program("etcdutl"));
         etcdutl
             .args(["snapshot", "restore"])
             .arg(reader.home.path().join("state.db"))

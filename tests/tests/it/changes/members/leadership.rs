@@ -11,7 +11,7 @@ fn leadership_moves_to_healthy_voters_only() {
 }
 
 fn check_leadership_transfer(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let (cluster, first) = (&cluster, cluster.wait_for_leader());
     let dry_run_report = call(cluster, "leader move", json!({ "dry_run": true }));
     assert_eq!(json!([dry_run_report["executed"], dry_run_report["plan"][0]["step"]]), json!([false, "move_leader"]));

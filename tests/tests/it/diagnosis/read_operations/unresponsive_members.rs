@@ -35,7 +35,7 @@ fn killed_members_are_down_and_cost_the_quorum_by_the_clock() {
 }
 
 fn check_killed_members(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let [dead, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let leader = cluster.wait_for_leader();
     cluster.kill(&[&dead]);
@@ -107,7 +107,7 @@ fn frozen_member_delays_a_call_by_one_timeout_by_the_clock() {
 }
 
 fn check_frozen_member(version: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     let [frozen, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let leader = cluster.wait_for_leader();
     let timeout = Duration::from_secs(2);

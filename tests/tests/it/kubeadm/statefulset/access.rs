@@ -13,7 +13,7 @@ fn configure_kubectl(set: &TestStatefulSet, line: &str) {
 #[test]
 #[ignore = "slow"]
 fn all_front_ends_connect_and_no_secret_is_stored() {
-    let Some(set) = create_with_profile("plain tls auth") else { return };
+    let set = create_with_profile("plain tls auth");
     // The profile has pinned its context.
     configure_kubectl(&set, "set-cluster other --server https://10.99.0.1:1");
     configure_kubectl(&set, "set-context other --cluster other --user operator");
@@ -48,7 +48,7 @@ fn all_front_ends_connect_and_no_secret_is_stored() {
 #[test]
 #[ignore = "slow"]
 fn checks_and_dry_runs_create_no_object() {
-    let Some(set) = TestStatefulSet::create("plain") else { return };
+    let set = TestStatefulSet::create("plain");
     // A pod that was deleted again has left its events.
     let list_objects = || {
         set.run_shell(
@@ -80,7 +80,7 @@ fn check_cause(set: &TestStatefulSet, texts: &[&str]) {
 #[test]
 #[ignore = "slow"]
 fn checks_name_causes_from_the_pod() {
-    let Some(set) = create_with_profile("plain") else { return };
+    let set = create_with_profile("plain");
     // The rollouts do not get beyond the last pod.
     set.run_shell("kubectl set image statefulset/etcd etcd=localhost/missing:1");
     set.wait_for_status(2, "ImagePull");
@@ -101,7 +101,7 @@ fn checks_name_causes_from_the_pod() {
 #[test]
 #[ignore = "slow"]
 fn failures_of_kubectl_are_named() {
-    let Some(set) = create_with_profile("plain single") else { return };
+    let set = create_with_profile("plain single");
     let mut without_kubectl = set.command("env");
     without_kubectl.arg("PATH=/nonexistent").arg(find_program("etcdsh")).arg("health");
     check_failure(&ProgramOutput::run(&mut without_kubectl), &["kubectl"]);

@@ -12,7 +12,7 @@ use super::{REPLACE, RESTART, RESTORE, check_failure, check_replacement, check_r
 #[case::old_bitnami("bitnami old auth")]
 #[ignore = "slow"]
 fn replace_restart_and_restore(#[case] kind: &str) {
-    let Some(set) = create_with_profile(kind) else { return };
+    let set = create_with_profile(kind);
     let list_claims = || set.run_shell("kubectl get pvc -o jsonpath='{.items[*].metadata.uid}'");
     let claims = list_claims();
     // Bitnami's script starts the first member once more than the others.
@@ -47,7 +47,7 @@ fn check_refused(set: &TestStatefulSet, commands: &[&str], texts: &[&str]) {
 #[case::empty_dir("plain empty-dir", &[REPLACE, RESTART, RESTORE], "emptyDir")]
 #[ignore = "slow"]
 fn unsupported_set_is_refused(#[case] kind: &str, #[case] commands: &[&str], #[case] reason: &str) {
-    let Some(set) = create_with_profile(kind) else { return };
+    let set = create_with_profile(kind);
     check_refused(&set, commands, &["host_unsupported", reason]);
     for command in commands {
         check_failure(&set.try_etcdsh(&format!("{command} --dry-run")), &[reason]);
@@ -59,7 +59,7 @@ fn unsupported_set_is_refused(#[case] kind: &str, #[case] commands: &[&str], #[c
 #[case::without_a_shell("localhost/etcd:plain")]
 #[ignore = "slow"]
 fn unusable_access_image_stops_no_member(#[case] image: &str) {
-    let Some(set) = create_with_profile("plain") else { return };
+    let set = create_with_profile("plain");
     let file = set.home.path().join("config/etcdsh/config.toml");
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(ACCESS_IMAGE, image)).unwrap();
     check_refused(&set, &[REPLACE, RESTORE], &[image]);
@@ -68,7 +68,7 @@ fn unusable_access_image_stops_no_member(#[case] image: &str) {
 #[test]
 #[ignore = "slow"]
 fn denied_verb_stops_no_member() {
-    let Some(set) = create_with_profile("plain") else { return };
+    let set = create_with_profile("plain");
     set.run_shell(
         "kubectl create role limited --verb get,list,watch,create,delete \
          --resource statefulsets,pvc,services,events,pods,pods/log,pods/exec,pods/portforward; \

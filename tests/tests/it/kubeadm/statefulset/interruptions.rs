@@ -96,7 +96,7 @@ fn delete_pods(set: &TestStatefulSet, members: &[usize]) {
 #[case::delete_held_pods(PodFault::DeleteHeldPods)]
 #[ignore = "slow"]
 fn replacement_finishes_after_a_fault_at_each_step(#[case] fault: PodFault) {
-    let Some(set) = create_with_profile("plain") else { return };
+    let set = create_with_profile("plain");
     let replace = |at| Some(PausedChange::start_replacement(&set, "acted,intent start_member", at)?.interrupt(fault));
     let held: Vec<_> = (1..100).map_while(|at| check_replacement(&set, 1, || replace(at))).collect();
     assert_eq!(held.iter().max(), Some(&1), "{held:?}");
@@ -107,7 +107,7 @@ fn replacement_finishes_after_a_fault_at_each_step(#[case] fault: PodFault) {
 #[case::delete_held_pods(PodFault::DeleteHeldPods)]
 #[ignore = "slow"]
 fn restore_finishes_after_a_fault_at_each_step(#[case] fault: PodFault) {
-    let Some(set) = create_with_profile("plain") else { return };
+    let set = create_with_profile("plain");
     let args = json!({ "file": "saved.db", "allow": ["cluster_serves"] });
     let restore = |at| Some(PausedChange::start(&set, "outcome", at, "restore cluster", &args)?.interrupt(fault));
     let held: Vec<_> = (1..100).map_while(|at| check_restore(&set, || restore(at))).collect();
@@ -119,7 +119,7 @@ fn restore_finishes_after_a_fault_at_each_step(#[case] fault: PodFault) {
 #[case::added("outcome add_member")]
 #[ignore = "slow"]
 fn new_pod_of_bitnami_stops_the_change_and_keeps_the_archive(#[case] event: &str) {
-    let Some(set) = create_with_profile("bitnami") else { return };
+    let set = create_with_profile("bitnami");
     check_replacement(&set, 1, || {
         let change = PausedChange::start_replacement(&set, event, 1).unwrap();
         delete_pods(&set, &[1]);
@@ -132,7 +132,7 @@ fn new_pod_of_bitnami_stops_the_change_and_keeps_the_archive(#[case] event: &str
 #[test]
 #[ignore = "slow"]
 fn doctor_names_the_release_of_what_a_killed_run_has_left() {
-    let Some(set) = create_with_profile("plain") else { return };
+    let set = create_with_profile("plain");
     let member_id = set.read_member_id(1);
     let change = PausedChange::start_replacement(&set, "outcome stop_member", 1).unwrap();
     assert!(!set.list_forwards().is_empty());

@@ -24,7 +24,7 @@ fn recover(set: &TestStatefulSet) -> ProgramOutput {
 #[case::old_bitnami("bitnami old")]
 #[ignore = "slow"]
 fn crash_loop_on_a_corrupt_database(#[case] kind: &str) {
-    let Some(set) = TestStatefulSet::create(kind) else { return };
+    let set = TestStatefulSet::create(kind);
     let stored = set.wait_for_stored_write();
     set.run_shell(&format!("{CORRUPT_DATABASE} 1"));
     // The damage may have hit each copy of the key, by which the archive is recognised.
@@ -39,7 +39,7 @@ fn crash_loop_on_a_corrupt_database(#[case] kind: &str) {
 #[test]
 #[ignore = "slow"]
 fn bitnami_hangs_on_a_corrupt_database() {
-    let Some(set) = TestStatefulSet::create("bitnami auth") else { return };
+    let set = TestStatefulSet::create("bitnami auth");
     set.run_shell(&format!("{CORRUPT_DATABASE} 1"));
     set.wait_for_shell("kubectl exec etcd-1 -- grep ^panic /tmp/etcd.log");
     recover(&set);
@@ -49,7 +49,7 @@ fn bitnami_hangs_on_a_corrupt_database() {
 #[test]
 #[ignore = "slow"]
 fn deleted_volume() {
-    let Some(set) = TestStatefulSet::create("plain") else { return };
+    let set = TestStatefulSet::create("plain");
     set.run_shell("sts delete-volume 0");
     set.wait_for_status(0, HAS_CRASHED);
     recover(&set);
@@ -62,7 +62,7 @@ fn deleted_volume() {
 #[case::bitnami("bitnami")]
 #[ignore = "slow"]
 fn two_of_three_wiped(#[case] kind: &str) {
-    let Some(set) = TestStatefulSet::create(kind) else { return };
+    let set = TestStatefulSet::create(kind);
     set.wait_for_stored_write();
     set.run_shell("sts damage 'rm -rf member wal' 1 2");
     for member in [1, 2] {
@@ -82,7 +82,7 @@ fn two_of_three_wiped(#[case] kind: &str) {
 #[case::by_the_hook("bitnami old hook")]
 #[ignore = "slow"]
 fn removed_members(#[case] kind: &str) {
-    let Some(set) = TestStatefulSet::create(kind) else { return };
+    let set = TestStatefulSet::create(kind);
     let stored = set.wait_for_stored_write();
     // A leader that removes itself might not respond.
     set.wait_for_shell("sts etcdctl 0,1,2 move-leader $(sts etcdctl 0 member list | grep ', etcd-0,' | cut -d, -f1)");
@@ -115,7 +115,7 @@ fn removed_members(#[case] kind: &str) {
 #[case::bitnami("bitnami single")]
 #[ignore = "slow"]
 fn single_member_with_a_corrupt_page(#[case] kind: &str) {
-    let Some(set) = TestStatefulSet::create(kind) else { return };
+    let set = TestStatefulSet::create(kind);
     // The large values keep other keys out of the page. Free pages may have the value too.
     set.run_shell(
         "for key in a b c d damaged e f g h; do sts etcdctl 0 put $key value-of-$key-$(printf %01500d 0); done",
@@ -136,7 +136,7 @@ fn single_member_with_a_corrupt_page(#[case] kind: &str) {
 #[test]
 #[ignore = "slow"]
 fn missing_pods_are_refused_with_advice() {
-    let Some(set) = TestStatefulSet::create("plain ordered") else { return };
+    let set = TestStatefulSet::create("plain ordered");
     // The first pod must not come back while an old one can still give it a quorum.
     set.run_shell("sts hold 1 && sts hold 2 && kubectl delete pods --all");
     set.wait_for_status(0, "running");

@@ -74,7 +74,7 @@ fn nohup_keeps_a_script_running(directory: ScriptDir) {
 #[test]
 fn interrupted_closure_reports_the_steps_of_the_change() {
     use rustix::process::Signal;
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let script = "etcd.rolling_restart(|m| { print(\"begun\"); sleep(600) })";
     let (child, _) = start_program(&mut etcdsh(&cluster, &["eval", "--profile", "sandbox", script]));
     send_signal(&child, Signal::INT);

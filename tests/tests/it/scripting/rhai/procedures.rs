@@ -130,7 +130,7 @@ fn read_page_blocks(language: &str) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn example_of_the_manual_works_step_by_step() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let (home, scripts, commands) = (cluster.home(), read_page_blocks("rhai"), read_page_blocks("sh"));
     let (address, cacert, server) = serve_webhook(home);
     std::fs::write(home.join("hook.url"), format!("https://{address}/etcd\n")).unwrap();

@@ -38,7 +38,7 @@ fn backup_and_drill_scripts_save_and_test_a_snapshot(#[values("nu", "rhai")] lan
 }
 
 fn check_backup_and_drill_scripts(version: &str, language: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     cluster.run_etcdctl(&["put", "a", "1"]);
     let quorum = cluster.call("quorum", json!({})).unwrap();
     let directory = cluster.home().join("backups");
@@ -112,7 +112,7 @@ fn restore_cluster_script_restores_a_lost_cluster(#[case] language: &str, #[case
 }
 
 fn restore_lost_cluster(version: &str, language: &str) {
-    let Some(cluster) = TestCluster::start_three(version) else { return };
+    let cluster = TestCluster::start_three(version);
     cluster.run_etcdctl(&["put", "kept", "1"]);
     let directory = cluster.home().join("backups");
     cluster.call("backup run", json!({ "folder": directory })).unwrap();

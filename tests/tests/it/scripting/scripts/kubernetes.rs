@@ -11,7 +11,7 @@ use crate::files::offline::save_snapshot;
 
 fn start_with_objects() -> TestCluster {
     let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-    let cluster = TestCluster::start("3.6", options).unwrap();
+    let cluster = TestCluster::start("3.6", options);
     put_objects(&cluster);
     cluster
 }

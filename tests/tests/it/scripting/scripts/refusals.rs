@@ -16,8 +16,7 @@ use super::{check_plan_is_printed, output_text, run_script};
 #[case("recover-member", &["infra2"])]
 #[case("rolling-restart", &[])]
 fn scripts_refuse_unknown_options_and_arguments(#[case] name: &str, #[case] words: &[&str]) {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let before = cluster.call("sandbox list", json!({})).unwrap();
     for language in ["nu", "rhai"] {
         let name = format!("{name}.{language}");
@@ -58,8 +57,7 @@ fn scripts_refuse_unknown_options_and_arguments(#[case] name: &str, #[case] word
 /// Nushell would use `--dry-run` as the value of the option before it.
 #[test]
 fn dry_run_is_not_the_value_of_another_option() {
-    let cluster =
-        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }).unwrap();
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
     let calls = [
         ("rolling-restart.nu", "--reboot"),
         ("rolling-restart.nu", "--members"),
@@ -78,7 +76,7 @@ fn dry_run_is_not_the_value_of_another_option() {
 #[case("recover-member")]
 #[case("rolling-restart")]
 fn dry_run_of_a_script_shows_all_refusals(#[case] name: &str) {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     // A follower is stopped, because the refusals change during an election.
     let followers = cluster.list_followers();
     // A rolling restart would start a member that has exited.

@@ -36,7 +36,7 @@ fn check_runbook_tests(cluster: &TestCluster, args: &[&str], edits: &[(&str, &st
 #[test]
 #[ignore = "slow"]
 fn tests_on_a_recording_notice_a_broken_step() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.call("record", json!({ "path": "three.json" })).unwrap();
     let edits = [
         ("patch-nodes.rhai", "member.name, params.reboot", "member.nam, params.reboot"),
@@ -60,12 +60,12 @@ fn tests_on_a_recording_notice_a_broken_step() {
 #[case(&["scripts/tests/hosts_test.rhai", "--filter", "new_host"], &[])]
 fn tests_on_a_sandbox_reach_the_main_step(#[case] args: &[&str], #[case] edits: &[(&str, &str, &str)]) {
     let options = etcdsh_core::sandbox::SandboxOptions { members: 1, ..Default::default() };
-    check_runbook_tests(&TestCluster::start("3.6", options).unwrap(), &[&["--sandbox"], args].concat(), edits);
+    check_runbook_tests(&TestCluster::start("3.6", options), &[&["--sandbox"], args].concat(), edits);
 }
 
 #[test]
 fn dry_run_changes_no_key_and_quiet_hides_the_steps() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     cluster.run_etcdctl(&["put", "/victim", "1"]);
     let script = "options(#{ dry_run: false }); etcd.lock(\"/l\", || print(etcd.delete(\"/victim\").executed));";
     cluster.write_file("s.rhai", script);
