@@ -47,7 +47,7 @@ fn three_members_are_restored_from_one_snapshot() {
     let started = RestoredCluster::start(&configs, &tools);
     assert_eq!(
         started
-            .run_etcdctl(&["get", "/k/", "--prefix", "--count-only", "-w", "fields"])
+            .run_etcdctl(&["get", "/k/", "--prefix", "--limit=1", "-w", "fields"])
             .unwrap()
             .matches("\"Count\" : 30")
             .count(),
