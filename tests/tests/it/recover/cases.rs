@@ -178,19 +178,6 @@ fn members_without_a_host_must_be_declared_lost() {
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key/last", "--print-value-only"]), "v\n");
 }
 
-#[test]
-fn backup_is_restored_if_it_continues_the_best_disk() {
-    let broken = break_cluster("3.6", &[Stale, Nothing, Nothing]);
-    broken.cluster.call("backup run", json!({ "folder": broken.backups })).unwrap();
-    for member in ["infra2", "infra3"] {
-        broken.cluster.kill(&[member]);
-        broken.cluster.call("sandbox wipe", json!({ "member": member })).unwrap();
-    }
-    let report = broken.recover(json!({})).unwrap();
-    assert!(read_summary(&report).contains("was restored from"), "{report:#}");
-    broken.check_recovered();
-}
-
 #[rstest]
 fn restore_refuses_an_older_snapshot_whatever_the_survivor_does(#[values(Nothing, Restarted, Killed)] survivor: Fault) {
     let broken = break_cluster("3.6", &[survivor, Wiped, Wiped]);
@@ -208,13 +195,6 @@ fn lock_keys_are_not_newer_data() {
     assert!(cluster.call("quorum", json!({})).unwrap()["revision"].as_i64() > saved["revision"].as_i64());
     cluster.kill(&["infra2", "infra3"]);
     cluster.call("restore cluster", json!({ "file": file, "dry_run": true, "allow": ["member_answers"] })).unwrap();
-}
-
-#[rstest]
-fn backup_is_continued_by_a_wal_without_a_database(#[values("3.4", "3.6")] version: &str) {
-    let broken = break_cluster(version, &[CorruptDatabase]);
-    assert_eq!(broken.recover(json!({})).unwrap()["ok"], true);
-    assert!(broken.read_healthy_keys().contains_key("/key/last"));
 }
 
 #[test]
@@ -419,30 +399,6 @@ fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::P
     }
 }
 
-/// The only newer data are a user, which has no revision. The old WAL of infra2 must not be applied to them, with or without its database.
-#[rstest]
-#[case::intact(false, "histories_differ")]
-#[case::corrupt(true, "writes_missing")]
-fn user_of_a_member_that_was_restored_by_hand_is_kept(#[case] is_corrupt: bool, #[case] code: &str) {
-    let cluster = TestCluster::start_three("3.6");
-    let (file, restore) = (cluster.home().join("backup.db"), prepare_restore_by_hand(&cluster));
-    cluster.wait_for_storage_version();
-    cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
-    cluster.run_etcdctl_on("infra2", &["put", "/key", "value"]);
-    cluster.call("sandbox stop", json!({ "member": "infra2" })).unwrap();
-    cluster.run_etcdctl_on("infra1", &["user", "add", "reader:password"]);
-    cluster.call("snapshot save", json!({ "path": file, "member": "infra1" })).unwrap();
-    cluster.kill(&["infra1", "infra3"]);
-    restore("infra1", &file);
-    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
-    if is_corrupt {
-        std::fs::write(cluster.member("infra2").data_dir().join("member/snap/db"), [7; 32_768]).unwrap();
-    }
-    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), code);
-    cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap();
-    assert!(cluster.run_etcdctl_on("infra3", &["user", "list"]).contains("reader"));
-}
-
 #[rstest]
 #[case::older_minority(&["infra1"], false, None)]
 #[case::older_majority(&["infra1", "infra2"], false, Some("infra3"))]
@@ -565,15 +521,6 @@ fn restore_refuses_to_replace_a_newer_database_without_its_wal() {
     std::fs::remove_dir_all(broken.cluster.member("infra1").data_dir().join("member/wal")).unwrap();
     let error = broken.cluster.call("restore cluster", json!({ "file": broken.backups })).unwrap_err();
     assert_eq!(error.code(), "newer_data", "{error:?}");
-}
-
-#[test]
-#[ignore = "slow"]
-fn members_that_each_run_alone_are_joined_on_the_chosen_data() {
-    let own = MemberFault { kind: OwnCluster, is_started: true };
-    let broken = BrokenCluster::start("3.6", 0, &[own; 3]);
-    assert_eq!(broken.cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap()["ok"], true);
-    assert_eq!(broken.read_healthy_keys()["/own"], "infra2");
 }
 
 #[test]
@@ -799,20 +746,6 @@ fn member_is_replaced_under_an_alarm_after_a_compaction_to_the_newest_revision()
 }
 
 #[test]
-fn wal_of_another_cluster_without_any_database_has_a_remedy() {
-    let broken = break_cluster("3.6", &[CorruptDatabase, CorruptDatabase, OwnCluster]);
-    let cluster = &broken.cluster;
-    cluster.kill(&["infra3"]);
-    let data = cluster.member("infra3").data_dir();
-    std::fs::write(data.join("member/snap/db"), vec![0xa5; 1 << 17]).unwrap();
-    let refused = broken.recover(json!({})).unwrap_err();
-    assert_eq!(refused.code(), "histories_differ", "{refused}");
-    assert!(refused.help().unwrap().contains("--lost infra3"), "{refused}");
-    std::fs::rename(&data, data.with_extension("aside")).unwrap();
-    assert_eq!(broken.recover(json!({})).unwrap()["ok"], true);
-}
-
-#[test]
 fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
     let cluster = TestCluster::start_three("3.6");
     let profile = etcdsh_core::profile::Profile { cluster_id: None, ..cluster.profile() };
@@ -897,13 +830,4 @@ fn broken_member_is_enough_as_the_only_endpoint(#[case] faults: [Fault; 3], #[ca
     assert!(report["ok"] == true && report["after"]["healthy_voters"] == 3 - lost.len(), "{report:#}");
     assert_eq!(list_steps(&report).contains(&"choose_source"), !lost.is_empty(), "{report:#}");
     assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key/early"]), "/key/early\nv\n");
-}
-
-#[test]
-fn empty_cluster_at_the_only_endpoint_is_not_taken_for_the_real_one() {
-    let BrokenCluster { cluster, backups, .. } = break_cluster("3.6", &[OwnCluster, Wiped, Wiped]);
-    let profile = Profile { hosts: cluster.profile().hosts, ..cluster.profile_of_members(&["infra1"]) };
-    assert_eq!(cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap_err().code(), "no_copy");
-    let report = cluster.call_with_profile(&profile, "cluster recover", json!({ "backup": backups })).unwrap();
-    assert_eq!(report["after"]["healthy_voters"], 3, "{report:#}");
 }

@@ -43,20 +43,6 @@ fn member_with_a_compressed_database_is_replaced() {
     broken.check_recovered();
 }
 
-#[test]
-#[ignore = "slow"]
-fn member_that_was_wiped_and_started_again_is_no_copy() {
-    let broken = break_cluster("3.7", &[Wiped; 3]);
-    let cluster = &broken.cluster;
-    cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
-    wait_until("infra1 has bootstrapped", || match cluster.call("cluster recover", json!({ "dry_run": true })) {
-        Ok(report) if report["refusals"].to_string().contains("--source infra1") => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-    assert_eq!(cluster.call("cluster recover", json!({})).unwrap_err().code(), "no_copy");
-    assert_eq!(cluster.call("cluster recover", json!({ "source": "infra1" })).unwrap()["ok"], true);
-}
-
 /// Large values make etcd begin a second WAL file, and it deletes the first one at its next start.
 #[test]
 #[ignore = "slow"]

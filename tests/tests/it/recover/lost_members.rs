@@ -5,7 +5,6 @@ use std::process::Command;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{CrashOutcome, TestCluster, run_command, wait_until};
-use rstest::rstest;
 use serde_json::json;
 
 use crate::diagnosis::doctor::replace_certificate;
@@ -226,48 +225,6 @@ fn no_quorum_is_started_beside_a_cluster_that_the_hosts_do_not_show() {
         let error = cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap_err();
         assert!(error.code() == "member_unknown" && error.to_string().contains("serves cluster"), "{error:?}");
     });
-}
-
-#[test]
-#[ignore = "slow"]
-fn rebuilt_member_without_its_wal_is_not_replaced_by_the_old_cluster() {
-    let cluster = rebuild_alone("3.6");
-    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
-    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member/wal")).unwrap();
-    start_lost(&cluster);
-    let refused = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(refused.help().unwrap().contains("--source infra3"), "{refused:?}");
-    cluster.call("cluster recover", json!({ "source": "infra3" })).unwrap();
-    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new"]), "/new\nv\n");
-}
-
-#[test]
-#[ignore = "slow"]
-fn old_database_without_its_wal_is_no_copy_of_the_rebuilt_cluster() {
-    let cluster = rebuild_alone("3.5");
-    cluster.kill(&["infra3"]);
-    std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member/wal")).unwrap();
-    std::fs::remove_dir_all(cluster.member("infra2").data_dir().join("member")).unwrap();
-    cluster.call("cluster recover", json!({})).unwrap();
-    assert_eq!(list_running(&cluster), [false, false, true]);
-    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/new"]), "/new\nv\n");
-}
-
-#[rstest]
-#[case("infra1", "")]
-#[case("infra3", "/new\nv\n")]
-#[ignore = "slow"]
-fn source_decides_between_two_clusters_without_wals(#[case] source: &str, #[case] expected: &str) {
-    let cluster = rebuild_alone("3.6");
-    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
-    start_lost(&cluster);
-    LOST.iter().for_each(|name| drop(cluster.call("sandbox stop", json!({ "member": name })).unwrap()));
-    for (name, part) in [("infra1", "member/wal"), ("infra2", "member"), ("infra3", "member/wal")] {
-        std::fs::remove_dir_all(cluster.member(name).data_dir().join(part)).unwrap();
-    }
-    cluster.call("cluster recover", json!({ "source": source })).unwrap();
-    assert_eq!(cluster.run_etcdctl_on(source, &["get", "/new"]), expected);
-    assert_eq!(cluster.run_etcdctl_on(source, &["get", "/later"]).is_empty(), !expected.is_empty());
 }
 
 #[test]

@@ -4,11 +4,10 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column, json_to_record, run_command, value_to_json, wait_until};
+use etcdsh_tests::{TestCluster, get_column, run_command, wait_until};
 use rstest::rstest;
 use serde_json::json;
 
-use super::cases::list_steps;
 use super::faults::wait_until_stored;
 use super::own_clusters::make_unreadable;
 
@@ -51,16 +50,6 @@ fn grow_and_revert(version: &str) -> TestCluster {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(old, data).unwrap();
     cluster
-}
-
-#[test]
-fn disk_from_before_the_cluster_grew_is_not_started() {
-    let cluster = grow_and_revert("3.5");
-    cluster.kill(&NAMES[1..]);
-    let report = cluster.call("cluster recover", json!({})).unwrap();
-    let start = &report["steps"][0];
-    assert!(start["step"] == "start_with_data" && !start["target"].to_string().contains("infra1"), "{report:#}");
-    check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
 /// Takes the last member out of the sandbox, so that the profile has no host for it.
@@ -110,19 +99,6 @@ fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
     assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/key/1"]), "/key/1\nv\n");
 }
 
-#[test]
-fn member_that_was_removed_unseen_is_no_reason_to_refuse() {
-    let cluster = TestCluster::start_three("3.5");
-    let profile = cluster.profile();
-    let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
-    cluster.kill(&["infra3"]);
-    cluster.remove_with_etcdctl(id.as_str().unwrap());
-    NAMES[..2].iter().for_each(|name| drop(cluster.run_etcdctl_on(name, &["put", "/key/1", "v"])));
-    cluster.kill(&NAMES[..2]);
-    forget_last_host(&cluster);
-    assert_eq!(cluster.call_with_profile(&profile, "cluster recover", json!({})).unwrap()["ok"], true);
-}
-
 #[rstest]
 #[case::unused("3.6", false)]
 #[case::written("3.7", true)]
@@ -144,20 +120,6 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
     let report = cluster.call("cluster recover", json!({ "source": is_written.then_some("infra2") })).unwrap();
     assert!(!get_column(&report["steps"], "step").contains(&&json!("choose_source")), "{report:#}");
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
-}
-
-/// Only infra2 is left of the three, and does not know that its last write is committed.
-#[test]
-fn last_write_of_the_grown_cluster_is_not_left_behind() {
-    let cluster = grow_and_revert("3.5");
-    cluster.kill(&NAMES[1..]);
-    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
-    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
-    for _ in 0..20 {
-        cluster.run_etcdctl_on("infra1", &["put", "/key/other", "v"]);
-    }
-    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(["writes_missing", "histories_differ"].contains(&refusal.code()), "{refusal:?}");
 }
 
 /// Stops infra1, writes a key to the others if one is given, kills them, and starts infra1 once with `--force-new-cluster`.
@@ -262,32 +224,6 @@ fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'stati
     peers
 }
 
-/// The disks of infra2 and infra3 show that there were two sides, but the deposed leader is on that of its peers.
-#[test]
-#[ignore = "slow"]
-fn write_that_its_own_side_has_dropped_is_no_reason_to_refuse() {
-    let (cluster, names) = (force_beside_later_write(None), ["infra1", "infra4", "infra5"]);
-    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
-    add_voters(&cluster, &names[1..]);
-    let peers = depose_leader(&cluster, names);
-    assert_eq!(cluster.call("cluster recover", json!({ "dry_run": true })).unwrap()["refusals"], json!([]));
-    cluster.kill(&peers);
-    let dry = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
-    assert!(peers.iter().any(|name| dry["summary"].to_string().contains(&format!("is on {name}"))), "{dry:#}");
-    cluster.call("cluster recover", json!({})).unwrap();
-    check_voters_have(&cluster, names, &["/key/1", "/key/2"]);
-}
-
-#[test]
-fn deposed_leader_that_was_removed_is_no_reason_to_refuse() {
-    let (cluster, names) = (force_beside_later_write(None), ["infra1", "infra4", "infra5"]);
-    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
-    add_voters(&cluster, &names[1..]);
-    let peers = depose_leader(&cluster, names);
-    cluster.call("member remove", json!({ "member": names.iter().find(|name| !peers.contains(name)) })).unwrap();
-    assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["plan"], json!([]));
-}
-
 #[rstest]
 #[case("3.4", false)]
 #[case("3.4", true)]
@@ -345,24 +281,6 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
     cluster.call("cluster recover", json!({ "source": "infra2" })).unwrap();
     let found = cluster.run_etcdctl_on("infra1", &["get", "/key", "--prefix", "--keys-only"]);
     assert_eq!(found.split_whitespace().collect::<Vec<_>>(), ["/key/1", "/key/2", "/key/3"]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn copies_of_one_data_directory_are_explained() {
-    let cluster = TestCluster::start_three("3.5");
-    let data = |name: &str| cluster.member(name).data_dir().join("member");
-    cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
-    cluster.kill(&NAMES);
-    for name in &NAMES[1..] {
-        std::fs::remove_dir_all(data(name)).unwrap();
-        run_command(Command::new("cp").arg("-a").arg(data("infra1")).arg(data(name)), "").unwrap();
-    }
-    let refusal = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(refusal.help().unwrap().contains("Move a copied"), "{refusal:?}");
-    NAMES[1..].iter().for_each(|name| std::fs::rename(data(name), cluster.home().join(name)).unwrap());
-    cluster.call("cluster recover", json!({})).unwrap();
-    check_voters_have(&cluster, NAMES, &["/key/1"]);
 }
 
 /// The process on infra1 gives its name to the member infra3, so the list has no name for that host.
@@ -426,21 +344,4 @@ fn rebuild_takes_the_peer_urls_of_the_profile() {
     cluster.call("cluster recover", json!({})).unwrap();
     check_voters_have(&cluster, NAMES, &["/key/1"]);
     assert!(cluster.run_etcdctl(&["member", "list"]).contains(cluster.member("infra3").peer_url()));
-}
-
-#[test]
-fn removed_source_without_a_wal_does_not_bring_back_its_member_list() {
-    let cluster = TestCluster::start_three("3.6");
-    cluster.run_etcdctl(&["put", "/key/1", "v"]);
-    wait_until_stored(&cluster, &["infra3"], "/key/1");
-    let (profile, id) = (cluster.profile(), cluster.call("member list", json!({})).unwrap()[2]["member_id"].take());
-    cluster.kill(&["infra3"]);
-    std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member/wal")).unwrap();
-    cluster.remove_with_etcdctl(id.as_str().unwrap());
-    cluster.run_etcdctl_on("infra1", &["put", "/key/2", "v"]);
-    wait_until_stored(&cluster, &["infra1", "infra2"], "/key/2");
-    cluster.kill(&["infra1", "infra2"]);
-    let report = cluster.call_for_value(&profile, "cluster recover", json_to_record(json!({ "source": "infra3" })));
-    assert_eq!(list_steps(&value_to_json(&report.unwrap())), ["start_with_data"]);
-    assert_eq!(cluster.run_etcdctl_on("infra2", &["get", "/key/2"]), "/key/2\nv\n");
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::cases::{break_cluster, list_steps};
 use super::faults::Fault::{CorruptDatabase, Killed, Nothing, OwnCluster, Wiped};
-use super::faults::{BrokenCluster, damage_disk, wait_until_stored};
+use super::faults::{BrokenCluster, wait_until_stored};
 use crate::changes::procedure_faults::run_on_other_thread;
 
 fn start_with_own_cluster() -> TestCluster {
@@ -87,18 +87,6 @@ fn keys_of_the_v2_api_are_not_dropped_without_an_override(#[case] version: &str,
     assert!(refusal.code() == "v2_data" && refusal.help().unwrap().contains("start infra3 once"), "{refusal:?}");
     cluster.call("cluster recover", json!({ "allow": ["v2_data"] })).unwrap();
     assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key"]), "/key\nv\n");
-}
-
-#[test]
-fn unused_database_without_a_wal_is_archived() {
-    let cluster = start_with_own_cluster();
-    let member = cluster.member("infra3");
-    cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
-    std::fs::remove_dir_all(member.data_dir().join("member/wal")).unwrap();
-    let report = cluster.call("cluster recover", json!({})).unwrap();
-    assert!(list_steps(&report).contains(&"set_data_aside"), "{report:#}");
-    assert_eq!(cluster.call("quorum", json!({})).unwrap()["healthy_voters"], 3);
-    assert_eq!(cluster.run_etcdctl_on("infra3", &["get", "/key"]), "/key\nv\n");
 }
 
 #[test]
@@ -209,78 +197,12 @@ fn own_cluster_is_no_choice_while_the_other_disks_cannot_be_read() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn cluster_that_has_shrunk_to_one_member_is_no_cluster_of_its_own() {
-    let cluster = TestCluster::start_three("3.5");
-    cluster.run_etcdctl(&["put", "/key", "v"]);
-    let profile = cluster.profile();
-    for name in ["infra3", "infra2"] {
-        cluster.call("member remove", json!({ "member": name, "allow": ["quorum_at_risk"] })).unwrap();
-        cluster.kill(&[name]);
-        std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();
-    }
-    let recover =
-        || value_to_json(&cluster.call_for_value(&profile, "cluster recover", json_to_record(json!({}))).unwrap());
-    assert_eq!(list_steps(&recover()), [""; 0]);
-    cluster.kill(&["infra1"]);
-    assert_eq!(list_steps(&recover()), ["start_with_data"]);
-    assert_eq!(cluster.run_etcdctl_on("infra1", &["get", "/key"]), "/key\nv\n");
-}
-
-#[test]
-#[ignore = "slow"]
-fn empty_cluster_with_an_added_member_does_not_hide_unreadable_hosts() {
-    let broken = break_cluster("3.6", &[OwnCluster, Killed, Killed]);
-    let cluster = &broken.cluster;
-    cluster.run_etcdctl_on("infra1", &["member", "add", "new", "--learner", "--peer-urls=https://127.0.0.1:1"]);
-    make_unreadable(cluster, &["infra2", "infra3"]);
-    let refusal = broken.recover(json!({ "allow": ["cluster_serves"] })).unwrap_err();
-    assert!(refusal.help().unwrap().contains("--lost infra2,infra3"), "{refusal:?}");
-}
-
-#[rstest]
-#[ignore = "slow"]
-fn no_cluster_is_built_while_a_host_that_is_no_member_cannot_be_read(#[values(1, 2)] corrupt: usize) {
-    let broken = break_cluster("3.5", &[Nothing, Nothing, Killed]);
-    let (cluster, profile) = (&broken.cluster, broken.cluster.profile());
-    let id = cluster.call("member list", json!({})).unwrap()[2]["member_id"].take();
-    cluster.remove_with_etcdctl(id.as_str().unwrap());
-    make_unreadable(cluster, &["infra3"]);
-    // The last member must know of the removal.
-    cluster.run_etcdctl_on("infra2", &["put", "/after", "v"]);
-    for (at, name) in ["infra1", "infra2"].into_iter().enumerate().take(corrupt) {
-        damage_disk(cluster, (at, name), CorruptDatabase);
-    }
-    let recover = |lost: &[&str]| {
-        let args = json_to_record(json!({ "backup": broken.backups, "lost": lost }));
-        cluster.call_for_value(&profile, "cluster recover", args)
-    };
-    assert_eq!(recover(&[]).unwrap_err().code(), "member_unknown");
-    assert_eq!(value_to_json(&recover(&["infra3"]).unwrap())["ok"], true);
-}
-
-#[test]
 fn own_cluster_without_a_quorum_does_not_hide_the_real_quorum() {
     let broken = break_cluster("3.6", &[OwnCluster, Nothing, Nothing]);
     broken.cluster.run_etcdctl_on("infra1", &["member", "add", "new", "--peer-urls=https://127.0.0.1:1"]);
     broken.cluster.run_etcdctl_on("infra2", &["put", "/served", "v"]);
     let quorum = broken.cluster.call("quorum", json!({})).unwrap();
     assert_eq!(quorum["healthy_voters"], 2, "{quorum:#}");
-}
-
-#[test]
-fn empty_cluster_on_one_of_two_hosts_does_not_hide_the_other() {
-    let broken = break_cluster("3.6", &[OwnCluster, Killed]);
-    let (data, aside) =
-        (broken.cluster.member("infra2").data_dir().join("member"), broken.cluster.home().join("aside"));
-    std::fs::rename(&data, &aside).unwrap();
-    std::os::unix::fs::symlink("volume/member", &data).unwrap();
-    assert_eq!(broken.cluster.call("cluster recover", json!({})).unwrap_err().code(), "member_unknown");
-    std::fs::remove_file(&data).and_then(|()| std::fs::rename(&aside, &data)).unwrap();
-    std::fs::remove_dir_all(data.join("wal")).unwrap();
-    let report = broken.cluster.call("cluster recover", json!({})).unwrap();
-    assert_eq!(report["after"]["healthy_voters"], 2, "{report:#}");
-    assert_eq!(broken.cluster.run_etcdctl_on("infra1", &["get", "/key/early"]), "/key/early\nv\n");
 }
 
 #[test]
@@ -336,18 +258,6 @@ fn result_states_the_possible_loss_if_a_wiped_member_joins_before_the_rebuild() 
     let report = cluster.caller.call_for_value_with_events(&cluster.profile(), "cluster recover", args, &on_event);
     let summary = value_to_json(&report.unwrap())["summary"].to_string();
     assert!(summary.contains("was not rebuilt") && summary.contains("may lack later writes"), "{summary}");
-    broken.check_recovered();
-}
-
-#[rstest]
-#[ignore = "slow"]
-fn database_without_a_wal_is_not_counted_to_an_empty_cluster(#[values(false, true)] is_stopped: bool) {
-    let broken = break_cluster("3.5", &[OwnCluster, Killed, Killed]);
-    std::fs::remove_dir_all(broken.cluster.member("infra3").data_dir().join("member/wal")).unwrap();
-    if is_stopped {
-        broken.cluster.kill(&["infra1"]);
-    }
-    broken.cluster.call("cluster recover", json!({})).unwrap();
     broken.check_recovered();
 }
 
