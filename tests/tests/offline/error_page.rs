@@ -10,7 +10,7 @@ use etcdsh_core::catalogue::CATALOGUE;
 
 use self::scan::CodeScan;
 use self::tokens::is_code;
-use etcdsh_tests::pages::{compare_page, read_product_sources, work_tree_root};
+use etcdsh_tests::pages::{compare_page, read_page, read_product_sources};
 
 const HEAD: &str = "\
 # Errors
@@ -94,10 +94,12 @@ fn errors_page_is_current() {
     }
     compare_page("docs/reference/errors.md", &page);
     let mut released = overridable.iter().map(|code| (*code).to_owned()).collect::<BTreeSet<_>>();
-    for list in std::fs::read_dir(work_tree_root().join("tests/surface")).unwrap().flatten() {
-        let text = std::fs::read_to_string(list.path()).unwrap();
-        let words = text.lines().filter_map(|line| line.strip_prefix("word ")).filter(|word| is_code(word));
-        released.extend(words.filter(|word| !OTHER_WORDS.split(' ').any(|other| other == *word)).map(str::to_owned));
+    for line in read_page("tests/surface/names.txt").lines() {
+        let (_release, item) = line.split_once(' ').unwrap();
+        let Some(word) = item.strip_prefix("word ") else { continue };
+        if is_code(word) && !OTHER_WORDS.split(' ').any(|other| other == word) {
+            released.insert(word.to_owned());
+        }
     }
     released.retain(|code| !rows.iter().any(|row| row.code == *code));
     assert_eq!(released, BTreeSet::new(), "these codes have no row");

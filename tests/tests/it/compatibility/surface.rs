@@ -1,7 +1,8 @@
 //! Checks that nothing that users rely on was removed: commands, flags, parameters, columns, words, codes, settings, variables and script
-//! arguments. `tests/surface/` has one list for each release. With `ETCDSH_FREEZE=FILE` this test writes the list of the current commit.
+//! arguments. Each line of `tests/surface/names.txt` has the release that added an item, and the item. With `ETCDSH_FREEZE=COMMIT` this
+//! test adds the new items as those of that release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use etcdsh_core::args::{Args, Kind, Param};
@@ -9,7 +10,7 @@ use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
 use etcdsh_core::data_source::FileSourceArgs;
 use etcdsh_core::profile::{ConnectionSettings, HostSettings};
 use etcdsh_core::report::Column;
-use etcdsh_tests::pages::{read_product_sources, work_tree_root};
+use etcdsh_tests::pages::{read_page, read_product_sources, work_tree_root};
 use etcdsh_tests::{find_nu, find_program};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use serde_json::Value;
@@ -291,22 +292,48 @@ fn nushell(pipeline: &str) -> String {
 /// Released defaults that were wrong. With this one, an ordinary election ended the lock.
 const CORRECTED: [&str; 1] = ["default lock(ttl) 10s"];
 
-/// Returns the items of a release that are missing now, and the new parameters that are required.
-fn find_breaking_changes(
-    frozen: &BTreeSet<String>,
-    current: &SurfaceList,
-    all_texts: &BTreeSet<String>,
-) -> Vec<String> {
-    let exists = |line: &String| match line.strip_prefix("word ") {
-        Some(word) => all_texts.contains(word),
-        None => current.0.contains(line) || CORRECTED.contains(&line.as_str()),
-    };
-    let mut changes: Vec<String> = frozen.iter().filter(|line| !exists(line)).cloned().collect();
+const FROZEN_LIST: &str = "tests/surface/names.txt";
+
+/// Each released item, with the release that added it.
+type FrozenItems<'t> = BTreeMap<&'t str, &'t str>;
+
+fn parse_frozen(text: &str) -> FrozenItems<'_> {
+    let mut frozen = FrozenItems::new();
+    for line in text.lines() {
+        let (release, item) = line.split_once(' ').unwrap();
+        frozen.insert(item, release);
+    }
+    frozen
+}
+
+/// Returns the text of the list with the new items of a release.
+fn add_release<'t>(mut frozen: FrozenItems<'t>, release: &'t str, current: &'t SurfaceList) -> String {
+    for item in &current.0 {
+        frozen.entry(item).or_insert(release);
+    }
+    frozen.iter().map(|(item, release)| format!("{release} {item}\n")).collect()
+}
+
+/// Returns the released items that are missing now, and the required parameters that are newer than their operation.
+fn find_breaking_changes(frozen: &FrozenItems<'_>, current: &SurfaceList, all_texts: &BTreeSet<String>) -> Vec<String> {
+    let mut changes = Vec::new();
+    for (item, release) in frozen {
+        let exists = match item.strip_prefix("word ") {
+            Some(word) => all_texts.contains(word),
+            None => current.0.contains(*item) || CORRECTED.contains(item),
+        };
+        if !exists {
+            changes.push(format!("{release} {item}"));
+        }
+    }
+
+    let find_release =
+        |start: &str| frozen.iter().find(|(item, _)| item.starts_with(start)).map(|(_, release)| *release);
     for entry in CATALOGUE {
         let name = entry.spec.name;
-        let is_frozen = frozen.iter().any(|line| line.starts_with(&format!("operation {name} needs ")));
-        for param in entry.all_params().filter(|param| is_frozen && param.required) {
-            if !frozen.iter().any(|line| line.starts_with(&format!("type {name}({}) ", param.name))) {
+        let Some(release) = find_release(&format!("operation {name} needs ")) else { continue };
+        for param in entry.all_params().filter(|param| param.required) {
+            if find_release(&format!("type {name}({}) ", param.name)) != Some(release) {
                 changes.push(format!("{name}({}) is new and required", param.name));
             }
         }
@@ -315,23 +342,29 @@ fn find_breaking_changes(
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the variable is set to create the list of a release")]
+#[expect(clippy::disallowed_methods, reason = "the variable is set to add a release to the list")]
 fn released_names_still_exist() {
+    let text = read_page(FROZEN_LIST);
+    let frozen = parse_frozen(&text);
+    assert!(frozen.len() > 10_000, "{FROZEN_LIST} has {} items", frozen.len());
+
     let words = WordScan::of_sources();
     let current = SurfaceList::of_current_commit(&words);
-    if let Ok(path) = std::env::var("ETCDSH_FREEZE") {
-        std::fs::write(path, current.0.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+    let changes = find_breaking_changes(&frozen, &current, &words.all);
+    assert!(changes.is_empty(), "changes that break a release:\n{}", changes.join("\n"));
+
+    if let Ok(release) = std::env::var("ETCDSH_FREEZE") {
+        let is_commit = release.len() >= 7 && release.chars().all(|digit| digit.is_ascii_hexdigit());
+        assert!(is_commit, "ETCDSH_FREEZE must be the hash of the released commit, not {release:?}");
+        std::fs::write(work_tree_root().join(FROZEN_LIST), add_release(frozen, &release, &current)).unwrap();
     }
-    let mut releases = 0;
-    for entry in std::fs::read_dir(work_tree_root().join("tests/surface")).unwrap().flatten() {
-        let frozen: BTreeSet<String> =
-            std::fs::read_to_string(entry.path()).unwrap().lines().map(str::to_owned).collect();
-        assert!(frozen.len() > 1_000, "{} has {} lines", entry.path().display(), frozen.len());
-        let changes = find_breaking_changes(&frozen, &current, &words.all);
-        assert!(changes.is_empty(), "changes that break {}:\n{}", entry.path().display(), changes.join("\n"));
-        releases += 1;
-    }
-    assert!(releases > 0, "tests/surface/ has no list");
+}
+
+#[test]
+fn new_release_keeps_the_lines_of_earlier_ones() {
+    let current = SurfaceList(["word added", "word kept"].map(str::to_owned).into());
+    let text = add_release(parse_frozen("old word kept\nold word unlisted\n"), "new", &current);
+    assert_eq!(text, "new word added\nold word kept\nold word unlisted\n");
 }
 
 #[test]
@@ -339,17 +372,19 @@ fn missing_and_newly_required_items_are_reported() {
     let mut current = SurfaceList::default();
     current.add_operations();
     let texts = BTreeSet::from(["timeout".to_owned()]);
-    let find = |frozen: &[&str]| {
-        let mut frozen: BTreeSet<String> = frozen.iter().map(|line| (*line).to_owned()).collect();
-        frozen.extend(current.0.iter().filter(|line| line.starts_with("type member promote(")).cloned());
-        find_breaking_changes(&frozen, &current, &texts)
-    };
-    assert_eq!(
-        find(&["operation member promote needs membership", "optional member promote(wait)", "word timeout"]),
-        [""; 0]
-    );
-    let removed =
-        ["optional member promote(member)", "type health.colour text", "value get.colour blue", "word colour"];
+    let find = |lines: &[&str]| find_breaking_changes(&parse_frozen(&lines.join("\n")), &current, &texts);
+
+    assert_eq!(find(&["old optional member promote(wait)", "old word timeout"]), [""; 0]);
+    let removed = [
+        "old optional member promote(member)",
+        "old type health.colour text",
+        "old value get.colour blue",
+        "old word colour",
+    ];
     assert_eq!(find(&removed), removed);
-    assert_eq!(find(&["operation get needs read"]), ["get(key) is new and required"]);
+
+    let operation = "old operation get needs read";
+    assert_eq!(find(&[operation, "old type get(key) octets"]), [""; 0]);
+    assert_eq!(find(&[operation, "new type get(key) octets"]), ["get(key) is new and required"]);
+    assert_eq!(find(&[operation]), ["get(key) is new and required"]);
 }
