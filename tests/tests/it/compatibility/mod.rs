@@ -1,5 +1,8 @@
 //! What users of released versions rely on.
 
+mod stored_backups;
 pub(crate) mod stored_files;
 mod stored_recovery;
+mod stored_renewal;
+mod stored_statefulset;
 mod surface;
