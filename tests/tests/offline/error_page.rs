@@ -31,7 +31,9 @@ const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade ch
     update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
     grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
     revoke_user_role set_user_password snapshot text user bold dim italic on plain reverse underline check_unused choose_source \
-    fence_members start_with_data";
+    fence_members start_with_data check_certificates compare_members copy_data_dirs create_data_dirs edit_keys from \
+    grant_lease install_data_dirs read_disks recover_space reload_ca renew_lease replace_certificate start_members \
+    stop_members write_join_wal";
 
 /// Messages of a code that have the same remedies.
 struct PageRow {

@@ -191,8 +191,11 @@ struct WordScan {
     all: BTreeSet<String>,
 }
 
+/// The constant that names every step. It is read like the body of a function.
+const STEP_TABLE: &str = "STEP_WORDS";
 /// Functions, and types with a constructor, whose texts are codes, step words, types, or variables of rules and of the environment.
-const WORD_FUNCTIONS: [&str; 13] = [
+const WORD_FUNCTIONS: [&str; 14] = [
+    STEP_TABLE,
     "code",
     "word",
     "as_str",
@@ -235,6 +238,7 @@ impl WordScan {
                     let called =
                         if name_before(index, 1) == "new" { name_before(index, 4) } else { name_before(index, 1) };
                     let inner = match () {
+                        () if function == STEP_TABLE => STEP_TABLE,
                         () if is_block && !function.is_empty() => function.as_str(),
                         () if WORD_FUNCTIONS.contains(&called.as_str()) => called.as_str(),
                         () => context,
@@ -247,6 +251,9 @@ impl WordScan {
                     }
                 }
                 TokenTree::Ident(name) if name_before(index, 1) == "fn" => function = name.to_string(),
+                TokenTree::Ident(name) if name == STEP_TABLE && name_before(index, 1) == "const" => {
+                    function = name.to_string()
+                }
                 TokenTree::Literal(literal) => {
                     let Ok(syn::Lit::Str(text)) = syn::parse_str(&literal.to_string()) else { continue };
                     let is_constant = name_before(index, 1) == "="
