@@ -12,7 +12,7 @@ use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::member::Member;
 use etcdsh_core::observe::local_history::runs::{RunRecord, list_selectable};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::profile::{self, ConnectionSettings, Profile};
+use etcdsh_core::profile::{self, ConnectionSettings};
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::{Cluster, ReadConsistency, list_next_level};
 use etcdsh_core::sandbox::{MemberRow, Sandbox};
@@ -161,7 +161,7 @@ fn list_values(
         }
     };
     if let Some((_, operation)) = entry.spec.listed_by.iter().find(|(name, _)| *name == param.name) {
-        let source = DataSource::Cluster(Profile { timeout: LOOKUP_TIMEOUT, ..find_profile()? });
+        let source = DataSource::Cluster(find_profile()?.with_timeout(LOOKUP_TIMEOUT));
         let dirs = open_shell()?.dirs;
         let call =
             OperationCall { source: Some(source), ..OperationCall::new(find_entry(operation)?, Record::new(), &dirs) };

@@ -25,7 +25,7 @@ const EXPECTED_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn test_profile(caller: &TestCaller, endpoints: &str, more: &[(&str, &str)]) -> Profile {
     let user = format!("root:{CANARY}");
     let profile = caller.profile(&[&[("endpoints", endpoints), ("user", &user)], more].concat()).expect("a fixture");
-    Profile { timeout: LONG_TIMEOUT, connect_timeout: LONG_TIMEOUT, ..profile }
+    profile.with_timeout(LONG_TIMEOUT).with_connect_timeout(LONG_TIMEOUT)
 }
 
 /// Like [`test_profile`], with shorter timeouts if the server is going to hang.
@@ -33,7 +33,7 @@ pub fn choose_profile(caller: &TestCaller, endpoints: &str, hangs: bool) -> Prof
     let connect_timeout = if hangs { EXPECTED_TIMEOUT } else { LONG_TIMEOUT };
     // The error of a connection says more than that of its request, so it has to come first.
     let timeout = connect_timeout + Duration::from_secs(1);
-    Profile { timeout, connect_timeout, ..test_profile(caller, endpoints, &[]) }
+    test_profile(caller, endpoints, &[]).with_timeout(timeout).with_connect_timeout(connect_timeout)
 }
 
 /// Runs an operation that has to fail without waiting for a long timeout, and returns its error.
@@ -53,7 +53,7 @@ pub fn expect_error(caller: &TestCaller, profile: &Profile, name: &str, args: se
 pub fn expect_snapshot_error(caller: &TestCaller, profile: &Profile) -> Error {
     let directory = tempfile::tempdir_in(caller.home()).expect("a fixture");
     let path = directory.path().join("backup.db");
-    let idle = format!("{}ms", profile.timeout.as_millis());
+    let idle = format!("{}ms", profile.limits.for_request().as_millis());
     let args = serde_json::json!({"path": path.to_str().expect("a fixture"), "idle": idle});
     let error = expect_error(caller, profile, "snapshot save", args);
     assert_eq!(file_names(directory.path()), [""; 0], "{error:?}");

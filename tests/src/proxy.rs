@@ -73,6 +73,7 @@ struct ArmedFault {
 #[derive(Default)]
 struct ProxyState {
     target: AtomicU16,
+    connect_delay: Mutex<Duration>,
     armed: Mutex<Option<ArmedFault>>,
     arms: AtomicUsize,
     fired: AtomicUsize,
@@ -115,6 +116,11 @@ impl FaultProxy {
     /// Sets the target port of new connections.
     pub fn set_target(&self, port: u16) {
         self.shared.target.store(port, Ordering::SeqCst);
+    }
+
+    /// Makes each new connection wait before it is forwarded, as a slow tunnel does.
+    pub fn delay_connections(&self, delay: Duration) {
+        *self.shared.connect_delay.lock().unwrap_or_else(PoisonError::into_inner) = delay;
     }
 
     /// Arms a fault, and replaces the previous one.
@@ -175,6 +181,11 @@ enum ConnectionEnd {
 
 async fn forward_connection(mut client: TcpStream, shared: Arc<ProxyState>) {
     let cuts = shared.cuts.load(Ordering::SeqCst);
+    let delay = *shared.connect_delay.lock().unwrap_or_else(PoisonError::into_inner);
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+
     let target = SocketAddr::from((Ipv4Addr::LOCALHOST, shared.target.load(Ordering::SeqCst)));
     let Ok(mut server) = TcpStream::connect(target).await else {
         // The target does not accept connections, so reset the connection of the client too.

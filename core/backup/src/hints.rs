@@ -3,6 +3,7 @@
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::member::Member;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::local_history::line_file::LineFile;
 use etcdsh_observe::local_history::snapshots::list_saved_snapshots;
@@ -17,14 +18,15 @@ use crate::log::RecoveryRoute;
 use crate::metadata::{MAX_METADATA_SIZE, file_name, has_backup_name, metadata_path, parse_metadata};
 
 /// The time for which a hint waits for a bucket.
-const HINT_TIMEOUT: Duration = Duration::from_secs(3);
+const HINT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
 
 /// Reads a location for a caller that has other work to do.
 pub(crate) async fn read_catalog_within(
     ctx: &CallContext<'_>,
     location: &BackupLocation,
-    timeout: Duration,
+    default: DefaultLimit,
 ) -> Result<BackupCatalog> {
+    let timeout = ctx.limits().at_least(default);
     let repository = BackupRepository::open(ctx, location)?;
     let read = tokio::time::timeout(timeout, ctx.run_cancellable(repository.read_catalog())).await;
     read.map_err(|_| ListingTimedOut { location: location.clone(), timeout: timeout.into() })?

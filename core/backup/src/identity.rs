@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::file::to_hex;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Cluster, EncodedEvent, EventBatch, Node, RangeQuery, ReadConsistency};
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::file_source::read_file;
@@ -28,9 +29,10 @@ use crate::metadata::BackupFile;
 
 /// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all of them.
 const MAX_REPLAY_DISTANCE: i64 = 20_000;
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time for the events of a revision that a compaction may have removed completely.
-const COMPACTED_REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
+const REPLAY_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
+/// The time for the events of a revision that a compaction may have removed completely, besides a round trip. Silence is a
+/// normal result, so a long timeout would always be used up.
+const COMPACTED_SILENCE: Duration = Duration::from_secs(1);
 /// The number of a history's backups in which the source of a restored cluster is searched.
 const MAX_RESTORE_SOURCES: usize = 8;
 
@@ -219,8 +221,13 @@ impl LiveHistory for LiveCluster {
         let compacted = node.compacted_revision(&[0], self.cluster.call_deadline()).await?;
         let mut replayed = ReplayedEvents::new(last, self.limit_revisions(count).await, compacted);
         let Some(first) = replayed.first_revision() else { return Ok(replayed) };
+        let asked = Instant::now();
         let mut stream = node.watch_events(first, self.cluster.call_deadline()).await?;
-        let timeout = if compacted == Some(last) { COMPACTED_REPLAY_TIMEOUT } else { REPLAY_TIMEOUT };
+        let timeout = if compacted == Some(last) {
+            asked.elapsed() + COMPACTED_SILENCE
+        } else {
+            self.cluster.limits().at_least(REPLAY_TIMEOUT)
+        };
         while let Ok(batch) = tokio::time::timeout(timeout, stream.next()).await {
             let EventBatch::Events { events, whole } = batch? else { break };
             events.iter().for_each(|event| replayed.add_event(convert_event(event)));

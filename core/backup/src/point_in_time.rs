@@ -10,6 +10,7 @@ use etcdsh_base::caller_dirs::is_bucket_url;
 use etcdsh_base::report::OperationOutput;
 use etcdsh_base::units::{escape_word, format_with_local_time};
 use etcdsh_base::value::{Record, Value, parse_elapsed, parse_time};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_observe::call::context::PointInTime;
 use etcdsh_observe::call::data_source::{DbFile, name_point_in_time, split_point_in_time};
 use etcdsh_observe::call::operation::CatalogueEntry;
@@ -33,7 +34,7 @@ use crate::selection::{AT, REVISION, StateQuery};
 
 const MAX_ATTEMPTS: usize = 3;
 /// The time for listing the profile's backups, if the cluster can respond too.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+const LISTING_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
 
 /// Runs an operation, after the past states in its arguments were opened.
 ///
@@ -383,9 +384,10 @@ pub async fn find_profile_log(ctx: &CallContext<'_>) -> Option<(BackupCatalog, H
             repository.read_catalog_with_unsent(ctx).await.map(Some)
         }
     };
-    let catalog = match tokio::time::timeout(LISTING_TIMEOUT, read).await {
+    let limit = cluster.limits().at_least(LISTING_TIMEOUT);
+    let catalog = match tokio::time::timeout(limit, read).await {
         Ok(catalog) => catalog.map_err(|error: Error| error.to_single_line()),
-        Err(_) => Err(format!("no response within {}", ElapsedTime::from(LISTING_TIMEOUT))),
+        Err(_) => Err(format!("no response within {}", ElapsedTime::from(limit))),
     };
     let catalog = catalog.map_err(|problem| warn_not_read(ctx, &location, &problem)).ok()??;
     let cluster = cluster.for_keys();

@@ -1,7 +1,7 @@
 //! What `doctor` knows of the backups of a running cluster.
 
 use etcdsh_base::member::ClusterMembership;
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
 use etcdsh_observe::view::MemberView;
@@ -19,9 +19,9 @@ use crate::metadata::{BackupFile, BackupFileName, to_timestamp};
 use crate::retention::check_earlier_histories;
 
 /// The time for which a check waits for a location. Nagios' `check_nrpe` gives up after 10 seconds.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+const CHECK_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(8);
 /// The time for comparing the cluster with a change log.
-const MATCH_TIMEOUT: Duration = Duration::from_secs(3);
+const MATCH_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
 /// The time that a copy may take.
 const COPY_TIME: i64 = HOUR;
 
@@ -124,8 +124,14 @@ pub async fn has_larger_backup(ctx: &CallContext<'_>, list: &ClusterMembership) 
     let view =
         &ClusterView::unconfirmed(list.cluster_id, list.members.iter().cloned().map(MemberView::unasked).collect());
     let Some(path) = ctx.require_settings().ok().and_then(|profile| profile.backups.clone()) else { return false };
-    let Ok(catalog) = read_catalog_within(ctx, &BackupLocation::parse(&path), CHECK_TIMEOUT).await else {
-        return false;
+    let catalog = match read_catalog_within(ctx, &BackupLocation::parse(&path), CHECK_TIMEOUT).await {
+        Ok(catalog) => catalog,
+        Err(error) => {
+            if error.code() == codes::TIMEOUT {
+                ctx.warn(format!("the backups were not searched for further members: {error}"));
+            }
+            return false;
+        }
     };
     let urls = ClusterOrigin::of_view(view).urls.len();
     let is_larger = |backup: &BackupFile| {
@@ -179,11 +185,14 @@ async fn list_abandoned(
 ) -> Vec<HistoryId> {
     let (Some(newest), Ok(cluster)) = (newest, ctx.require_cluster()) else { return Vec::new() };
     let live = LiveCluster::new(cluster, view, EventReader::Check);
-    match tokio::time::timeout(MATCH_TIMEOUT, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live))
-        .await
-    {
+    let limit = ctx.limits().at_least(MATCH_TIMEOUT);
+    match tokio::time::timeout(limit, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live)).await {
         Ok((lost, _)) => lost,
         Err(_) => {
+            ctx.warn(format!(
+                "comparing the cluster with earlier backups timed out after {}",
+                ElapsedTime::from(limit)
+            ));
             catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()).iter().map(|old| old.id).collect()
         }
     }
@@ -196,7 +205,8 @@ async fn find_own_log<'c>(
     view: &ClusterView,
 ) -> Option<&'c ChangeLog> {
     let live = LiveCluster::new(ctx.require_cluster().ok()?, view, EventReader::Check);
-    match tokio::time::timeout(MATCH_TIMEOUT, find_live_log(&live, catalog.logs.logs.iter())).await {
+    let limit = ctx.limits().at_least(MATCH_TIMEOUT);
+    match tokio::time::timeout(limit, find_live_log(&live, catalog.logs.logs.iter())).await {
         Ok(found) => found.map(|(log, _)| log),
         Err(_) => {
             let origin = ClusterOrigin::of_view(view);

@@ -1,7 +1,8 @@
 //! Waiting for a condition with a timeout. This is the only file that sleeps.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{CallInterrupted, ErrorInfo, Result};
@@ -36,6 +37,9 @@ pub enum WaitStatus<T> {
 
 /// Checks a condition until it is true, and sends its status to the caller once a second.
 ///
+/// The last check begins after the timeout. One that has waited for a member that hangs may have taken all the time, and its
+/// responses from the other members are as old.
+///
 /// # Errors
 /// The timeout passed, the call was interrupted, or a check failed.
 pub async fn poll_until<T>(
@@ -49,6 +53,7 @@ pub async fn poll_until<T>(
     let mut pause = FIRST_PAUSE;
     let mut status = "not checked yet".to_owned();
     loop {
+        let is_last = start.elapsed() >= timeout;
         let mut pending = std::pin::pin!(check());
         let found = loop {
             // A check of a member that does not respond takes time. The user still gets an event each second.
@@ -70,7 +75,7 @@ pub async fn poll_until<T>(
             WaitStatus::NotYet(status) => status,
         };
         let elapsed = start.elapsed();
-        if elapsed >= timeout {
+        if is_last {
             return Err(WaitTimedOut { what: what.to_owned(), timeout: timeout.into(), last: status }.into());
         }
         if elapsed - last_event >= EVENT_INTERVAL {
@@ -83,7 +88,7 @@ pub async fn poll_until<T>(
         }
         tokio::select! {
             () = ctx.cancel_token().cancelled() => return Err(CallInterrupted.into()),
-            () = sleep(pause.min(timeout - elapsed)) => {}
+            () = sleep(pause.min(timeout.saturating_sub(elapsed))) => {}
         }
         pause = MAX_PAUSE.min(pause * 2);
     }
@@ -152,7 +157,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
     async fn slow_check_sends_events() {
         let call = RecordedCall::default();
@@ -162,18 +167,29 @@ mod tests {
             if checks == 1 {
                 return Ok(WaitStatus::NotYet("infra2 is down".to_owned()));
             }
-            let (start, has_two_events) = (std::time::Instant::now(), || call.events.lock().unwrap().len() >= 2);
-            while !has_two_events() && start.elapsed() < Duration::from_secs(30) {
-                sleep(Duration::from_millis(10)).await;
-            }
+            sleep(Duration::from_millis(2500)).await;
             Ok(WaitStatus::Ready(checks))
         };
         let timeout = Duration::from_secs(60);
         let found = poll_until(&call, "all members are healthy", timeout, check).await.unwrap();
         let events = call.events.into_inner().unwrap();
         assert_eq!((found, events.len()), (2, 2), "{events:?}");
-        let seconds = events[0].strip_prefix("waiting until all members are healthy (").unwrap();
-        assert!(seconds.strip_suffix(" s): infra2 is down").unwrap().parse::<u32>().unwrap() >= 1, "{events:?}");
+        assert_eq!(events[0], "waiting until all members are healthy (1 s): infra2 is down");
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+    async fn check_that_outlasts_the_wait_is_repeated_once() {
+        let timeout = Duration::from_secs(60);
+        let mut checks = 0;
+        let check = async || {
+            checks += 1;
+            sleep(timeout).await;
+            Ok(WaitStatus::<()>::NotYet("infra2 hangs".to_owned()))
+        };
+
+        let error = poll_until(&RecordedCall::default(), "infra2 is healthy", timeout, check).await.unwrap_err();
+        assert_eq!((error.code(), checks), (WaitTimedOut::CODE, 2));
     }
 
     #[test]

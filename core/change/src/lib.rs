@@ -42,7 +42,7 @@ use etcdsh_base::member::Member;
 use etcdsh_base::screen::ResultScreen;
 use etcdsh_base::units::ElapsedTime;
 use etcdsh_base::value::{Record, Value};
-use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
+use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_observe::call::context::{CallContext, ResumeState};
 use etcdsh_observe::call::operation::Operation;
 use etcdsh_observe::call::spec::{Capability, OperationSpec};
@@ -432,9 +432,10 @@ async fn wait_until_members_healthy(
     view: &mut ClusterView,
     requirements: Option<&HostRequirements>,
 ) -> Result<()> {
-    let waited = poll_until(ctx, "the running members are healthy", STARTUP_TIMEOUT, async || {
+    let start = std::time::Instant::now();
+    poll_until(ctx, "the running members are healthy", STARTUP_TIMEOUT, async || {
         let starting = view.list_starting();
-        if starting.is_empty() || ctx.replay().is_some() {
+        if starting.is_empty() || ctx.replay().is_some() || start.elapsed() >= STARTUP_TIMEOUT {
             return Ok(WaitStatus::Ready(()));
         }
         let mut observed = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
@@ -443,11 +444,9 @@ async fn wait_until_members_healthy(
         }
         *view = observed;
         Ok(WaitStatus::NotYet(format!("waiting for {}", starting.join(", "))))
-    });
-    match waited.await {
-        Err(error) if error.code() != WaitTimedOut::CODE => Err(error.mark_not_sent()),
-        _ => Ok(()),
-    }
+    })
+    .await
+    .map_err(|error| error.mark_not_sent())
 }
 
 /// The longest wait for starting members. A small database opens within a second, and an election takes as long. While a large one opens,

@@ -137,7 +137,12 @@ impl MemberDriver {
         let (host, member_names) = match &profile.hosts {
             None => return Ok(None),
             Some(HostsConfig::Sandbox { name }) => {
-                return Ok(Some(MemberDriver(Arc::new(drivers::sandbox::SandboxDriver::new(dirs, name, member)?))));
+                return Ok(Some(MemberDriver(Arc::new(drivers::sandbox::SandboxDriver::new(
+                    dirs,
+                    name,
+                    member,
+                    profile.limits,
+                )?))));
             }
             Some(HostsConfig::StatefulSet(set)) => {
                 return Ok(drivers::statefulset::PodDriver::new(dirs, set, member).map(|it| MemberDriver(Arc::new(it))));
@@ -145,7 +150,7 @@ impl MemberDriver {
             Some(HostsConfig::Members(members)) => (members.get(member), members.keys().cloned().collect()),
         };
         let Some(host) = host.cloned() else { return Ok(None) };
-        let mut machine = HostMachine::new(dirs, host.host.as_deref());
+        let mut machine = HostMachine::new(dirs, host.host.as_deref(), profile.limits);
         machine.sudo = host.sudo;
         let site = |runner: String| MemberSite {
             member: member.to_owned(),

@@ -18,6 +18,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::file::{FileWriteError, SparseFile};
 use etcdsh_base::wait::sleep;
+use etcdsh_client::profile::{DefaultLimit, TimeLimits};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
@@ -29,12 +30,10 @@ use crate::HostError;
 use crate::local_copy::copy_local_file;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
 
-/// The time limit of a command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The exit codes of `timeout` after it has sent SIGTERM, and after it had to send SIGKILL.
 const TIMEOUT_EXIT_CODES: [i32; 2] = [124, 137];
-/// The connect timeout of ssh in seconds.
-const CONNECT: u32 = 10;
+/// The connect timeout of ssh. A command has three times as long, which leaves two thirds for its run on the host.
+const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
 /// The time in seconds that ssh keeps a connection for the next command.
 const PERSIST: u32 = 60;
 /// The most bytes that a command may print: a MiB, plus some space for login messages.
@@ -83,6 +82,7 @@ pub(crate) struct HostMachine {
     programs: Vec<PathBuf>,
     /// The directory for ssh's control sockets.
     sockets: PathBuf,
+    connect_timeout: Duration,
     timeout: Duration,
     /// True if this host's ssh is older than 7.6 and lacks the option `RemoteCommand`.
     is_old_ssh: Arc<AtomicBool>,
@@ -122,21 +122,38 @@ impl CommandOutput {
 }
 
 impl HostMachine {
-    pub(crate) fn new(dirs: &CallerDirs, host: Option<&str>) -> Self {
+    pub(crate) fn new(dirs: &CallerDirs, host: Option<&str>, limits: TimeLimits) -> Self {
+        let connect_timeout = limits.at_least(CONNECT_TIMEOUT);
+
         HostMachine {
             transport: host.map_or(Transport::Local, |host| Transport::Ssh(host.to_owned())),
             sudo: false,
             programs: dirs.programs.clone(),
             sockets: dirs.state.join("ssh"),
-            timeout: COMMAND_TIMEOUT,
+            connect_timeout,
+            timeout: connect_timeout * 3,
             is_old_ssh: Arc::default(),
             has_narrow_sudo: Arc::default(),
             mark: format!("etcdsh-{:016x}", etcdsh_base::random::random_number()),
         }
     }
 
-    pub(crate) fn for_pod(dirs: &CallerDirs, member_pod: &str, access: Option<Arc<PodShell>>) -> Self {
-        HostMachine { transport: Transport::Pod { member_pod: member_pod.to_owned(), access }, ..Self::new(dirs, None) }
+    /// Returns a host whose commands do not time out, however busy it is.
+    #[cfg(test)]
+    pub(crate) fn for_test(dirs: &CallerDirs, host: Option<&str>) -> Self {
+        Self::new(dirs, host, TimeLimits::new(Some(Duration::from_secs(200)), None))
+    }
+
+    pub(crate) fn for_pod(
+        dirs: &CallerDirs,
+        member_pod: &str,
+        access: Option<Arc<PodShell>>,
+        limits: TimeLimits,
+    ) -> Self {
+        HostMachine {
+            transport: Transport::Pod { member_pod: member_pod.to_owned(), access },
+            ..Self::new(dirs, None, limits)
+        }
     }
 
     /// Returns true if commands see only the member's volume, and run as its user.
@@ -414,11 +431,12 @@ impl HostMachine {
     }
 
     fn ssh_options(&self, host: &str) -> Vec<String> {
+        let seconds = self.connect_timeout.as_millis().div_ceil(1000);
         let mut options = vec![
             "BatchMode=yes".to_owned(),
-            format!("ConnectTimeout={CONNECT}"),
+            format!("ConnectTimeout={seconds}"),
             "ConnectionAttempts=1".to_owned(),
-            "ServerAliveInterval=5".to_owned(),
+            format!("ServerAliveInterval={}", seconds / 2),
             "ServerAliveCountMax=3".to_owned(),
         ];
         if !self.is_old_ssh.load(Ordering::Relaxed) {

@@ -271,7 +271,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let cancel = CancellationToken::new();
-        let (ctx, machine) = (CallerContext::new(&dirs, &|_| {}, &cancel), HostMachine::new(&dirs, None));
+        let (ctx, machine) = (CallerContext::new(&dirs, &|_| {}, &cancel), HostMachine::for_test(&dirs, None));
         let from = path.to_str().unwrap().to_owned();
         let mut copy = PartialCopy::new(&ctx, &machine, from, home.path().join("db")).await?;
         let state = copy.read_database(&ctx, read_state).await?;

@@ -8,6 +8,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::file::FileWriteError;
 use etcdsh_base::version::Version;
+use etcdsh_client::profile::TimeLimits;
 
 use crate::data_dirs::MemberDirs;
 use crate::drivers::systemd::parse_version;
@@ -109,7 +110,7 @@ struct ProgramSearch {
 impl ProgramSearch {
     fn for_this_host(ctx: &CallerContext<'_>, minor: Option<String>) -> Self {
         let directory = ctx.caller_dirs().state.to_string_lossy().into_owned();
-        ProgramSearch { machine: HostMachine::new(ctx.caller_dirs(), None), directory, minor }
+        ProgramSearch { machine: HostMachine::new(ctx.caller_dirs(), None, TimeLimits::default()), directory, minor }
     }
 
     async fn read_minor(&self, ctx: &CallerContext<'_>, path: &str) -> Option<String> {

@@ -15,6 +15,7 @@ use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::version::Version;
 use etcdsh_base::wait::{await_response, sleep};
 use etcdsh_base::{choice, codes, record};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Cluster, ReadConsistency, StoreHash, name_revision_argument};
 use futures_util::future::join_all;
 
@@ -77,7 +78,7 @@ record! {
 }
 
 /// Default time limit for each hash.
-pub const HASH_TIMEOUT: Duration = Duration::from_secs(60);
+pub const HASH_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(60);
 /// Number of attempts, and the pause after the first one. Each later pause is twice as long.
 const MAX_ATTEMPTS: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -149,7 +150,14 @@ pub async fn compare_for_plan(
         return replay.recall(DATA_COMPARISON);
     }
     let cluster = ctx.require_cluster()?;
-    let compare = keys::compare_data(ctx, cluster, view, HASH_TIMEOUT, keys::KeyFallback::IfUnproven, hasher);
+    let compare = keys::compare_data(
+        ctx,
+        cluster,
+        view,
+        cluster.limits().at_least(HASH_TIMEOUT),
+        keys::KeyFallback::IfUnproven,
+        hasher,
+    );
     let report = match ctx.run_cancellable(compare).await {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
         Err(error) => {

@@ -1,6 +1,9 @@
 //! Observation of the members' hosts.
 
+use std::time::Duration;
+
 use etcdsh_base::error::Result;
+use etcdsh_base::units::ElapsedTime;
 use etcdsh_host::{DataOwner, HostProcessState, HostView, JoinMethod, MemberDriver};
 use futures_util::future::join_all;
 
@@ -25,6 +28,16 @@ pub async fn observe_hosts_except(
     names: &[String],
     unresponsive: &[&str],
 ) -> Result<HostAccess> {
+    observe_hosts_within(ctx, names, unresponsive, Duration::MAX).await
+}
+
+/// Like [`observe_hosts_except`], with a time limit for each host. The state of a late one is unknown.
+pub(crate) async fn observe_hosts_within(
+    ctx: &CallContext<'_>,
+    names: &[String],
+    unresponsive: &[&str],
+    limit: Duration,
+) -> Result<HostAccess> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.observe_hosts(names));
     }
@@ -32,27 +45,34 @@ pub async fn observe_hosts_except(
     let mut observations = Vec::new();
     for name in names {
         if let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), name)? {
-            observations.push(async move { observe_host(ctx, &host, unresponsive.contains(&name.as_str())).await });
+            observations
+                .push(async move { observe_host(ctx, &host, unresponsive.contains(&name.as_str()), limit).await });
         }
     }
     Ok(if observations.is_empty() { HostAccess::None } else { HostAccess::Drivers(join_all(observations).await) })
 }
 
-pub(crate) async fn observe_host(ctx: &CallContext<'_>, host: &MemberDriver, is_unresponsive: bool) -> HostObservation {
+pub(crate) async fn observe_host(
+    ctx: &CallContext<'_>,
+    host: &MemberDriver,
+    is_unresponsive: bool,
+    limit: Duration,
+) -> HostObservation {
     if is_unresponsive {
-        return describe_unresponsive_host(host);
+        return describe_unknown_host(host, "the member's host does not respond".to_owned());
     }
-    match host.inspect_member(ctx).await {
-        Ok(view) => describe_host(host, view),
-        Err(error) => describe_unknown_host(host, error.to_single_line()),
+    match tokio::time::timeout(limit, host.inspect_member(ctx)).await {
+        Ok(Ok(view)) => describe_host(host, view),
+        Ok(Err(error)) => describe_unknown_host(host, error.to_single_line()),
+        Err(_) => describe_unknown_host(host, describe_late_host(limit)),
     }
 }
 
-pub(crate) fn describe_unresponsive_host(host: &MemberDriver) -> HostObservation {
-    describe_unknown_host(host, "the member's host does not respond".to_owned())
+pub(crate) fn describe_late_host(limit: Duration) -> String {
+    format!("the query of the member's host timed out after {}", ElapsedTime::from(limit))
 }
 
-fn describe_unknown_host(host: &MemberDriver, why: String) -> HostObservation {
+pub(crate) fn describe_unknown_host(host: &MemberDriver, why: String) -> HostObservation {
     let name = host.member_name().to_owned();
     let view =
         HostView { name, process: HostProcessState::Unknown, data: DataOwner::Unknown(why), configured_name: None };

@@ -460,7 +460,7 @@ impl KeyScan {
             (false, false) => WatchScope::Range { key: &key, end: &end },
         };
         self.repeated = self.passed;
-        let idle = self.cluster.profile().timeout * SCAN_TIMEOUTS;
+        let idle = self.cluster.limits().for_request() * SCAN_TIMEOUTS;
         let mut watch = if reports_progress {
             node.watch_changes(scope, self.from, idle).await?
         } else {

@@ -12,6 +12,7 @@ use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::member::{ClusterMembership, Member};
 use etcdsh_base::wait::sleep;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Alarm, AlarmKind, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
 use futures_util::future::{join, join_all};
 
@@ -21,7 +22,7 @@ use crate::diagnosis::metrics::MemberMetrics;
 use crate::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView, PeerEvidence};
 
 /// The time for two leaders to confirm their member lists.
-const SECOND_QUORUM_TIME: Duration = Duration::from_secs(1);
+const SECOND_QUORUM_TIME: DefaultLimit = DefaultLimit::from_secs(1);
 
 /// The amount of data to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -222,7 +223,7 @@ async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) 
         return Ok(());
     }
     // A leader that is cut off confirms nothing, and must not delay the observation for long.
-    let deadline = cluster.call_deadline().min(Instant::now() + SECOND_QUORUM_TIME);
+    let deadline = cluster.quick_deadline(SECOND_QUORUM_TIME);
     let read_list = async |endpoint: &Endpoint| {
         Some(cluster.node(endpoint).ok()?.list_members(ReadConsistency::Linearizable, deadline).await.ok()?.members)
     };
@@ -466,7 +467,16 @@ pub async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Opti
         replay.lock().facts.newest_view().clone()
     } else {
         sleep(SECOND_SAMPLE_DELAY).await;
-        observe_members(ctx, ObserveDepth::Status).await.ok()?
+        match observe_members(ctx, ObserveDepth::Status).await {
+            Ok(later) => later,
+            Err(error) => {
+                ctx.warn(format!(
+                    "the members' data may differ, but a second sample failed: {}",
+                    error.to_single_line()
+                ));
+                return None;
+            }
+        }
     };
     let differing = find_lasting_difference(view, &later);
     let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \

@@ -159,7 +159,13 @@ impl Replay {
         if view.statuses().next().is_none() {
             return Err(MemberFailure::without_request("unreachable", "no member in the recording responds").into());
         }
-        Ok(ClusterView { hosting: HostAccess::None, inputs: PlanInputs::default(), diagnosis: None, ..view })
+        Ok(ClusterView {
+            hosting: HostAccess::None,
+            inputs: PlanInputs::default(),
+            diagnosis: None,
+            diagnosis_failure: None,
+            ..view
+        })
     }
 
     pub(crate) fn observe_hosts(&self, names: &[String]) -> HostAccess {

@@ -13,6 +13,7 @@ use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::member::MemberRef;
 use etcdsh_base::units::{ByteSize, ElapsedTime, escape_word};
 use etcdsh_base::{codes, record};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Node};
 
 use crate::call::context::CallContext;
@@ -61,7 +62,16 @@ pub async fn save_snapshot(
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(|source| FileWriteError::from_io("create", directory, source))?;
     }
-    Ok(save_to_file(ctx, NewFile::create(path, false)?, path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await?.0)
+    Ok(save_to_file(
+        ctx,
+        NewFile::create(path, false)?,
+        path,
+        chosen,
+        ctx.limits().at_least(DEFAULT_IDLE).into(),
+        start,
+    )
+    .await?
+    .0)
 }
 
 /// Saves a snapshot to a new file, from a specific member or the best one.
@@ -76,11 +86,11 @@ pub async fn save_from_member(
 ) -> Result<(SavedSnapshot, SavedFileInfo)> {
     let (start, path) = (Instant::now(), file.path().to_owned());
     let chosen = choose_member(view, wanted, None)?;
-    save_to_file(ctx, file, &path, chosen, ElapsedTime::from(DEFAULT_IDLE), start).await
+    save_to_file(ctx, file, &path, chosen, ctx.limits().at_least(DEFAULT_IDLE).into(), start).await
 }
 
 /// The default time for which a member may send nothing.
-pub(crate) const DEFAULT_IDLE: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_IDLE: DefaultLimit = DefaultLimit::from_secs(30);
 
 /// Saves a snapshot of a member to a new file. `idle` is the time for which the member may send nothing.
 ///

@@ -1,16 +1,18 @@
 //! The view of a cluster without a responding member. The members' hosts provide the member list on disk and the state of the processes.
 
+use std::time::Duration;
+
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
-use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{ClusterId, MemberId};
-use etcdsh_base::member::Member;
+use etcdsh_base::member::{ClusterMembership, Member};
 use etcdsh_base::value::to_value;
+use etcdsh_base::wait::sleep;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver, StoredState};
 use futures_util::future::join_all;
 
-use crate::call::context::CallContext;
+use crate::call::context::{CallContext, CancelToken};
 use crate::hosts::observe_hosts;
 use crate::members::{ObserveDepth, observe_members};
 use crate::state::gather::UNKNOWN_CLUSTER;
@@ -26,6 +28,12 @@ pub const NO_RESPONSE_CODES: [&str; 7] = [
     codes::CONNECT_TIMEOUT,
     codes::CONNECTION_LOST,
 ];
+
+/// Those of them after which a response may still have come.
+pub(crate) const TIMEOUT_CODES: [&str; 3] = [codes::TIMEOUT, codes::HANDSHAKE_TIMEOUT, codes::CONNECT_TIMEOUT];
+
+/// The time after which other members are tried too, while the endpoints in the profile may still respond.
+const FAILOVER_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns whether an error means that no member responded.
 pub fn is_no_response(error: &Error) -> bool {
@@ -58,13 +66,42 @@ pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
     if cached.is_none() && !has_more_hosts {
         return Ok(());
     }
-    // A rejected certificate or password is a response, and may come from another cluster.
-    let seed_error = match cluster.probe_seeds().await {
-        Err(error) if is_no_response(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER) => {
-            error
+
+    let mut problem = "no endpoint has responded yet".to_owned();
+    let seeds_failed = CancelToken::new();
+    let seed_response = async {
+        // A rejected certificate or password is a response, and may come from another cluster.
+        if let Err(error) = cluster.probe_seeds().await
+            && (is_no_response(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER))
+        {
+            problem = error.to_single_line();
+            seeds_failed.cancel();
+            std::future::pending::<()>().await;
         }
-        _ => return Ok(()),
     };
+    let failover = async {
+        seeds_failed.run_until_cancelled(sleep(FAILOVER_DELAY)).await;
+        Box::pin(reach_other_member(ctx, cached, has_more_hosts)).await
+    };
+    let reached = tokio::select! {
+        biased;
+        () = seed_response => None,
+        reached = failover => reached?,
+    };
+
+    if let Some(endpoint) = reached {
+        let message = format!("{problem}; connected through another member at {endpoint} instead");
+        ctx.warn(message);
+    }
+    Ok(())
+}
+
+async fn reach_other_member(
+    ctx: &CallContext<'_>,
+    cached: Option<ClusterMembership>,
+    has_more_hosts: bool,
+) -> Result<Option<Endpoint>> {
+    let cluster = ctx.require_cluster()?;
     let mut reached = match cached {
         Some(list) => cluster.reach_through(list.cluster_id, &list.members).await,
         None => None,
@@ -76,12 +113,7 @@ pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
         let members: Vec<_> = view.members.into_iter().map(|view| view.member).collect();
         reached = cluster.reach_through(view.cluster_id, &members).await;
     }
-    if let Some(endpoint) = reached {
-        let message =
-            format!("{}; connected through another member at {endpoint} instead", seed_error.to_single_line());
-        ctx.send_event(&OperationEvent::Warning { message });
-    }
-    Ok(())
+    Ok(reached)
 }
 
 /// Observes a cluster. If no member responds, the view is built from the members' hosts.
@@ -89,10 +121,23 @@ pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
 /// # Errors
 /// No member responds, and no host can be read.
 pub async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
-    match observe_members(ctx, depth).await {
-        Err(error) if is_no_response(&error) => read_view(ctx, true).await?.ok_or(error),
-        observed => observed,
+    let error = match observe_members(ctx, depth).await {
+        Err(error) if is_no_response(&error) => error,
+        observed => return observed,
+    };
+    let Some(mut view) = read_view(ctx, true).await? else { return Err(error) };
+
+    // After a timeout, only its host could show that a member is down.
+    for member in &mut view.members {
+        let host = view.hosting.find_host(&member.member.name);
+        if TIMEOUT_CODES.contains(&error.code())
+            && host.is_some_and(|host| host.view.process == HostProcessState::Unknown)
+            && let Some(Err(failure)) = &mut member.status
+        {
+            failure.code = codes::TIMEOUT;
+        }
     }
+    Ok(view)
 }
 
 /// If no member responds, adds a row to the error for each member that an earlier run cached.

@@ -209,6 +209,9 @@ pub struct ClusterView {
     /// The state of each member and the way back to health, if the members were diagnosed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diagnosis: Option<ClusterAdvice>,
+    /// Why a check has no diagnosis, such as a timeout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diagnosis_failure: Option<String>,
     /// Further inputs for the plan of one change.
     #[serde(skip)]
     pub inputs: PlanInputs,
@@ -230,14 +233,32 @@ impl ClusterView {
     /// Returns the view of a cluster of which nothing is known.
     pub fn without_members(cluster_id: ClusterId) -> Self {
         let (members, alarms, hosting, inputs) = Default::default();
-        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, diagnosis: None, inputs }
+        ClusterView {
+            cluster_id,
+            confirmed: false,
+            members,
+            alarms,
+            hosting,
+            diagnosis: None,
+            diagnosis_failure: None,
+            inputs,
+        }
     }
 
     /// Returns the view of members without hosts, whose list no quorum has confirmed.
     pub fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
         members.sort_by(|a, b| a.member.compare_by_name(&b.member));
         let (alarms, hosting, inputs) = (collect_alarms(&members), HostAccess::None, PlanInputs::default());
-        ClusterView { cluster_id, confirmed: false, members, alarms, hosting, diagnosis: None, inputs }
+        ClusterView {
+            cluster_id,
+            confirmed: false,
+            members,
+            alarms,
+            hosting,
+            diagnosis: None,
+            diagnosis_failure: None,
+            inputs,
+        }
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &MemberView> {

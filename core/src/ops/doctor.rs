@@ -5,7 +5,7 @@ use etcdsh_backup::{BackupLocation, recorded};
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::checks::upgrade::list_upgrade_obstacles;
@@ -41,10 +41,10 @@ args! {
 pub(crate) struct DoctorOperation;
 
 /// Timeouts of the first sample. They keep a hanging member from costing more than the time between the samples.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
+const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
 /// Time for reading the current keys of a database near its quota, to tell them from old revisions.
-const KEY_SCAN_TIMEOUT: Duration = Duration::from_secs(1);
+const KEY_SCAN_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
 /// Shortest and longest time between the samples.
 const SAMPLE_LIMITS: [i64; 2] = [500_000_000, 3_600_000_000_000];
 
@@ -276,7 +276,7 @@ async fn assess_and_record(
     facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
     let has_finding = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
     if has_finding(&facts, FindingCode::DB_NEAR_QUOTA)
-        && let Ok(space) = timeout(KEY_SCAN_TIMEOUT, analyze_space(ctx, &facts.view)).await
+        && let Ok(space) = timeout(ctx.limits().at_least(KEY_SCAN_TIMEOUT), analyze_space(ctx, &facts.view)).await
     {
         facts.view.inputs.live = space?.and_then(|space| space.current_size);
     }
@@ -303,12 +303,11 @@ pub(super) async fn read_backups(
     }
 }
 
-/// Resolves the endpoints, and shortens the timeouts.
+/// Resolves the endpoints, and shortens the default timeouts.
 async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Profile> {
     let profile = profile.prepare().await?;
     Ok(Profile {
-        timeout: profile.timeout.min(CALL_TIMEOUT),
-        connect_timeout: profile.connect_timeout.min(CONNECT_TIMEOUT),
+        limits: profile.limits.with_defaults(CALL_TIMEOUT, CONNECT_TIMEOUT),
         backups: backups.or_else(|| profile.backups.clone()),
         ..profile
     })

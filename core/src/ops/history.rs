@@ -794,7 +794,7 @@ impl HistoryReader {
     /// Reads the events from a revision on and advances it. Returns the compacted revision if the events are no longer
     /// available.
     async fn read_changes(&mut self, from: &mut Revision) -> Result<Option<Revision>> {
-        let idle = self.cluster.profile().timeout;
+        let idle = self.cluster.limits().for_request();
         let mut progress_end = if let HistoryEnd::Progress(last) = self.end { Some(last) } else { None };
         let mut changes = match self.end {
             HistoryEnd::AnyChange(last) => {

@@ -6,6 +6,7 @@ use etcdsh_change::access::{USERS_AND_ROLES, observe_access, observe_lockout};
 use etcdsh_change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
 use etcdsh_change::cluster_facts::gather_facts;
 use etcdsh_change::replay::name_host_check;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::diagnosis::DoctorRow;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
@@ -58,7 +59,7 @@ record! {
 pub(crate) struct RecordOperation;
 
 /// Time limit for each read that goes through all data. The recording works without them.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
+const SCAN_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(5);
 /// Parts of the names of settings whose values stay out of a recording.
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "user", "discovery"];
 
@@ -152,13 +153,19 @@ async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
         let cluster = ctx.require_cluster()?;
         if may_scan_keys(cluster, view).await { observe_lockout(ctx).await } else { observe_access(cluster).await }
     };
+    let limit = ctx.limits().at_least(SCAN_TIMEOUT);
     let (checks, space, comparison, access) = join4(
         join_all(steps.iter().map(|step| step.check_host(ctx, view, &[]))),
-        timeout(SCAN_TIMEOUT, analyze_space(ctx, view)),
-        timeout(SCAN_TIMEOUT, compare_for_plan(ctx, view, &MemberHasher::new(NeededMember::Skip))),
-        timeout(SCAN_TIMEOUT, read_access),
+        timeout(limit, analyze_space(ctx, view)),
+        timeout(limit, compare_for_plan(ctx, view, &MemberHasher::new(NeededMember::Skip))),
+        timeout(limit, read_access),
     )
     .await;
+    if space.is_err() || comparison.is_err() || access.is_err() {
+        let limit = ElapsedTime::from(limit);
+        ctx.warn(format!("reading the data timed out after {limit}, so the recording lacks the inputs of some plans"));
+    }
+
     for (step, checked) in steps.iter().zip(checks) {
         name_host_check(view, step).inspect(|name| recording.store(name, checked));
     }

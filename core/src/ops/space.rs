@@ -4,6 +4,7 @@ use etcdsh_base::error::CallInterrupted;
 use etcdsh_base::units::printable_text;
 use etcdsh_change::actions::check_space::{refuse_unknown_space, suggest_remedy};
 use etcdsh_change::actions::{CheckSpace, CompactHistory, DefragmentMember, DisarmAlarm, ProveWrite};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, add_quotas};
 use etcdsh_observe::diagnosis::finding::is_nearly_full;
@@ -192,7 +193,7 @@ const ROW_OVERHEAD: usize = 48;
 /// Limit for the size of all reads, to spare a cluster that is in trouble.
 const MAX_READ_BYTES: usize = 256 << 20;
 /// Time limit for all reads.
-const MAX_READ_TIME: Duration = Duration::from_secs(20);
+const MAX_READ_TIME: DefaultLimit = DefaultLimit::from_secs(20);
 
 /// Breakdown of the space in the largest database.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -263,7 +264,7 @@ fn describe_space(read: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBr
 
 async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<SpaceScan> {
     let (mut read, mut from, mut limit) = (SpaceScan::default(), vec![0], FIRST_LIMIT);
-    let end = Instant::now() + MAX_READ_TIME;
+    let end = Instant::now() + ctx.limits().at_least(MAX_READ_TIME);
     while read.live < MAX_READ_BYTES && Instant::now() < end {
         let query = RangeQuery {
             key: from.clone(),

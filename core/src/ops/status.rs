@@ -363,6 +363,7 @@ fn build_health_row(
         .or_else(|| diagnosed.filter(|it| it.is_unverified() || it.state.is_blocked()).map(|it| it.reason.clone()));
     // Slow hosts leave no time for a diagnosis.
     let is_undiagnosed = view.diagnosis.is_none() && !member.is_serving() && !view.is_not_reached(member);
+    let reason = if is_undiagnosed { view.diagnosis_failure.clone() } else { reason };
     let remedy = remedy.or_else(|| is_undiagnosed.then(|| view.suggest_recovery(None)));
     HealthRow {
         state: view.member_state(member),

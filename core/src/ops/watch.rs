@@ -264,7 +264,7 @@ impl WatchReader {
         let next = self.position.revision();
         self.check_not_compacted(next).await?;
         self.position.begin_stream();
-        let stream = self.node.follow_changes(&self.query, next, self.cluster.profile().timeout).await?;
+        let stream = self.node.follow_changes(&self.query, next, self.cluster.limits().for_request()).await?;
         if stream.cluster_id() != self.cluster_id {
             return Err(WatchError::OtherCluster { expected: self.cluster_id, found: stream.cluster_id() }.into());
         }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use etcdsh_tests::pages::{read_sources, work_tree_root};
+use etcdsh_tests::pages::{read_product_sources, read_sources, work_tree_root};
 
 /// Returns the lines of code that contain one of these names, each with its file.
 fn find_lines(sources: &[(PathBuf, String)], names: &[&str]) -> Vec<String> {
@@ -85,4 +85,50 @@ fn front_ends_have_no_code_for_single_operations() {
         let code = lines.iter().filter(|line| line.contains("etcdsh_core::ops"));
         assert_eq!(code.collect::<Vec<_>>(), Vec::<&String>::new(), "in {front_end}");
     }
+}
+
+/// The fixed durations that may be a time limit, by the reason why the profile has no say.
+const FIXED_LIMITS: &[(&str, &[&str])] = &[
+    ("another request follows, with the whole timeout", &["FAILOVER_TIME", "USUAL_READ_TIME"]),
+    ("typing must not block", &["LOOKUP_TIMEOUT"]),
+    ("the call is being stopped", &["LAST_SEND_TIME", "ABORT_TIMEOUT", "TERMINATION_GRACE"]),
+    ("the response is complete", &["END_TIMEOUT", "DRAIN_TIMEOUT", "REPORT_TIME"]),
+    ("no response is awaited", &["LOCK_TTL", "ACCESS_BASE_INTERVAL", "RETRY_INTERVAL", "LEADER_RETRY_DELAY"]),
+];
+
+#[test]
+fn limits_for_responses_come_from_the_profile() {
+    // These wait only for processes that they have started on this host.
+    let local = [
+        "core/host/src/sandbox",
+        "core/src/ops/snapshot/drill.rs",
+        "core/src/ops/maintain/install.rs",
+        "rhai-bindings/src/commands/own_command.rs",
+    ];
+    let mut sources = read_product_sources();
+    sources.retain(|(path, _)| !local.iter().any(|start| path.starts_with(start)));
+
+    let mut found = Vec::new();
+    for (path, text) in &sources {
+        let product = text.split("\nmod tests {").next().unwrap();
+        for start in [
+            " timeout(",
+            "(timeout(",
+            "::timeout(",
+            "with_timeout(",
+            "alive_timeout(",
+            "Instant::now() + ",
+            "for_request().min(",
+        ] {
+            for rest in product.split(start).skip(1) {
+                let name = rest.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+                if name.starts_with(char::is_uppercase) && !FIXED_LIMITS.iter().any(|(_, names)| names.contains(&name))
+                {
+                    found.push(format!("{}: {name}", path.display()));
+                }
+            }
+        }
+    }
+
+    assert_eq!(found, [""; 0], "declare a `DefaultLimit`, and pass it to the `TimeLimits` of the profile");
 }

@@ -1,5 +1,6 @@
 //! Compares the stored events with the cluster by HashKV. It finds what the rules of the watch may miss.
 
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::RangeQuery;
 use etcdsh_observe::file_source::create_from_file;
 use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare};
@@ -13,7 +14,7 @@ use crate::identity::build_probe;
 use crate::log::RecoveryRoute;
 use crate::prelude::*;
 
-const HASH_TIMEOUT: Duration = Duration::from_secs(300);
+const HASH_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(300);
 
 const SEGMENT_CORRUPTION_CODES: &[&str] = &[codes::CHAIN_BROKEN, codes::SEGMENT_DAMAGED, codes::SEGMENT_MISSING];
 
@@ -95,7 +96,7 @@ async fn read_hash(
         return Ok(None);
     }
     let live = if is_spare {
-        node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await?
+        node.hash_store(revision, Instant::now() + cluster.limits().at_least(HASH_TIMEOUT)).await?
     } else {
         MemberHasher::new(NeededMember::UseSnapshot).hash_snapshot(ctx, member, revision).await?
     };

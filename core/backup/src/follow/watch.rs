@@ -32,6 +32,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// The time for which a member that is behind may send nothing: before its first event, and later.
 const FIRST_SILENCE: Duration = Duration::from_secs(10);
 const LATER_SILENCE: Duration = Duration::from_secs(3);
+/// The time for the first search for another member. The next one has the whole timeout.
+const FAILOVER_TIME: Duration = Duration::from_secs(1);
 /// The time for which a stopped watch waits for the last events.
 const STOP_WAIT: Duration = Duration::from_secs(3);
 /// The difference between the clock and the time that has passed, from which times in a chain would be wrong.
@@ -199,7 +201,8 @@ struct WatchSource {
 impl WatchSource {
     async fn find(shared: &FollowShared, is_hurried: bool) -> Result<Self> {
         let profile = shared.cluster.profile();
-        let timeout = if is_hurried { profile.timeout.min(Duration::from_secs(1)) } else { profile.timeout };
+        let timeout =
+            if is_hurried { profile.limits.for_request().min(FAILOVER_TIME) } else { profile.limits.for_request() };
         let view = observe_cluster(&Arc::new(shared.cluster.with_timeout(timeout)), ObserveDepth::Reads).await?;
         let view = view.require_access()?;
         let chosen = choose_member(&view, None, None)?;

@@ -12,6 +12,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::units::escape_word;
 use etcdsh_base::value::Value;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Cluster};
 use etcdsh_host::{HostProcessState, HostWork, defragment_flag};
 use etcdsh_observe::call::context::CallContext;
@@ -32,8 +33,10 @@ use crate::hosts::{
 
 /// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of responses in a row that a busy member may miss while it runs.
-const LATE_RESPONSES: u32 = 2;
+/// The time limit of each request that watches for the downtime.
+const STATUS_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
+/// The time for which a busy member may miss that limit while it runs.
+const BUSY_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartMember {
@@ -224,7 +227,10 @@ impl RestartMember {
                 (None, if is_allowed { step.closures.settle.max(DOWN_TIMEOUT) } else { step.timeout })
             }
             // The driver has already seen the process exit.
-            None => (Some(self.restart_by_driver(step).await?), DOWN_TIMEOUT),
+            None => (
+                Some(self.restart_by_driver(step).await?),
+                DOWN_TIMEOUT.max(step.cluster.limits().at_least(STATUS_TIMEOUT)),
+            ),
         };
         let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
             // A quick restart can fall between two requests. A closed connection counts only if a process has exited too.
@@ -276,13 +282,14 @@ impl DowntimeWatcher {
         let (went_down, mut task) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
         if let Some(endpoint) = &member.endpoint {
             let (node, flag) = (cluster.node(endpoint)?, Arc::clone(&went_down));
+            let limit = cluster.limits().at_least(STATUS_TIMEOUT);
             task.spawn(async move {
-                let mut late = 0;
+                let mut responded = Instant::now();
                 loop {
-                    match node.member_status(Instant::now() + Duration::from_secs(1)).await {
-                        Err(error) if error.code() == codes::TIMEOUT && late < LATE_RESPONSES => late += 1,
+                    match node.member_status(Instant::now() + limit).await {
+                        Err(error) if error.code() == codes::TIMEOUT && responded.elapsed() < BUSY_TIME => {}
                         Err(error) if error.send_state() != Some(SendState::Answered) => break,
-                        _ => late = 0,
+                        _ => responded = Instant::now(),
                     }
                     sleep(Duration::from_millis(20)).await;
                 }

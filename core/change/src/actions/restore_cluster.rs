@@ -20,7 +20,7 @@ use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_base::value::to_value;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 use etcdsh_base::{codes, record};
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::{ArchivedData, HostProcessState, MemberDriver, StagedData};
 use etcdsh_observe::call::context::CallContext;
@@ -46,7 +46,7 @@ use crate::hosts::{check_still_running, run_on_all, stop_in_order};
 /// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";
 /// The timeout of a connection to a peer URL.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
 /// The time for which a member may shut down when all members stop. etcd commits its database every 100 ms.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 const PORT_CHECK_PAUSE: Duration = Duration::from_millis(250);
@@ -329,7 +329,7 @@ impl ClusterRestore {
         if self.members.iter().any(|member| member.is_restored) || step.allows(RefusalCode::MemberAnswers) {
             return Ok(());
         }
-        check_urls_free(self.peer_urls()).await
+        check_urls_free(step.ctx, self.peer_urls()).await
     }
 
     async fn install_data_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
@@ -460,11 +460,11 @@ pub(super) async fn shorten_stop(
     let Some(endpoint) = member.and_then(|it| it.endpoint.as_ref()).filter(|it| it.socket_path().is_none()) else {
         return stop.await;
     };
-    if is_port_closed(endpoint).await {
+    if is_port_closed(step.ctx, endpoint).await {
         return stop.await;
     }
     let kill = async {
-        while !is_port_closed(endpoint).await {
+        while !is_port_closed(step.ctx, endpoint).await {
             sleep(PORT_CHECK_PAUSE).await;
         }
         sleep(SHUTDOWN_GRACE).await;
@@ -477,9 +477,11 @@ pub(super) async fn shorten_stop(
     }
 }
 
-async fn is_port_closed(endpoint: &Endpoint) -> bool {
+async fn is_port_closed(ctx: &CallContext<'_>, endpoint: &Endpoint) -> bool {
     let connection = tokio::net::TcpStream::connect((endpoint.host().to_owned(), endpoint.port()));
-    let Ok(Err(error)) = tokio::time::timeout(CONNECT_TIMEOUT, connection).await else { return false };
+    let Ok(Err(error)) = tokio::time::timeout(ctx.limits().at_least(CONNECT_TIMEOUT), connection).await else {
+        return false;
+    };
     error.kind() == std::io::ErrorKind::ConnectionRefused
 }
 
@@ -513,16 +515,17 @@ pub fn check_not_serving(old: &ClusterView) -> Result<(), RestoreObstacle> {
 }
 
 /// Checks that no peer URL of a new cluster is in use.
-pub async fn check_urls_free(urls: impl Iterator<Item = &String>) -> Result<()> {
-    find_url_in_use(urls).await.map_or(Ok(()), |url| Err(RestoreObstacle::PeerUrlInUse { url }.into()))
+pub async fn check_urls_free(ctx: &CallContext<'_>, urls: impl Iterator<Item = &String>) -> Result<()> {
+    find_url_in_use(ctx, urls).await.map_or(Ok(()), |url| Err(RestoreObstacle::PeerUrlInUse { url }.into()))
 }
 
 /// Returns the first peer URL that accepts connections.
-pub async fn find_url_in_use(urls: impl Iterator<Item = &String>) -> Option<String> {
+pub async fn find_url_in_use(ctx: &CallContext<'_>, urls: impl Iterator<Item = &String>) -> Option<String> {
     let calls = urls.map(async |url| {
         let endpoint = Endpoint::parse(url, false).ok()?;
         let connection = tokio::net::TcpStream::connect((endpoint.host().to_owned(), endpoint.port()));
-        matches!(tokio::time::timeout(CONNECT_TIMEOUT, connection).await, Ok(Ok(_))).then(|| url.clone())
+        matches!(tokio::time::timeout(ctx.limits().at_least(CONNECT_TIMEOUT), connection).await, Ok(Ok(_)))
+            .then(|| url.clone())
     });
     join_all(calls).await.into_iter().flatten().next()
 }

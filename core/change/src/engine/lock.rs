@@ -17,7 +17,8 @@ use etcdsh_base::file::{FileWriteError, LockedFile};
 use etcdsh_base::id::{ClusterId, LeaseId, Revision};
 use etcdsh_base::units::KeyBytes;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
-use etcdsh_client::rpc::{Cluster, Node};
+use etcdsh_client::profile::DefaultLimit;
+use etcdsh_client::rpc::{Cluster, Node, try_in_order};
 use etcdsh_host::sandbox::process::{ProcessCondition, ProcessHandle};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::KeySelection;
@@ -39,8 +40,10 @@ const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The interval between writes while a member starts.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit for one endpoint, before the next one is tried.
-pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for one endpoint.
+const ENDPOINT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
+/// The time after which the next endpoint is tried too.
+const FAILOVER_DELAY: Duration = Duration::from_secs(2);
 
 /// The holder of the lock, as stored in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -255,7 +258,7 @@ async fn renew_maintenance_lease(voters: LockEndpoints) {
         else {
             return;
         };
-        match node.lease_lock().renew_lease(MAINTENANCE_LEASE, asked + ENDPOINT_TIMEOUT).await {
+        match node.lease_lock().renew_lease(MAINTENANCE_LEASE, voters.renewal_deadline(MAINTENANCE_TTL)).await {
             Ok(()) => renewed = asked,
             Err(_) => failures += 1,
         }
@@ -312,25 +315,21 @@ impl LocalLock {
 }
 
 pub(super) async fn revoke_lease(voters: &LockEndpoints, lease: LeaseId) -> bool {
-    for node in voters.nodes_for_attempt(0) {
-        if node.lease_lock().revoke_lease(lease, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
-            return true;
-        }
-    }
-    false
+    let revoke =
+        |node: Arc<Node>| async move { node.lease_lock().revoke_lease(lease, voters.request_deadline()).await };
+    voters.ask_any(revoke).await.is_some()
 }
 
 /// Returns an error that names the current holder of the lock, unless there is none or it is known to have ended.
 pub(crate) async fn find_change_in_progress(ctx: &CallContext<'_>, view: &ClusterView) -> Option<Error> {
-    let query = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), false);
-    for node in LockEndpoints::from_view(ctx, view).ok()?.nodes_for_attempt(0) {
-        let asked = ctx.run_cancellable(node.read_range(&query, Instant::now() + ENDPOINT_TIMEOUT)).await;
-        let Ok(page) = asked else { continue };
-        let holder: LockHolder = serde_json::from_slice(&page.items.first()?.value).ok()?;
-        return (holder.is_running() != Some(false))
-            .then(|| ChangeInProgress { holder: holder.describe_holder() }.into());
-    }
-    None
+    let query = &KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), false);
+    let voters = &LockEndpoints::from_view(ctx, view).ok()?;
+    let read =
+        |node: Arc<Node>| async move { ctx.run_cancellable(node.read_range(query, voters.request_deadline())).await };
+    let page = voters.ask_any(read).await?;
+
+    let holder: LockHolder = serde_json::from_slice(&page.items.first()?.value).ok()?;
+    (holder.is_running() != Some(false)).then(|| ChangeInProgress { holder: holder.describe_holder() }.into())
 }
 
 impl Drop for ChangeLock {
@@ -391,6 +390,21 @@ impl LockEndpoints {
         Ok(LockEndpoints { cluster: Arc::clone(ctx.require_cluster()?), first })
     }
 
+    fn request_deadline(&self) -> Instant {
+        Instant::now() + self.cluster.limits().at_least(ENDPOINT_TIMEOUT)
+    }
+
+    /// However long the timeout is, a renewal without a response must leave time for another one before the lease expires.
+    pub(super) fn renewal_deadline(&self, ttl: Duration) -> Instant {
+        self.request_deadline().min(Instant::now() + (ttl / 3).max(FAILOVER_DELAY))
+    }
+
+    /// Returns the first response to a request that is safe to repeat. A member that hangs does not delay it by a whole timeout.
+    async fn ask_any<T, F: Future<Output = Result<T>>>(&self, ask: impl Fn(Arc<Node>) -> F) -> Option<T> {
+        let nodes: Vec<_> = self.nodes_for_attempt(0).into_iter().map(Ok).collect();
+        try_in_order(nodes.into_iter(), FAILOVER_DELAY, ask, |_| false).await.ok()
+    }
+
     /// Returns these endpoints, then those of all voters known by now. Each attempt starts with the next one, so an endpoint that did not
     /// respond is not first again.
     pub(super) fn nodes_for_attempt(&self, tries: usize) -> Vec<Arc<Node>> {
@@ -411,13 +425,13 @@ impl LockEndpoints {
 
 /// Renews the lease until the task is aborted. An endpoint that does not respond is skipped.
 async fn renew_lease(voters: LockEndpoints, lease: LeaseId) {
+    let voters = &voters;
+    let renew =
+        |node: Arc<Node>| async move { node.lease_lock().renew_lease(lease, voters.renewal_deadline(LOCK_TTL)).await };
+
     loop {
         sleep(RENEW_INTERVAL).await;
-        for node in voters.nodes_for_attempt(0) {
-            if node.lease_lock().renew_lease(lease, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
-                break;
-            }
-        }
+        voters.ask_any(renew).await;
     }
 }
 
@@ -428,15 +442,13 @@ pub(crate) async fn write_while<T>(
     view: &ClusterView,
     wait: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let voters = LockEndpoints::from_view(ctx, view)?;
+    let voters = &LockEndpoints::from_view(ctx, view)?;
+    let append =
+        |node: Arc<Node>| async move { node.lease_lock().append_entry(LOCK_KEY, voters.request_deadline()).await };
     let write = async {
         loop {
             sleep(WRITE_INTERVAL).await;
-            for node in voters.nodes_for_attempt(0) {
-                if node.lease_lock().append_entry(LOCK_KEY, Instant::now() + ENDPOINT_TIMEOUT).await.is_ok() {
-                    break;
-                }
-            }
+            voters.ask_any(append).await;
         }
     };
     tokio::select! {

@@ -15,7 +15,7 @@ use etcdsh_observe::view::ClusterView;
 use tokio::task::JoinHandle;
 
 use super::NoHealthyVoter;
-use super::lock::{ENDPOINT_TIMEOUT, LockEndpoints, revoke_lease};
+use super::lock::{LockEndpoints, revoke_lease};
 
 /// The longest time between two checks that the lock is still held.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -118,7 +118,7 @@ async fn keep_alive(
         sleep(CHECK_INTERVAL.min(ttl / 8).min(limit.saturating_duration_since(Instant::now()))).await;
         let asked = Instant::now();
         let Some(node) = voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < limit) else { break };
-        let deadline = limit.min(asked + ENDPOINT_TIMEOUT);
+        let deadline = limit.min(voters.renewal_deadline(ttl));
         // A leader that is cut off still renews leases, but serves no linearizable read.
         match (node.lease_lock().renew_lease(lease, deadline).await, node.read_range(&query, deadline).await) {
             (_, Ok(page)) if page.count == 0 => break,

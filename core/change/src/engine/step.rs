@@ -273,12 +273,14 @@ impl RunningStep<'_> {
         find_outcome: impl AsyncFn() -> Result<Option<T>>,
     ) -> Result<T> {
         let start = Instant::now();
-        while start.elapsed() < self.settle_timeout() {
+        loop {
+            // As in `poll_until`, a member that hangs must not make the first check the only one.
+            let is_last = start.elapsed() >= self.settle_timeout();
             if let Ok(Some(outcome)) = self.ctx.run_cancellable(find_outcome()).await {
                 return Ok(outcome);
             }
             // Ctrl-C ends the wait, but the request may still be applied.
-            if sleep_cancellable(self.ctx, MAX_PAUSE).await.is_err() {
+            if is_last || sleep_cancellable(self.ctx, MAX_PAUSE).await.is_err() {
                 break;
             }
         }

@@ -13,30 +13,59 @@ use futures_util::future::{Either, select};
 use super::cluster_advice::advise_on_cluster;
 use super::endpoints::find_lone_member;
 
-/// Adds the states of the members and their remedies to an observed cluster, as far as the time limit of a call allows.
+/// Adds the states of the members and their remedies to an observed cluster, or else the reason why they are unknown.
 ///
 /// # Errors
 /// The call was interrupted.
 pub async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
-    view.diagnosis = match ctx.replay() {
-        Some(replay) => replay.lock().facts.view.diagnosis.clone(),
-        None => diagnose_view(ctx, view).await,
-    };
-    ctx.check_cancelled()
+    if let Some(replay) = ctx.replay() {
+        let recording = replay.lock();
+        view.diagnosis.clone_from(&recording.facts.view.diagnosis);
+        view.diagnosis_failure.clone_from(&recording.facts.view.diagnosis_failure);
+        return ctx.check_cancelled();
+    }
+
+    let diagnosed = diagnose_view(ctx, view).await;
+    accept_diagnosis(ctx, view, diagnosed)
 }
 
-async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterAdvice> {
+/// Returns the advice with its warnings. They are not sent yet, because a brief observation may have taken a slow member for a failed one.
+async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<(ClusterAdvice, Vec<String>)> {
     let gathered = gather_quickly(ctx, view).await?;
     let evidence = gathered.evidence;
+
+    let mut warnings = Vec::new();
     let lone = find_lone_member(ctx, &evidence).await;
     if let Some(lone) = &lone {
-        ctx.warn(format!("{}; run `cluster recover --dry-run`", lone.describe(&evidence.view)));
+        warnings.push(format!("{}; run `cluster recover --dry-run`", lone.describe(&evidence.view)));
     }
+
     let (advice, warning) = advise_on_cluster(&gathered.facts, &evidence, lone);
-    if let Some(warning) = warning {
-        ctx.warn(warning);
+    warnings.extend(warning);
+    Ok((advice, warnings))
+}
+
+fn accept_diagnosis(
+    ctx: &CallContext<'_>,
+    view: &mut ClusterView,
+    diagnosed: Result<(ClusterAdvice, Vec<String>)>,
+) -> Result<()> {
+    ctx.check_cancelled()?;
+
+    match diagnosed {
+        Ok((advice, warnings)) => {
+            view.diagnosis = Some(advice);
+            for warning in warnings {
+                ctx.warn(warning);
+            }
+        }
+        Err(error) => {
+            let failure = format!("the members were not diagnosed: {}", error.to_single_line());
+            ctx.warn(failure.clone());
+            view.diagnosis_failure = Some(failure);
+        }
     }
-    Some(advice)
+    Ok(())
 }
 
 /// Makes an observation, and adds the diagnosis. While it waits for a member that hangs, the disks are already read.
@@ -50,15 +79,16 @@ pub async fn observe_and_diagnose(
     let brief = OnceCell::new();
     let early = Box::pin(async {
         let view = observe_briefly(ctx).await?;
-        diagnose_view(ctx, brief.get_or_init(|| view)).await
+        Some(diagnose_view(ctx, brief.get_or_init(|| view)).await)
     });
-    let (mut view, early) = match select(pin!(observe), early).await {
+    let (mut view, mut early) = match select(pin!(observe), early).await {
         Either::Left((view, early)) => (view?, Either::Left(early)),
         Either::Right((early, observe)) => (observe.await?, Either::Right(std::future::ready(early))),
     };
-    if brief.get().is_some_and(|brief| has_same_faults(brief, &view)) {
-        view.diagnosis = early.await;
-        return ctx.check_cancelled().map(|()| view);
+    if brief.get().is_some_and(|brief| has_same_faults(brief, &view))
+        && let Some(diagnosed) = (&mut early).await
+    {
+        return accept_diagnosis(ctx, &mut view, diagnosed).map(|()| view);
     }
     drop(early);
     add_diagnosis(ctx, &mut view).await.map(|()| view)

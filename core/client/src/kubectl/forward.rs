@@ -66,13 +66,14 @@ impl PodForwards {
     pub(crate) async fn open(&self, kubectl: &Kubectl, pod: &str, port: u16) -> Result<u16, ForwardFailure> {
         let key = (pod.to_owned(), port);
         let mut state = self.find_or_start(kubectl, &key).map_err(ForwardFailure::Failed)?;
-        let _ = tokio::time::timeout(REQUEST_TIMEOUT, state.wait_for(|it| !matches!(it, ForwardState::Starting))).await;
+        let limit = kubectl.limits.at_least(REQUEST_TIMEOUT);
+        let _ = tokio::time::timeout(limit, state.wait_for(|it| !matches!(it, ForwardState::Starting))).await;
         let reached = state.borrow().clone();
         let problem = match reached {
             ForwardState::Listening(local) => return Ok(local),
             ForwardState::Ended(failure, _) => return Err(failure),
             ForwardState::Lost => "it has lost its connection".to_owned(),
-            ForwardState::Starting => describe_timeout(),
+            ForwardState::Starting => describe_timeout(limit),
         };
         Err(ForwardFailure::Failed(kubectl.explain("port-forward", &problem)))
     }

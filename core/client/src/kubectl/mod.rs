@@ -12,13 +12,14 @@ use tokio::io::AsyncWriteExt;
 
 use crate::caller_dirs::CallerDirs;
 use crate::error::{ErrorInfo, Result, SendState};
+use crate::profile::{DefaultLimit, TimeLimits};
 use crate::units::{ElapsedTime, escape_text, quote_argument};
 
 pub(crate) use forward::{ForwardFailure, PodForwards};
 pub use secrets::SecretKey;
 
 /// The time limit of a request. A login plugin may take some seconds.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
 /// The most characters of an error of kubectl that are shown.
 const MAX_MESSAGE: usize = 500;
 
@@ -32,15 +33,17 @@ pub struct Kubectl {
     pub kubeconfig: Option<String>,
     /// The caller's `PATH`, which need not be that of the plugin's process.
     programs: Vec<PathBuf>,
+    pub limits: TimeLimits,
 }
 
 impl Kubectl {
     pub fn new(context: String, namespace: String, kubeconfig: Option<String>) -> Self {
-        Kubectl { context, namespace, kubeconfig, programs: Vec::new() }
+        Kubectl { context, namespace, kubeconfig, ..Kubectl::default() }
     }
 
     /// Takes from the caller what the profile does not say.
-    pub fn set_caller(&mut self, dirs: &CallerDirs) {
+    pub fn set_caller(&mut self, dirs: &CallerDirs, limits: TimeLimits) {
+        self.limits = limits;
         self.programs.clone_from(&dirs.programs);
         let files = self.kubeconfig.take().or_else(|| dirs.variables.read("KUBECONFIG"));
         self.kubeconfig = files.map(|files| {
@@ -87,13 +90,14 @@ impl Kubectl {
             }
             child.wait_with_output().await
         };
-        let problem = match tokio::time::timeout(REQUEST_TIMEOUT, run).await {
+        let limit = self.limits.at_least(REQUEST_TIMEOUT);
+        let problem = match tokio::time::timeout(limit, run).await {
             Ok(Ok(done)) if done.status.success() => return Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
             // It answers "no" with an exit code.
             Ok(Ok(done)) if verb == "auth" && done.stdout.starts_with(b"no") => return Ok("no".to_owned()),
             Ok(Ok(done)) => String::from_utf8_lossy(&done.stderr).into_owned(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => describe_timeout(),
+            Err(_) => describe_timeout(limit),
         };
         Err(self.explain(verb, &problem))
     }
@@ -125,8 +129,8 @@ impl Kubectl {
     }
 }
 
-fn describe_timeout() -> String {
-    format!("no response within {}", ElapsedTime::from(REQUEST_TIMEOUT))
+fn describe_timeout(limit: Duration) -> String {
+    format!("no response within {}", ElapsedTime::from(limit))
 }
 
 #[derive(Debug, Clone, thiserror::Error, ErrorInfo)]

@@ -275,14 +275,17 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dirs = write_files(home.path(), USER);
         assert_eq!(profile_names(None, &dirs).unwrap(), ["both", "prod"]);
-        assert_eq!(resolve(None, &dirs).unwrap().timeout.as_secs(), 9);
+        assert_eq!(resolve(None, &dirs).unwrap().limits.for_request().as_secs(), 9);
         assert!(resolve(Some("both"), &dirs).unwrap().endpoints[0].to_string().contains("user:1"));
         let prod = resolve(Some("prod"), &dirs).unwrap();
         assert_eq!(prod.backups.unwrap().to_str(), Some("s3://one/prod"));
         assert_eq!(prod.backups_also, [PathBuf::from("s3://two/prod"), home.path().join("copies")]);
         assert_eq!(prod.encrypt_to, [home.path().join("keys.txt").display().to_string()]);
         assert_eq!(prod.labels["key"], "text");
-        assert_eq!(resolve(None, &write_files(home.path(), "timeout = \"1s\"")).unwrap().timeout.as_secs(), 1);
+        assert_eq!(
+            resolve(None, &write_files(home.path(), "timeout = \"1s\"")).unwrap().limits.for_request().as_secs(),
+            1
+        );
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub async fn discover_endpoints(mut profile: Profile) -> Result<Profile> {
     let suffix = discovery.service_name.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
     let ask = |service: &str| {
         let name = format!("_{service}{suffix}._tcp.{}", discovery.domain.trim_end_matches('.'));
-        look_up_records(&servers, name, profile.connect_timeout)
+        look_up_records(&servers, name, profile.limits.for_connecting())
     };
     let (with_tls, without) = tokio::join!(ask("etcd-client-ssl"), ask("etcd-client"));
     let (endpoints, reason) = merge_lookups(&discovery, with_tls, without);

@@ -13,8 +13,8 @@ use unicode_normalization::UnicodeNormalization;
 use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
 use super::summary::{FLAG_SOURCE, SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
 use super::{
-    ConnectionSettings, DEFAULT_CONNECT_TIMEOUT, DEFAULT_TIMEOUT, DnsDiscovery, Profile, SecretText, TlsSettings,
-    UserCredentials, hosts,
+    ConnectionSettings, DefaultLimit, DnsDiscovery, Profile, SecretText, TimeLimits, TlsSettings, UserCredentials,
+    hosts,
 };
 use crate::args::{Args, BadArgument, complete_args};
 use crate::caller_dirs::{CallerDirs, is_bucket_url};
@@ -145,7 +145,7 @@ pub(super) fn resolve_with_files(
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
     if let Some(hosts::HostsConfig::StatefulSet(set)) = &mut profile.hosts {
-        set.kubectl.set_caller(dirs);
+        set.kubectl.set_caller(dirs, profile.limits);
         set.forwards = crate::kubectl::PodForwards::share(&set.kubectl);
     }
     // A cluster with authentication needs `--user`. Credentials from elsewhere are meant for the default endpoint.
@@ -457,11 +457,16 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
     if assumed {
         parsed.push(Endpoint::parse("127.0.0.1:2379", tls.is_set())?);
     }
-    // A forward passes through the API server and a kubelet, and may have to be started again.
-    let factor = if matches!(hosts, Some(hosts::HostsConfig::StatefulSet(_))) { 2 } else { 1 };
-    let span = |span: Option<ElapsedTime>, default: std::time::Duration| {
-        span.map_or(default * factor, ElapsedTime::to_duration)
-    };
+
+    let mut limits = TimeLimits::new(
+        settings.timeout.map(ElapsedTime::to_duration),
+        settings.connect_timeout.map(ElapsedTime::to_duration),
+    );
+    if matches!(hosts, Some(hosts::HostsConfig::StatefulSet(_))) {
+        // A forward passes through the API server and a kubelet, and may have to be started again.
+        limits = limits.with_defaults(DefaultLimit::from_secs(10), DefaultLimit::from_secs(4));
+    }
+
     Ok(Profile {
         name,
         endpoints: parsed,
@@ -473,8 +478,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
         user: read_credentials(user, password, password_file.as_deref())?,
         tls,
         cluster_id,
-        timeout: span(settings.timeout, DEFAULT_TIMEOUT),
-        connect_timeout: span(settings.connect_timeout, DEFAULT_CONNECT_TIMEOUT),
+        limits,
         assumed,
         hosts,
         backups,

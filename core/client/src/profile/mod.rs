@@ -6,6 +6,7 @@ mod discovery;
 mod edit;
 mod hosts;
 mod layers;
+mod limits;
 mod statefulset;
 mod summary;
 
@@ -26,6 +27,7 @@ pub use layers::{
     KnownProfiles, PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, normalize_name,
     profile_names, read_config_files, resolve_profile,
 };
+pub use limits::{DefaultLimit, TimeLimits};
 pub use statefulset::{DEFAULT_ACCESS_IMAGE, MemberPod, StatefulSetHosts, split_object_path};
 pub use summary::{EffectiveSetting, ProfileSummary, SettingOrigin, describe_profiles};
 
@@ -65,7 +67,7 @@ crate::args! {
         cluster_id: Option<crate::id::ClusterId>,
         /// Timeout for a response, including connecting; by default 5s.
         timeout: Option<ElapsedTime>,
-        /// Timeout for connecting, including the TLS handshake; by default 2s.
+        /// Timeout for connecting, including the TLS handshake; by default 2s, or most of a longer timeout.
         connect_timeout: Option<ElapsedTime>,
     }
 }
@@ -146,7 +148,7 @@ pub struct DnsDiscovery {
 }
 
 /// Effective settings of a connection, after all layers are merged.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Profile {
     /// Name of the selected profile; `None` if endpoints of a more local layer override its own.
     pub name: Option<String>,
@@ -167,10 +169,7 @@ pub struct Profile {
     pub wants_no_verify: bool,
     /// Expected cluster ID.
     pub cluster_id: Option<crate::id::ClusterId>,
-    /// Timeout for a response, including connecting.
-    pub timeout: Duration,
-    /// Timeout for connecting, including the TLS handshake.
-    pub connect_timeout: Duration,
+    pub limits: TimeLimits,
     /// No layer named an endpoint, so 127.0.0.1:2379 is used.
     pub assumed: bool,
     /// No setting describes a cluster, so the etcd of this host may take the place of the default endpoint.
@@ -203,46 +202,19 @@ pub struct Profile {
     pub shell_profiles: Vec<ProfileSummary>,
 }
 
-/// Default timeout of a call, as in etcdctl.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Default timeout for connecting, as in etcdctl.
-const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-impl Default for Profile {
-    fn default() -> Self {
-        Profile {
-            name: None,
-            endpoints: Vec::new(),
-            discovery: None,
-            tls: TlsSettings::default(),
-            user: None,
-            lacks_password: false,
-            token: None,
-            allow_plaintext_credentials: false,
-            wants_no_verify: false,
-            cluster_id: None,
-            timeout: DEFAULT_TIMEOUT,
-            connect_timeout: DEFAULT_CONNECT_TIMEOUT,
-            assumed: false,
-            allows_discovery: false,
-            confirm: false,
-            hosts: None,
-            backups: None,
-            backups_also: Vec::new(),
-            encrypt_to: Vec::new(),
-            compress: false,
-            identity: None,
-            store: None,
-            labels: BTreeMap::new(),
-            maintain: Record::new(),
-            metrics: BTreeMap::new(),
-            settings: Vec::new(),
-            shell_profiles: Vec::new(),
-        }
-    }
-}
-
 impl Profile {
+    /// Returns the profile as if the user had set `timeout`.
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.limits.timeout = Some(timeout);
+        self
+    }
+
+    /// Returns the profile as if the user had set `connect_timeout`.
+    pub fn with_connect_timeout(mut self, timeout: Duration) -> Self {
+        self.limits.connect_timeout = Some(timeout);
+        self
+    }
+
     pub fn find_statefulset(&self) -> Option<&StatefulSetHosts> {
         if let Some(HostsConfig::StatefulSet(set)) = &self.hosts { Some(set) } else { None }
     }

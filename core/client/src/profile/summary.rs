@@ -152,8 +152,8 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
     let defaults = [
         ("endpoints", endpoints, profile.assumed),
         ("password", "(missing)".to_owned(), profile.lacks_password),
-        ("timeout", ElapsedTime::from(profile.timeout).to_string(), true),
-        ("connect_timeout", ElapsedTime::from(profile.connect_timeout).to_string(), true),
+        ("timeout", ElapsedTime::from(profile.limits.for_request()).to_string(), true),
+        ("connect_timeout", ElapsedTime::from(profile.limits.for_connecting()).to_string(), true),
     ];
     for (name, value, applies) in defaults {
         if applies && !settings.iter().any(|setting| setting.name == name) {

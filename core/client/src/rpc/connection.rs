@@ -21,10 +21,11 @@ use super::auth::EndpointToken;
 use super::dial::EndpointDialer;
 use super::error::RpcError;
 use crate::endpoint::Endpoint;
+use crate::profile::{DefaultLimit, TimeLimits};
 
 /// etcd closes connections with pings more often than every 5 s, even during a long call such as a defragmentation.
 const PING_EVERY: Duration = Duration::from_secs(10);
-const PING_TIMEOUT: Duration = Duration::from_secs(6);
+const PING_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(6);
 /// Maximum idle time before a new connection is made. Firewalls and load balancers silently drop idle connections after some
 /// minutes, and etcd allows no pings without a call. During a call, ping responses keep the connection active.
 const IDLE_FOR: Duration = Duration::from_secs(60);
@@ -109,6 +110,7 @@ impl EndpointChannel {
 pub(super) async fn http2_handshake<S>(
     stream: S,
     monitor: Arc<ConnectionMonitor>,
+    limits: TimeLimits,
 ) -> Result<Http2Connection, hyper::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -118,7 +120,7 @@ where
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_TIMEOUT)
+        .keep_alive_timeout(limits.at_least(PING_TIMEOUT))
         .keep_alive_while_idle(false)
         .handshake(TokioIo::new(MonitoredStream::new(stream, Arc::clone(&monitor))))
         .await?;

@@ -36,8 +36,9 @@ pub(super) struct EndpointDialer {
 
 impl EndpointDialer {
     pub(super) fn new(profile: &Profile, tls: TlsSetup) -> Self {
-        let probe_timeout = (profile.timeout.min(profile.connect_timeout) / 4).max(Duration::from_secs(1));
-        EndpointDialer { timeout: profile.connect_timeout, probe_timeout, tls, profile: profile.clone() }
+        let probe_timeout =
+            (profile.limits.for_request().min(profile.limits.for_connecting()) / 4).max(Duration::from_secs(1));
+        EndpointDialer { timeout: profile.limits.for_connecting(), probe_timeout, tls, profile: profile.clone() }
     }
 
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, RpcError> {
@@ -251,10 +252,11 @@ impl ConnectAttempt<'_> {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let connection = http2_handshake(stream, Arc::clone(&monitor)).await.map_err(|error| {
-            let source = monitor.end_error().unwrap_or_else(|| io::Error::other(error.to_string()).into());
-            RpcFailure::ConnectionLost { during: "before the HTTP/2 handshake", source }
-        })?;
+        let connection =
+            http2_handshake(stream, Arc::clone(&monitor), self.dialer.profile.limits).await.map_err(|error| {
+                let source = monitor.end_error().unwrap_or_else(|| io::Error::other(error.to_string()).into());
+                RpcFailure::ConnectionLost { during: "before the HTTP/2 handshake", source }
+            })?;
         let head = self.handshake_within("the HTTP/2 handshake", monitor.first_bytes()).await?;
         Ok((connection, head))
     }

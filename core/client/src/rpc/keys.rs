@@ -402,7 +402,7 @@ struct KeyReader {
 
 impl KeyReader {
     fn new(cluster: &Arc<Cluster>, node: Arc<Node>, query: RangeQuery) -> Self {
-        let page_size = PageSize::new(query.keys_only, cluster.profile().timeout);
+        let page_size = PageSize::new(query.keys_only, cluster.limits().for_request());
         Self { cluster: Arc::clone(cluster), node, query, remaining: None, page_size, streams: true, is_pinned: false }
     }
 
@@ -449,7 +449,7 @@ impl KeyReader {
             (left, most) => left.or(most).unwrap_or(0),
         };
         let start = Instant::now();
-        let timeout = self.cluster.profile().timeout;
+        let timeout = self.cluster.limits().for_request();
         let mut parts = self.node.read_range_parts(&self.query, mode, timeout).await?;
         let waited = start.elapsed();
         let (mut count, mut bytes, mut more) = (0, 0, false);

@@ -41,7 +41,7 @@ use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::id::{ClusterId, MemberId};
 use crate::member::{ClusterMembership, Member};
-use crate::profile::Profile;
+use crate::profile::{DefaultLimit, Profile, TimeLimits};
 use auth::SharedToken;
 use cluster_choice::ClusterIdentity;
 use dial::EndpointDialer;
@@ -129,7 +129,7 @@ impl Cluster {
         for endpoint in &profile.endpoints {
             check_endpoint(endpoint, &profile)?;
         }
-        let timeout = profile.timeout;
+        let timeout = profile.limits.for_request();
         let context = ClusterContext {
             dialer: Arc::new(EndpointDialer::new(&profile, tls)),
             identity: Arc::new(ClusterIdentity::new(profile.cluster_id)),
@@ -178,6 +178,10 @@ impl Cluster {
         &self.context.profile
     }
 
+    pub fn limits(&self) -> TimeLimits {
+        self.context.profile.limits
+    }
+
     /// Returns the cluster ID, once a server has responded.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.context.identity.current_cluster().map(|known| known.id)
@@ -191,6 +195,11 @@ impl Cluster {
     /// Returns the deadline of a call that starts now.
     pub fn call_deadline(&self) -> Instant {
         Instant::now() + self.timeout
+    }
+
+    /// Returns the deadline of a call that starts now, and has a default limit of its own.
+    pub fn quick_deadline(&self, default: DefaultLimit) -> Instant {
+        Instant::now() + self.timeout.min(self.limits().explicit_or(default))
     }
 
     /// Returns the client for an endpoint. Later calls return the same one.
@@ -257,9 +266,9 @@ impl Cluster {
     /// Asks the endpoints in the profile for their members, briefly. Their response overrides the cached list.
     ///
     /// # Errors
-    /// No endpoint has listed the members within half the time for connecting.
+    /// No endpoint has listed the members in time.
     pub async fn probe_seeds(&self) -> Result<()> {
-        let deadline = Instant::now() + self.timeout.min(self.profile().connect_timeout) / 2;
+        let deadline = Instant::now() + self.limits().for_probe();
         let ask = |node: Arc<Node>| async move { node.list_unchecked_members(deadline).await };
         let list = self.try_endpoints(self.seed_endpoints(), deadline, &ask).await;
         let list = list.map_err(AllEndpointsFailed::combine_errors)?;
@@ -407,7 +416,7 @@ impl ClusterContext {
 
 /// Tries the next endpoint after a failure, or after `step` without a response. `is_final` detects an error that every other
 /// endpoint would return too.
-async fn try_in_order<N, T, E, F>(
+pub async fn try_in_order<N, T, E, F>(
     nodes: impl Iterator<Item = Result<N, E>>,
     step: Duration,
     ask: impl Fn(N) -> F,

@@ -138,7 +138,7 @@ impl Node {
     /// Every user may read its own roles.
     async fn read_own_roles(&self) -> Option<(String, Vec<RoleRecord>)> {
         let cluster = self.cluster.upgrade()?;
-        let (profile, deadline) = (&cluster.profile, Instant::now() + cluster.profile.timeout);
+        let (profile, deadline) = (&cluster.profile, Instant::now() + cluster.profile.limits.for_request());
         let user = profile.user.as_ref().map(|user| user.name.clone()).or_else(|| find_certificate_user(profile))?;
         let names = self.user_roles(&user, deadline).await.ok()?;
         let roles = try_join_all(names.iter().map(|name| self.role_permissions(name, deadline))).await.ok()?;

@@ -97,7 +97,7 @@ async fn late_move_leaves_a_new_directory_alone() {
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name).to_string_lossy().into_owned();
     let (member, aside, late) = (at("member"), at("aside"), at("late"));
-    let machine = HostMachine::new(&CallerDirs::from_env(home.path().to_owned(), |_| None), None);
+    let machine = HostMachine::for_test(&CallerDirs::from_env(home.path().to_owned(), |_| None), None);
     std::fs::create_dir(&member).unwrap();
     let inode = std::fs::metadata(&member).unwrap().ino().to_string();
     let part = at("part");
@@ -122,7 +122,7 @@ async fn leftovers_behind_a_symbolic_link_are_deleted() {
     let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
     let ctx = CallerContext::new(&dirs, &|_| {}, &tokio_util::sync::CancellationToken::new());
     let dirs = MemberDirs {
-        machine: HostMachine::new(&dirs, None),
+        machine: HostMachine::for_test(&dirs, None),
         data: link.display().to_string(),
         wal: None,
         inside: None,
@@ -141,7 +141,7 @@ async fn unreachable_host_is_not_an_existing_path() {
     write_program(&ssh, "#!/bin/sh\nexit 255\n");
     let mut dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
     dirs.programs = vec![home.path().to_owned()];
-    let machine = HostMachine::new(&dirs, Some("member.test"));
+    let machine = HostMachine::for_test(&dirs, Some("member.test"));
     let copied = StagedData { machine, parts: vec![("/part".to_owned(), "/data/member".to_owned())] };
     let error = copied.move_into_place().await.unwrap_err();
     assert!(matches!(error, HostError::Unreachable { .. }), "{error}");

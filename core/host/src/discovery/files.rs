@@ -6,6 +6,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::text_file::to_utf8;
+use etcdsh_client::profile::TimeLimits;
 
 use super::DiscoveryError;
 use crate::machine::HostMachine;
@@ -20,8 +21,8 @@ pub(super) struct NodeAccess {
 
 impl NodeAccess {
     /// Logs in. Over ssh, a user other than root uses sudo if that needs no password.
-    pub(super) async fn open(ctx: &CallerContext<'_>, host: Option<&str>) -> Result<Self> {
-        let mut machine = HostMachine::new(ctx.caller_dirs(), host);
+    pub(super) async fn open(ctx: &CallerContext<'_>, host: Option<&str>, limits: TimeLimits) -> Result<Self> {
+        let mut machine = HostMachine::new(ctx.caller_dirs(), host, limits);
         let mut uid = match host {
             Some(_) => machine.read_output(ctx, &["id", "-u"]).await?.trim().to_owned(),
             None => rustix::process::geteuid().as_raw().to_string(),

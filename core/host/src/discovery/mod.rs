@@ -18,6 +18,7 @@ use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
 use etcdsh_base::units::{escape_word, quote_argument};
+use etcdsh_client::profile::TimeLimits;
 
 use crate::data_dirs::MemberDirs;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
@@ -118,8 +119,8 @@ pub struct NodeEtcds {
 
 impl NodeEtcds {
     /// Examines this host, or an ssh destination.
-    pub async fn examine(ctx: &CallerContext<'_>, host: Option<&str>) -> Result<Self> {
-        let node = NodeAccess::open(ctx, host).await?;
+    pub async fn examine(ctx: &CallerContext<'_>, host: Option<&str>, limits: TimeLimits) -> Result<Self> {
+        let node = NodeAccess::open(ctx, host, limits).await?;
         let mut found = NodeEtcds { place: node.machine.machine_name(), etcds: Vec::new(), denied: None };
         let mut running = processes::list_running(ctx, &node, "etcd").await?;
         let (units, unused_units) = units::find_units(ctx, &node, &mut running).await?;

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
+use etcdsh_client::profile::TimeLimits;
 
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, read_local_owner};
 use crate::machine::{EtcdProcess, HostMachine};
@@ -26,8 +27,8 @@ pub(crate) struct SandboxDriver {
 }
 
 impl SandboxDriver {
-    pub(crate) fn new(dirs: &CallerDirs, name: &str, member: &str) -> Result<Self> {
-        let (sandbox, machine) = (Sandbox::open(dirs, name)?, HostMachine::new(dirs, None));
+    pub(crate) fn new(dirs: &CallerDirs, name: &str, member: &str, limits: TimeLimits) -> Result<Self> {
+        let (sandbox, machine) = (Sandbox::open(dirs, name)?, HostMachine::new(dirs, None, limits));
         let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
         let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None, archives: None };
         let about = format!("the sandbox {}", sandbox.name());

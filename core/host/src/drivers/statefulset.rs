@@ -314,7 +314,7 @@ impl SafetyGuards for PodDriver {
 impl PodDriver {
     pub(crate) fn new(dirs: &CallerDirs, hosts: &StatefulSetHosts, name: &str) -> Option<Self> {
         let member = hosts.members.get(name)?.clone();
-        let machine = HostMachine::for_pod(dirs, &member.pod, None);
+        let machine = HostMachine::for_pod(dirs, &member.pod, None, hosts.kubectl.limits);
         let data = member.data_dir.clone().unwrap_or_default();
         let site = MemberSite {
             member: name.to_owned(),

@@ -7,7 +7,7 @@ use super::*;
 fn machine(host: Option<&str>, state: &str) -> HostMachine {
     let mut dirs = CallerDirs::from_env(PathBuf::from("/"), |_| None);
     dirs.state = state.into();
-    HostMachine::new(&dirs, host)
+    HostMachine::for_test(&dirs, host)
 }
 
 #[test]

@@ -124,7 +124,12 @@ impl SetSession {
     /// Starts the access pod of a member unless it runs. Returns the machine that it is, and the ID of its image.
     pub(crate) async fn open_access(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<(HostMachine, String)> {
         let access = self.find_access(pod)?;
-        let machine = HostMachine::for_pod(ctx.caller_dirs(), pod.name(), Some(Arc::clone(&access.shell)));
+        let machine = HostMachine::for_pod(
+            ctx.caller_dirs(),
+            pod.name(),
+            Some(Arc::clone(&access.shell)),
+            self.hosts.kubectl.limits,
+        );
         let image = &self.hosts.access_image;
         let failed = |why| Error::from(HostError::NoAccess { pod: pod.name().to_owned(), image: image.clone(), why });
         let start = async || {

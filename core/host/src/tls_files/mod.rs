@@ -7,6 +7,7 @@ mod write;
 use std::path::PathBuf;
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_client::profile::TimeLimits;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::RevocationList;
 use serde::{Deserialize, Serialize};
@@ -111,7 +112,7 @@ pub struct TlsHost(HostMachine);
 
 impl TlsHost {
     pub fn local(dirs: &CallerDirs) -> Self {
-        TlsHost(HostMachine::new(dirs, None))
+        TlsHost(HostMachine::new(dirs, None, TimeLimits::default()))
     }
 
     pub fn of_member(driver: &crate::MemberDriver) -> Self {

@@ -17,7 +17,7 @@ use etcdsh_base::units::{ClosureId, UtcTimestamp};
 use etcdsh_base::value::{Value, to_value};
 use etcdsh_base::wait::WaitingCall;
 use etcdsh_client::location::Location;
-use etcdsh_client::profile::{Profile, SecretText, find_identity_files};
+use etcdsh_client::profile::{Profile, SecretText, TimeLimits, find_identity_files};
 use etcdsh_client::rpc::Cluster;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::encryption::Identities;
@@ -252,6 +252,11 @@ impl CallContext<'_> {
             Some(settings) => Ok(settings),
             None => self.require_cluster().map(|cluster| cluster.profile()),
         }
+    }
+
+    /// Returns the time limits of the call's settings, or the defaults if it has none.
+    pub fn limits(&self) -> TimeLimits {
+        self.require_settings().map(|profile| profile.limits).unwrap_or_default()
     }
 
     /// Returns the name of the call's cluster or file, for messages.

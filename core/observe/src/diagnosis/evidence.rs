@@ -7,6 +7,7 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::wait::{MAX_PAUSE, sleep};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::HostProcessState;
 
@@ -23,7 +24,7 @@ const LINK_LOSS_DELAY: Duration = Duration::from_millis(300);
 /// Time in which a running member responds to a heartbeat from the leader.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 /// Time limit for reading the peer connections (links) from the metrics.
-const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
+const LINKS_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
 
 impl MemberView {
     /// Returns whether the member has responded at a URL that it advertises.
@@ -151,7 +152,7 @@ async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<Me
     let witness = list_witnesses(view).min_by_key(|m| Some(m.member.id) != leader)?;
     let node = super::facts::metrics_node(cluster, witness)?;
     let read = async || {
-        let deadline = cluster.call_deadline().min(Instant::now() + LINKS_TIMEOUT);
+        let deadline = cluster.quick_deadline(LINKS_TIMEOUT);
         Some(MemberMetrics::parse(&node.read_http_page("/metrics", deadline).await.ok()?.text))
     };
     let (first, start) = (read().await?, Instant::now());

@@ -16,7 +16,7 @@ use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::units::{UtcTimestamp, escape_text};
 use etcdsh_base::wait::sleep_cancellable;
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::{CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency};
 use etcdsh_host::tls_files::TlsFiles;
 use etcdsh_host::{MachineFacts, MemberDriver, StartSetting, parse_command_line};
@@ -26,10 +26,11 @@ use tokio::time::timeout;
 use super::metrics::MemberMetrics;
 use super::samples::{DoctorSample, read_doctor_samples};
 use crate::call::context::CallContext;
+use crate::hosts::{describe_late_host, observe_hosts_within};
 use crate::revision_samples::{find_last_sample, list_terms};
 use crate::unreachable_cluster::{NO_RESPONSE_CODES, observe_with_hosts};
 use crate::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
-use crate::{ObserveDepth, observe_cluster, observe_hosts};
+use crate::{ObserveDepth, observe_cluster};
 
 /// A fact, or the reason why it is unknown.
 pub type Fact<T> = std::result::Result<T, String>;
@@ -417,13 +418,13 @@ pub(crate) fn to_integer(number: f64) -> i64 {
 }
 
 /// Time limit of the second sample. A member that does not respond by then is known from the first one.
-const SECOND_SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
+const SECOND_SAMPLE_TIMEOUT: DefaultLimit = DefaultLimit::from_millis(500);
 /// Time limit for the commands on a member's host, and the shorter one for a member that hangs or is unreachable.
-const HOST_TIMEOUT: Duration = Duration::from_secs(10);
-const UNRESPONSIVE_HOST_TIMEOUT: Duration = Duration::from_secs(3);
+const HOST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
+const UNRESPONSIVE_HOST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
 /// Time limit for a peer port, and the shorter one for a member that has already timed out.
-const PORT_TIMEOUT: Duration = Duration::from_secs(2);
-const UNRESPONSIVE_PORT_TIMEOUT: Duration = Duration::from_secs(1);
+const PORT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
+const UNRESPONSIVE_PORT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
 
 /// Queries the hosts of unreachable members, to find out whether their processes are running.
 ///
@@ -431,10 +432,8 @@ const UNRESPONSIVE_PORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The host settings in the profile are invalid.
 pub async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
     let names: Vec<_> = view.members.iter().filter(|m| view.is_not_reached(m)).map(|m| m.member.name.clone()).collect();
-    if !names.is_empty()
-        && let Ok(hosts) = timeout(UNRESPONSIVE_HOST_TIMEOUT, observe_hosts(ctx, &names)).await
-    {
-        view.hosting = hosts?;
+    if !names.is_empty() {
+        view.hosting = observe_hosts_within(ctx, &names, &[], ctx.limits().at_least(UNRESPONSIVE_HOST_TIMEOUT)).await?;
     }
     Ok(())
 }
@@ -483,7 +482,7 @@ pub async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) {
         *facts = replay.gather_facts(&facts.view);
     }
     let Some(cluster) = &ctx.cluster else { return };
-    let deadline = cluster.call_deadline().min(Instant::now() + PORT_TIMEOUT);
+    let deadline = cluster.quick_deadline(PORT_TIMEOUT);
     let reads = facts.view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
         let lacks_quota = member.known_status().is_some_and(|status| status.db_quota.is_none());
         if lacks_quota && let Some(node) = metrics_node(cluster, member) {
@@ -515,12 +514,15 @@ pub async fn sample_cluster(
     let mut diagnosed = view.clone();
     let ((mut samplings, is_auth_enabled), added) =
         join(join(firsts, ask_auth(cluster, &view)), diagnose(&mut diagnosed)).await;
-    view.diagnosis = added.map(|()| diagnosed.diagnosis)?;
+    added?;
+    view.diagnosis = diagnosed.diagnosis;
+    view.diagnosis_failure = diagnosed.diagnosis_failure;
     let (what, status) =
         ("the second sample is due".to_owned(), "members are sampled twice to rule out transient problems".to_owned());
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
     sleep_cancellable(ctx, (start + sample).saturating_duration_since(Instant::now())).await?;
-    let (second, window) = (Arc::new(cluster.with_timeout(SECOND_SAMPLE_TIMEOUT)), first_metrics.elapsed());
+    let second = Arc::new(cluster.with_timeout(cluster.limits().explicit_or(SECOND_SAMPLE_TIMEOUT)));
+    let window = first_metrics.elapsed();
     let again = join_all(view.members.iter().zip(&mut samplings).map(async |(member, sampling)| {
         take_second_sample(&second, member, sampling).await;
         // A member that hangs delays both this probe and the second sample, so they run concurrently.
@@ -713,7 +715,7 @@ async fn read_port(cluster: &Arc<Cluster>, endpoint: Option<Endpoint>) -> Option
 
 /// Connects to a peer URL once.
 pub async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_unresponsive: bool) -> PeerPort {
-    let limit = if is_unresponsive { UNRESPONSIVE_PORT_TIMEOUT } else { PORT_TIMEOUT };
+    let limit = cluster.limits().at_least(if is_unresponsive { UNRESPONSIVE_PORT_TIMEOUT } else { PORT_TIMEOUT });
     match timeout(limit, cluster.read_certificates(url)).await {
         Err(_) => {
             PeerPort::Failed(MemberFailure::without_request("timeout", &format!("{url} did not respond in time")))
@@ -805,8 +807,15 @@ pub async fn add_process_facts(
         known.parked_manifest = host.find_parked_manifest(ctx).await.unwrap_or_default();
         Ok::<_, etcdsh_base::Error>(())
     };
-    if let Ok(Err(error)) = timeout(profile.timeout, read).await {
-        known.outage = (!has_leader).then(|| format!("cannot read the member's log: {}", error.to_single_line()));
+
+    let limit = profile.limits.for_request();
+    let why = match timeout(limit, read).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_single_line(),
+        Err(_) => describe_late_host(limit),
+    };
+    if !has_leader && known.outage.is_none() {
+        known.outage = Some(format!("cannot read the member's log: {why}"));
     }
 }
 
@@ -838,7 +847,7 @@ async fn read_host(
         return Some((Err(why.clone()), Some(Err(why))));
     }
     let is_unresponsive = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive);
-    let limit = if is_unresponsive { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT };
+    let limit = cluster.limits().at_least(if is_unresponsive { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT });
     let describe_timeout = || format!("{} did not respond within {} s", host.machine_name(), limit.as_secs());
     let settings = timeout(limit, host.start_settings(ctx));
     let machine = timeout(limit, host.read_machine_facts(ctx));

@@ -97,7 +97,8 @@ impl MemberHasher {
         let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         let path = staging.path().join("db");
         let file = NewFile::create(&path, false)?;
-        Box::pin(save_to_file(ctx, file, &path, member, DEFAULT_IDLE.into(), Instant::now())).await?;
+        Box::pin(save_to_file(ctx, file, &path, member, ctx.limits().at_least(DEFAULT_IDLE).into(), Instant::now()))
+            .await?;
         let facts = read_database(ctx, &path).await?;
         let snapshot = Rc::new(LocalSnapshot { path, facts, _staging: staging });
         self.snapshots.borrow_mut().insert(member.member.id, Rc::clone(&snapshot));

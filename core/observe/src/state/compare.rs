@@ -109,11 +109,12 @@ impl DataProber<'_> {
             }
         }
         let cluster = self.ctx.require_cluster().ok()?;
+        let limit = cluster.limits().at_least(HASH_TIMEOUT);
         // A check has no time to read all keys.
         if self.hasher.needed == NeededMember::Skip {
-            return compare_members(self.ctx, cluster, &view, None, HASH_TIMEOUT, self.hasher).await.ok();
+            return compare_members(self.ctx, cluster, &view, None, limit, self.hasher).await.ok();
         }
-        Box::pin(compare_data(self.ctx, cluster, &view, HASH_TIMEOUT, KeyFallback::IfUnproven, self.hasher)).await.ok()
+        Box::pin(compare_data(self.ctx, cluster, &view, limit, KeyFallback::IfUnproven, self.hasher)).await.ok()
     }
 
     /// Compares each copied database with the other members, unless the result is known.
@@ -182,7 +183,7 @@ impl DataProber<'_> {
         if has_cached_hash(cluster, member, Some(revision)).await {
             return Box::pin(compare_file_keys(self.ctx, path, node, revision)).await;
         }
-        let live = node.hash_store(revision, Instant::now() + HASH_TIMEOUT).await.ok()?;
+        let live = node.hash_store(revision, Instant::now() + cluster.limits().at_least(HASH_TIMEOUT)).await.ok()?;
         if live.compact_revision >= Some(revision)
             || live.compact_revision < facts.compacted
             || live.member_id != member.member.id

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::member::ClusterMembership;
+use etcdsh_base::units::ElapsedTime;
 use etcdsh_base::wait::{MAX_PAUSE, sleep_cancellable};
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Cluster};
 use etcdsh_host::{DataOwner, DiskCopy, HostProcessState, MemberDriver};
 use etcdsh_storage::format::wal::WalMetadata;
@@ -23,13 +24,14 @@ use super::facts::{ProfileFacts, RecoveryFacts};
 use super::host_endpoints::complete_profile;
 use super::inference::infer_intended;
 use super::read_facts::{FactReader, read_profile_facts};
+use super::read_host::QUICK_COPY_TIME;
 use super::rebuilds::read_lineage;
 use super::small_cluster::has_few_hosts;
 use super::states::DataChoice;
 use crate::call::context::CallContext;
 use crate::diagnosis::facts::{PeerPort, probe_peer_url};
 use crate::hash::{MemberHasher, NeededMember};
-use crate::hosts::{describe_unresponsive_host, observe_host, observe_hosts_except};
+use crate::hosts::{describe_unknown_host, observe_host, observe_hosts_within};
 use crate::members::{ObserveDepth, observe_cluster};
 use crate::unreachable_cluster::{find_other_members, is_no_response};
 use crate::view::{ClusterView, HostAccess, HostObservation, MemberView};
@@ -38,9 +40,8 @@ use crate::view::{ClusterView, HostAccess, HostObservation, MemberView};
 pub const UNKNOWN_CLUSTER: ClusterId = ClusterId(0);
 /// The time for which running members may be electing a leader.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
-/// The least time that a quick look gives the hosts to respond, and the time for their disks.
-const QUICK_TIME: Duration = Duration::from_secs(5);
-const QUICK_READ_TIME: Duration = Duration::from_secs(15);
+/// The time that a quick look gives the hosts to respond.
+const QUICK_TIME: DefaultLimit = DefaultLimit::from_secs(5);
 
 /// How much is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,10 +74,14 @@ pub(super) fn find_owner(host: &HostObservation) -> Option<WalMetadata> {
     }
 }
 
-pub(super) async fn inspect_hosts(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<HostObservation>> {
+pub(super) async fn inspect_hosts(
+    ctx: &CallContext<'_>,
+    except: &[&str],
+    limit: Duration,
+) -> Result<Vec<HostObservation>> {
     let drivers = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
     let names: Vec<_> = drivers.iter().map(|host| host.member_name().to_owned()).collect();
-    let observed = ctx.run_cancellable(observe_hosts_except(ctx, &names, except)).await?;
+    let observed = ctx.run_cancellable(observe_hosts_within(ctx, &names, except, limit)).await?;
     Ok(if let HostAccess::Drivers(hosts) = observed { hosts } else { Vec::new() })
 }
 
@@ -86,7 +91,7 @@ pub(super) async fn inspect_hosts(ctx: &CallContext<'_>, except: &[&str]) -> Res
 /// The call was interrupted.
 pub async fn list_other_clusters(ctx: &CallContext<'_>, except: &[&str]) -> Result<Vec<ClusterId>> {
     let cluster = ctx.require_cluster()?;
-    let hosts = tokio::time::timeout(QUICK_TIME, inspect_hosts(ctx, except)).await.unwrap_or(Ok(Vec::new()))?;
+    let hosts = inspect_hosts(ctx, except, cluster.limits().at_least(QUICK_TIME)).await?;
     let on_disk = hosts.iter().filter_map(find_owner).map(|owner| owner.cluster);
     Ok(on_disk.chain(cluster.remembered_members().map(|list| list.cluster_id)).collect())
 }
@@ -130,7 +135,7 @@ async fn gather_once(
     joining: &[JoiningMember],
     depth: EvidenceDepth,
 ) -> Result<GatheredEvidence> {
-    let mut hosts = inspect_hosts(ctx, &[]).await?;
+    let mut hosts = inspect_hosts(ctx, &[], Duration::MAX).await?;
     for host in hosts.iter_mut().filter(|host| host.peer_urls.is_none()) {
         host.peer_urls = joining.iter().find(|it| it.name == host.view.name).map(|it| it.peer_urls.clone());
     }
@@ -221,10 +226,13 @@ pub async fn ask_endpoints(
     join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
 }
 
-/// Gathers the evidence about an observed cluster; none if that takes longer than a call may. No host is read if all members serve, and
-/// nothing suggests that they are the wrong cluster.
-pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option<GatheredEvidence> {
-    let profile = ctx.cluster.as_ref()?.profile();
+/// Gathers the evidence about an observed cluster for a check. No host is read if all members serve, and nothing suggests that they are
+/// the wrong cluster.
+///
+/// # Errors
+/// The time limit has passed, the members cannot be compared, or the call was interrupted.
+pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result<GatheredEvidence> {
+    let profile = ctx.require_cluster()?.profile();
     let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs()).unwrap_or_default();
     let is_replaced =
         || read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
@@ -234,15 +242,17 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option
         // ssh would hang on a host that is powered off.
         let is_off =
             view.members.iter().any(|it| it.member.name == driver.member_name() && view.is_host_unresponsive(it));
-        let observed = tokio::time::timeout(profile.timeout.max(QUICK_TIME), observe_host(ctx, driver, is_off)).await;
-        observed.unwrap_or_else(|_| describe_unresponsive_host(driver))
+        observe_host(ctx, driver, is_off, profile.limits.for_request().max(profile.limits.at_least(QUICK_TIME))).await
     };
     let mut hosts = Vec::new();
     // A StatefulSet has no spares.
     let has_outsiders = profile.find_statefulset().is_some() && drivers.len() > view.members.len();
     if is_suspect || has_outsiders || !all_serve || may_differ(view) {
-        hosts = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await.ok()?;
+        hosts = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await?;
     }
+
+    // A disk or a port that takes all of its own time must leave some for the rest.
+    let limit = profile.limits.at_least(QUICK_COPY_TIME) * 3 / 2;
     let read = async |hosts: &[HostObservation]| {
         let reader = FactReader {
             ctx,
@@ -250,14 +260,24 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option
             source: None,
             hasher: MemberHasher::new(NeededMember::Skip),
         };
-        let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id).ok()?));
-        tokio::time::timeout(profile.timeout.max(QUICK_READ_TIME), read).await.ok()?.ok()
+        let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id)?));
+        tokio::time::timeout(limit, read).await.map_err(|_| DiagnosisTimedOut { limit: limit.into() })?
     };
     match read(&hosts).await {
         // Without any evidence, such a cluster would pass the check.
-        None if is_suspect => read(&drivers.iter().map(describe_unresponsive_host).collect::<Vec<_>>()).await,
+        Err(error) if is_suspect => {
+            let unknown: Vec<_> = drivers.iter().map(|it| describe_unknown_host(it, error.to_single_line())).collect();
+            read(&unknown).await
+        }
         gathered => gathered,
     }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("reading the hosts and comparing the data timed out after {limit}")]
+#[info(code = "timeout", retryable)]
+struct DiagnosisTimedOut {
+    limit: ElapsedTime,
 }
 
 /// Gathers all evidence about an observed cluster.
@@ -265,19 +285,20 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Option
 /// # Errors
 /// The state directory cannot hold the copies of the disks, or the call was interrupted.
 pub async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView, hasher: MemberHasher) -> Result<ClusterEvidence> {
-    let hosts = inspect_hosts(ctx, &[]).await?;
+    let hosts = inspect_hosts(ctx, &[], Duration::MAX).await?;
     let reader = FactReader { ctx, depth: EvidenceDepth::Full, source: None, hasher };
     Ok(Box::pin(reader.read(view.clone(), &hosts, read_profile_facts(ctx, view.cluster_id)?)).await?.evidence)
 }
 
 /// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile has no hosts.
+/// The result is a guess, which counts only if that observation confirms it.
 pub async fn observe_briefly(ctx: &CallContext<'_>) -> Option<ClusterView> {
     let profile = ctx.cluster.as_ref()?.profile();
     profile.hosts.as_ref().filter(|_| ctx.replay().is_none())?;
-    let timeout = profile.timeout.min(profile.connect_timeout) / 4;
+    let timeout = profile.limits.for_request().min(profile.limits.for_connecting()) / 4;
     sleep_cancellable(ctx, timeout).await.ok()?;
     // Only a connection that times out before its call shows that a host is powered off.
-    let cluster = Cluster::new(Profile { timeout, connect_timeout: timeout / 2, ..profile.clone() }).ok()?;
+    let cluster = Cluster::new(profile.clone().with_timeout(timeout).with_connect_timeout(timeout / 2)).ok()?;
     observe_cluster(&Arc::new(cluster), ObserveDepth::Reads).await.ok()
 }
 

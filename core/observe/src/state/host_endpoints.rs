@@ -50,7 +50,7 @@ pub(super) async fn complete_profile(
 
 /// Returns true if an endpoint serves a cluster that no host has. The hosts of the profile may then be the wrong ones.
 async fn leads_elsewhere(cluster: &Cluster, hosts: &[HostObservation]) -> bool {
-    let deadline = Instant::now() + cluster.profile().timeout.min(cluster.profile().connect_timeout) / 2;
+    let deadline = Instant::now() + cluster.limits().for_probe();
     let ask = async |url| cluster.node(url).ok()?.list_unchecked_members(deadline).await.ok();
     let mut lists = join_all(cluster.seed_endpoints().iter().map(ask)).await.into_iter().flatten();
     lists.any(|list| hosts.iter().filter_map(find_owner).all(|owner| owner.cluster != list.cluster_id))

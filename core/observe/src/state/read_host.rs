@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::{
     CopiedPart, DataAccess, DataOwner, DiskCopy, DiskSummary, ExitCause, HostProcessState, MemberDriver,
 };
@@ -28,8 +29,8 @@ const DISK_RETRIES: usize = 4;
 
 /// The most bytes of a member's files that a quick look reads.
 const QUICK_SIZE: u64 = 256 << 20;
-/// The time after which a quick look stops reading them, so that it has time left for their summary. A long timeout extends it.
-const QUICK_COPY_TIME: Duration = Duration::from_secs(10);
+/// The time after which a quick look stops reading them, so that it has time left for their summary.
+pub(super) const QUICK_COPY_TIME: DefaultLimit = DefaultLimit::from_secs(10);
 
 const COPIES_NEED_SPACE: &str = "the state directory of this host needs space for the database and the WAL of each member that does not \
                                  serve, because they are copied there for the checks";
@@ -79,8 +80,7 @@ pub(super) async fn read_host(
         if depth != EvidenceDepth::Quick {
             return Some(read_disk(ctx, &driver, u64::MAX, directory).await);
         }
-        let timeout = ctx.cluster.as_ref().map_or(Duration::ZERO, |cluster| cluster.profile().timeout);
-        tokio::time::timeout(QUICK_COPY_TIME.max(timeout / 2), read_disk(ctx, &driver, QUICK_SIZE, directory))
+        tokio::time::timeout(ctx.limits().at_least(QUICK_COPY_TIME), read_disk(ctx, &driver, QUICK_SIZE, directory))
             .await
             .ok()
     };

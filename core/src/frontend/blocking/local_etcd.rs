@@ -89,7 +89,7 @@ async fn discover_etcd(
     if recent.is_some() && !spec.changes_cluster() {
         return Ok(recent);
     }
-    let node = match NodeEtcds::examine(ctx, None).await {
+    let node = match NodeEtcds::examine(ctx, None, default.limits()).await {
         Ok(node) if node.is_empty() => return Ok(None),
         // An image with only etcdsh has no programs with which to look.
         Err(error) if error.code() == codes::PROGRAM_NOT_FOUND => return Ok(None),

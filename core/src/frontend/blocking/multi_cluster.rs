@@ -202,7 +202,8 @@ impl SharedCall<'_> {
         match self.mode.pace {
             ClusterPace::Limited if !self.cancel.is_cancelled() => {
                 let cluster = self.runner.connect(profile.clone(), ConnectionUse::Once).ok()?;
-                let ask = cluster.list_members(ReadConsistency::Serializable, Instant::now() + profile.connect_timeout);
+                let limit = profile.limits.for_probe().max(profile.limits.for_connecting());
+                let ask = cluster.list_members(ReadConsistency::Serializable, Instant::now() + limit);
                 let list = self.runner.block_on(self.cancel.run_until_cancelled(ask));
                 cluster.close_connections();
                 Some(self.transfers.wait_for_turn(Some(list?.ok()?.cluster_id)))

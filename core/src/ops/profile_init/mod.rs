@@ -232,7 +232,7 @@ async fn examine_nodes(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<NodeEtc
         );
     }
     let local = (hosts.is_empty() && is_enabled(ctx.caller_dirs())).then_some(None);
-    try_join_all(hosts.into_iter().map(Some).chain(local).map(|host| NodeEtcds::examine(ctx, host))).await
+    try_join_all(hosts.into_iter().map(Some).chain(local).map(|host| NodeEtcds::examine(ctx, host, ctx.limits()))).await
 }
 
 /// Returns the caller's flags, with the endpoints and the cluster ID where those do not give them.

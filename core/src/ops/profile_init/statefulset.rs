@@ -93,7 +93,7 @@ async fn pin_context(ctx: &CallContext<'_>, args: &Args, namespace: String) -> R
     let usual = Some("~/.kube/config".to_owned()).filter(|file| dirs.absolute_path(file).is_file());
     let mut kubectl =
         Kubectl::new(args.context.clone().unwrap_or_default(), namespace, dirs.variables.read("KUBECONFIG").or(usual));
-    kubectl.set_caller(dirs);
+    kubectl.set_caller(dirs, ctx.limits());
     if kubectl.context.is_empty() {
         kubectl.context = kubectl.run(&["config", "current-context"], "").await?.trim().to_owned();
     }

@@ -123,7 +123,7 @@ impl MemberSearch<'_> {
         hosts.dedup();
         let mut failure = None;
         for host in hosts {
-            let node = match NodeEtcds::examine(self.ctx, Some(&host)).await {
+            let node = match NodeEtcds::examine(self.ctx, Some(&host), self.ctx.limits()).await {
                 Ok(node) => node,
                 Err(error) => {
                     failure.get_or_insert(HostFinding::Unreachable { host, problem: error.to_single_line() });

@@ -85,13 +85,7 @@ impl ProfileTarget {
             tls = TlsSettings { cert, key, ..tls };
         }
         let user = caller.find_flag("user").and(caller.user.clone());
-        Ok(Profile {
-            tls,
-            user,
-            timeout: caller.timeout,
-            connect_timeout: caller.connect_timeout,
-            ..Profile::default()
-        })
+        Ok(Profile { tls, user, limits: caller.limits, ..Profile::default() })
     }
 
     /// The remedy for missing `hosts` names no profile, so the one in use may have been meant.

@@ -5,6 +5,7 @@ use etcdsh_backup::last_states::{LastState, list_last_states};
 use etcdsh_backup::point_in_time::is_backup_location;
 use etcdsh_backup::status::read_backup_facts;
 use etcdsh_change::recovery::planner::{KnownHistory, KnownState};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_observe::diagnosis::checks::list_lost_backups;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
 use etcdsh_observe::revision_samples::find_last_sample;
@@ -15,7 +16,7 @@ use super::round::RoundInput;
 use crate::ops::prelude::*;
 
 /// The time for which a recovery beside a quorum waits for a location.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+const LISTING_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
 
 /// The metadata of the backups in the locations of a recovery.
 #[derive(Default)]
@@ -52,7 +53,7 @@ impl RoundInput<'_> {
         let view = self.find_backed_up_cluster();
         let revision = self.diagnosis.estimate_revision().unwrap_or(Revision(i64::MAX));
         let limit = if view.accepts_writes() && self.diagnosis.find_best_with_data().is_some() {
-            LISTING_TIMEOUT
+            ctx.limits().at_least(LISTING_TIMEOUT)
         } else {
             Duration::MAX
         };

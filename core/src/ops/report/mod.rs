@@ -10,7 +10,7 @@ use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::file::NewFile;
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::wait::await_response;
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::read_remembered_members;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
 use etcdsh_observe::diagnosis::finding::build_rows;
@@ -61,7 +61,7 @@ record! {
 pub(crate) struct ReportOperation;
 
 /// Time limit for the list of backups. A request to unreachable object storage takes minutes to fail.
-const BACKUPS_TIMEOUT: Duration = Duration::from_secs(15);
+const BACKUPS_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(15);
 
 /// The content of a page. Each section has either its data or the reason why it is missing.
 struct PageContent {
@@ -246,5 +246,6 @@ async fn read_members(ctx: &CallContext<'_>) -> Fact<Vec<(HealthRow, Option<Stat
 async fn read_backups(ctx: &CallContext<'_>, directory: Option<PathBuf>) -> Option<Fact<Vec<BackupRow>>> {
     let directory = directory?.to_string_lossy().into_owned();
     let list = run_part::<BackupList>(ctx, [("folder", directory.as_str().into())].into_iter().collect());
-    Some(timeout(BACKUPS_TIMEOUT, list).await.unwrap_or_else(|_| Err(format!("{directory} did not respond in time"))))
+    let limit = ctx.limits().at_least(BACKUPS_TIMEOUT);
+    Some(timeout(limit, list).await.unwrap_or_else(|_| Err(format!("{directory} did not respond in time"))))
 }

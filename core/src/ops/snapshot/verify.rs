@@ -785,9 +785,9 @@ async fn compare_with_view(
         return Ok(report_not_comparable(name, "no member reported its revision"));
     }
     let hasher = MemberHasher::new(NeededMember::UseSnapshot);
+    let limit = ctx.limits().at_least(HASH_TIMEOUT);
     let report =
-        match compare_members(ctx, ctx.require_cluster()?, view, Some(Revision(revision)), HASH_TIMEOUT, &hasher).await
-        {
+        match compare_members(ctx, ctx.require_cluster()?, view, Some(Revision(revision)), limit, &hasher).await {
             Err(error) if error.code() == codes::COMPACTED => return Ok(report_compacted(name, revision, None)),
             report => report?,
         };

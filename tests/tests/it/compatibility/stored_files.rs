@@ -51,7 +51,10 @@ fn config_file_has_the_same_meaning() {
     let prod = user.profile(&[]).unwrap();
     assert_eq!(prod.name.as_deref(), Some("prod"));
     assert_eq!(prod.endpoints, ["https://10.0.0.1:2379", "https://10.0.0.2:2379"].map(endpoint));
-    assert_eq!((prod.timeout, prod.connect_timeout), (Duration::from_secs(8), Duration::from_secs(1)));
+    assert_eq!(
+        (prod.limits.for_request(), prod.limits.for_connecting()),
+        (Duration::from_secs(8), Duration::from_secs(1))
+    );
     assert_eq!(prod.tls.cacert, Some(user.dirs.config.join("prod/ca.pem")));
     assert_eq!(prod.tls.key, Some(user.dirs.home.clone().unwrap().join("prod/client.key")));
     assert_eq!(prod.cluster_id.unwrap().to_string(), "4c910f7c83e8b01b");

@@ -272,7 +272,7 @@ fn a_user_is_ignored_without_authentication(#[values("3.4", "3.5", "3.6", "3.7")
 fn a_lost_quorum_is_reported_although_no_user_can_log_in() {
     let cluster = TestCluster::start("3.6", SandboxOptions { auth: true, ..SandboxOptions::default() });
     cluster.kill(&["infra2", "infra3"]);
-    let profile = Profile { timeout: Duration::from_secs(5), ..cluster.profile() };
+    let profile = cluster.profile().with_timeout(Duration::from_secs(5));
     // The hosts show which members are stopped.
     let health = cluster.call_with_profile(&profile, "health", json!({})).unwrap();
     assert_eq!(get_column(&health, "name"), ["infra1", "infra2", "infra3"], "{health}");

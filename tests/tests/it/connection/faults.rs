@@ -134,7 +134,8 @@ fn a_snapshot_with_a_broken_connection_leaves_no_file() {
         let hangs = matches!(what, FaultEffect::Stall | FaultEffect::BlackHole);
         let through = choose_profile(caller, &url, hangs);
         // Another timeout prevents the reuse of a connection from the previous case.
-        let profile = Profile { timeout: through.timeout + Duration::from_millis(number as u64), ..through };
+        let timeout = through.limits.for_request() + Duration::from_millis(number as u64);
+        let profile = through.with_timeout(timeout);
         table.add_error(case, &expect_snapshot_error(caller, &profile), data);
         assert!(proxy.fired_count() > before, "{case}: the fault did not fire");
     }

@@ -1,14 +1,26 @@
-//! Each wait for a server that hangs ends at its timeout.
+//! Each wait for a server that hangs ends at its timeout, and none ends before a timeout that the user has set.
 
+use std::cell::RefCell;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
-use etcdsh_core::profile::Profile;
-use etcdsh_tests::TestCaller;
+use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::event::OperationEvent;
+use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::profile::{Profile, TimeLimits};
+use etcdsh_core::spec::{OperationEffect, OperationTarget};
 use etcdsh_tests::failures::{expect_error, test_profile};
 use etcdsh_tests::fake_etcd::wire::WatchMessage;
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, server_url, snapshot_messages};
 use etcdsh_tests::ports::{BlackHole, StubServer};
+use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultRepeat, FaultTrigger};
+use etcdsh_tests::{TestCaller, TestCluster, get_row, json_to_record, value_to_json};
+use rstest::rstest;
 use serde_json::{Value, json};
+
+use crate::fixtures::proxied_cluster::ProxiedCluster;
+
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Checks that a call fails with a code at most a tenth after the expected time. A host can be late now and then, but a timeout
 /// that does not work fails every attempt.
@@ -38,7 +50,7 @@ fn connections_end_at_their_timeout_by_the_clock() {
         ("http", hole.port, "connect_timeout"),
     ] {
         let profile =
-            Profile { connect_timeout, ..test_profile(&caller, &format!("{scheme}://127.0.0.1:{port}"), &[]) };
+            test_profile(&caller, &format!("{scheme}://127.0.0.1:{port}"), &[]).with_connect_timeout(connect_timeout);
         check_failure_time(&caller, &profile, ("member list", json!({})), code, connect_timeout);
     }
 }
@@ -47,7 +59,7 @@ fn connections_end_at_their_timeout_by_the_clock() {
 fn requests_end_at_their_timeout_by_the_clock() {
     let (caller, server) = (TestCaller::new(), FakeEtcd::new());
     let timeout = Duration::from_millis(1500);
-    let profile = Profile { timeout, ..test_profile(&caller, &server_url(&server), &[]) };
+    let profile = test_profile(&caller, &server_url(&server), &[]).with_timeout(timeout);
 
     server.set_answer("Snapshot", [send_step(&snapshot_messages()[0]), AnswerStep::Silence]);
     let args = json!({"path": caller.home().join("backup.db"), "idle": "2s"});
@@ -67,6 +79,148 @@ fn requests_end_at_their_timeout_by_the_clock() {
 fn probe_for_tls_takes_a_quarter_of_the_shorter_timeout_by_the_clock() {
     let (caller, server) = (TestCaller::new(), StubServer::start_closing_unless_tls());
     let timeout = Duration::from_secs(5);
-    let profile = Profile { timeout, ..test_profile(&caller, &format!("http://127.0.0.1:{}", server.port), &[]) };
+    let profile = test_profile(&caller, &format!("http://127.0.0.1:{}", server.port), &[]).with_timeout(timeout);
     check_failure_time(&caller, &profile, ("member list", json!({})), "connection_lost", timeout / 2);
+}
+
+/// Returns the error code of a call, if it fails, and the text of its result and its warnings.
+fn call_with_warnings(
+    caller: &TestCaller,
+    profile: &Profile,
+    name: &str,
+    args: Value,
+) -> (Option<&'static str>, String) {
+    let warnings = RefCell::new(Vec::new());
+    let collect = |event: &OperationEvent| {
+        if let OperationEvent::Warning { message } = event {
+            warnings.borrow_mut().push(message.clone());
+        }
+    };
+
+    match caller.call_for_value_with_events(profile, name, json_to_record(args), &collect) {
+        Ok(value) => (None, format!("{} {:?}", value_to_json(&value), warnings.take())),
+        Err(error) => (Some(error.code()), format!("{} {:?}", error.to_single_line(), warnings.take())),
+    }
+}
+
+/// Returns true if an operation can read a cluster without changing it, and ends by itself.
+fn can_only_read(entry: &CatalogueEntry) -> bool {
+    let spec = &entry.spec;
+    let uses_cluster = spec.target != OperationTarget::Nothing && !spec.name.starts_with("profile ");
+    let ends = !spec.runs_until_stopped && !["watch", "edit"].contains(&spec.name);
+
+    uses_cluster && ends && (spec.effect == OperationEffect::Reads || entry.has_dry_run())
+}
+
+fn choose_arguments(cluster: &TestCluster, entry: &CatalogueEntry) -> Value {
+    let mut args = json!({});
+    for param in entry.all_params() {
+        args[param.name] = match param.name {
+            "dry_run" => json!(true),
+            "sample" => json!("500ms"),
+            "peer_urls" => json!([cluster.find_free_peer_url()]),
+            "key" | "value" | "folder" if param.positional => json!("a"),
+            _ if !param.required => continue,
+            "member" => json!("infra1"),
+            "action" => json!("stop"),
+            "access" => json!("read"),
+            "version" => json!("3.5"),
+            "ttl" => json!("1min"),
+            "file" | "file_a" => json!(cluster.home().join("backup.db")),
+            _ => json!("a"),
+        };
+    }
+    args
+}
+
+/// Runs the operations at once, with only `timeout` set. Returns their names, each with its error code and its signs of a timeout.
+fn run_all_reads(proxied: &ProxiedCluster, timeout: Duration) -> Vec<(&'static str, Vec<&'static str>)> {
+    let run = |number: u64, entry: &CatalogueEntry| {
+        // Calls with different settings share no connection.
+        let limits = TimeLimits::new(Some(timeout + Duration::from_secs(number)), None);
+        let profile = Profile { limits, user: None, ..proxied.profile() };
+        let name = entry.spec.name;
+        let args = choose_arguments(&proxied.cluster, entry);
+
+        let (code, text) = call_with_warnings(&TestCaller::new(), &profile, name, args);
+        let mut signs = vec!["timed out", "did not respond", "did not complete", "unresponsive", "no_quorum"];
+        signs.retain(|sign| text.contains(sign));
+        signs.extend(code);
+        (name, signs)
+    };
+
+    std::thread::scope(|scope| {
+        let mut calls = Vec::new();
+        for (number, entry) in (0..).zip(CATALOGUE).filter(|(_, entry)| can_only_read(entry)) {
+            calls.push(scope.spawn(move || run(number, entry)));
+        }
+        calls.into_iter().map(|call| call.join().unwrap()).collect()
+    })
+}
+
+#[rstest]
+fn long_timeout_gets_every_read_and_dry_run_through_a_slow_tunnel(#[values(false, true)] tls: bool) {
+    let proxied = ProxiedCluster::start(tls);
+    proxied.cluster.run_etcdctl(&["put", "a", "1"]);
+    proxied.cluster.wait_for_storage_version();
+    proxied.cluster.call("snapshot save", json!({"path": "backup.db"})).unwrap();
+
+    let expected = run_all_reads(&proxied, LONG_TIMEOUT);
+    println!("{expected:?}");
+    assert!(expected.contains(&("doctor", vec![])) && expected.contains(&("cluster recover", vec![])), "{expected:?}");
+
+    let latency = FaultEffect::Delay(Duration::from_millis(600));
+    proxied.proxy.delay_connections(Duration::from_secs(4));
+    proxied.proxy.arm_fault(FaultRepeat::Always, FaultDirection::ToServer, FaultTrigger::AfterBytes(0), latency);
+
+    assert_eq!(run_all_reads(&proxied, LONG_TIMEOUT * 2), expected);
+    assert!(proxied.proxy.fired_count() > 0);
+}
+
+#[test]
+fn frozen_endpoint_is_left_before_a_long_timeout() {
+    let cluster = TestCluster::start_three("3.6").unwrap();
+    let frozen = cluster.list_followers().remove(0);
+    let profile =
+        Profile { limits: TimeLimits::new(Some(LONG_TIMEOUT), None), ..cluster.profile_of_members(&[&frozen]) };
+    cluster.run_etcdctl(&["put", "a", "1"]);
+    cluster.call_with_profile(&profile, "member list", json!({})).unwrap();
+    cluster.pause(&frozen);
+
+    // Other settings get a new client, which knows the members only from the state directory.
+    let profile = profile.with_timeout(LONG_TIMEOUT * 2);
+    let (code, text) = call_with_warnings(&cluster.caller, &profile, "get", json!({"key": "a"}));
+    assert!(code.is_none() && text.contains("no endpoint has responded yet"), "{text}");
+}
+
+#[test]
+fn late_diagnosis_is_shown_as_timed_out() {
+    let mut cluster = TestCluster::start_three("3.6").unwrap();
+    let dead = cluster.list_followers().remove(0);
+    cluster.kill(&[&dead]);
+
+    // The disk of the member hangs.
+    let programs = cluster.home().join("hanging");
+    cluster.write_file("hanging/stat", "#!/bin/sh\nexec sleep 600\n");
+    std::fs::set_permissions(programs.join("stat"), PermissionsExt::from_mode(0o755)).unwrap();
+    cluster.caller.dirs.programs.insert(0, programs);
+
+    let profile = cluster.profile().with_timeout(Duration::from_secs(10));
+    let call = |name| cluster.call_with_profile(&profile, name, json!({})).unwrap();
+    let is_late = |text: &str| text.contains("not diagnosed") && text.contains("timed out after 15s");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let health = call("health");
+            let row = get_row(&health, &dead);
+            assert!(row["state"] == "unknown" && is_late(&row["error"].to_string()), "{row}");
+        });
+        scope.spawn(|| {
+            let findings = call("doctor");
+            let mut rows = findings.as_array().unwrap().iter();
+            assert!(rows.any(|row| row["code"] == "not_checked" && is_late(&row.to_string())), "{findings}");
+        });
+
+        let (_, text) = call_with_warnings(&cluster.caller, &profile, "quorum", json!({}));
+        assert!(is_late(&text), "{text}");
+    });
 }

@@ -66,7 +66,7 @@ fn check_each_kind_of_member(version: &str) {
     cluster.call("member remove", json!({ "member": "infra4" })).unwrap();
 
     // One voter is suspended, and then killed. No other voter can be removed or restarted meanwhile.
-    let short = Profile { timeout: Duration::from_secs(5), ..all.clone() };
+    let short = all.clone().with_timeout(Duration::from_secs(5));
     cluster.pause(&first);
     check_verdicts_with_one_down(cluster, &short, [&leader, &first, &second]);
     cluster.resume(&first);

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::Command;
 
 use etcdsh_core::error::Error;
-use etcdsh_core::profile::Profile;
 use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_command, run_on_versions, select_versions};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
@@ -106,7 +105,7 @@ fn check_failed_snapshot(version: &str) {
 
     // Without a quorum no member is known to be up to date, so the member has to be named.
     cluster.kill(&[&frozen]);
-    let profile = Profile { timeout: Duration::from_secs(5), ..cluster.profile() };
+    let profile = cluster.profile().with_timeout(Duration::from_secs(5));
     let error = cluster.call_with_profile(&profile, "snapshot save", json!({ "path": path })).unwrap_err();
     assert_eq!((error.code(), list_names(home.path())), ("no_quorum", vec![]), "{error:?}");
     let saved =

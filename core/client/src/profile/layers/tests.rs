@@ -40,7 +40,7 @@ fn most_local_layer_wins_for_each_setting() {
     let env = [("ETCDCTL_ENDPOINTS", "env:1,env:2")];
     assert_eq!(endpoints(&home.resolve(&[], &env, Some(shell("shell:1"))).unwrap()), ["http://env:1", "http://env:2"]);
     let profile = home.resolve(&[("endpoints", "flag:1")], &env, Some(shell("shell:1"))).unwrap();
-    assert_eq!((endpoints(&profile), profile.timeout.as_secs()), (vec!["http://flag:1".to_owned()], 9));
+    assert_eq!((endpoints(&profile), profile.limits.for_request().as_secs()), (vec!["http://flag:1".to_owned()], 9));
 }
 
 #[test]
@@ -188,7 +188,10 @@ fn endpoints_without_tls_drop_the_settings_of_a_tls_cluster() {
         Value::List(vec!["http://dev:1".into()]),
     ] {
         let dev = of_prod(plain);
-        assert_eq!((dev.tls.is_set(), dev.user, dev.cluster_id, dev.timeout.as_secs()), (false, None, None, 7));
+        assert_eq!(
+            (dev.tls.is_set(), dev.user, dev.cluster_id, dev.limits.for_request().as_secs()),
+            (false, None, None, 7)
+        );
     }
     // These select a single member of the same cluster.
     for member in ["https://prod2:1", "prod2:1", "http://prod2:1,https://prod2:2"] {

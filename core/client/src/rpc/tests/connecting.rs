@@ -39,7 +39,7 @@ async fn unresponsive_server_is_a_handshake_timeout(#[case] scheme: &str, #[case
     // A pin spares the system's CAs, whose loading could use up the time.
     let tls = TlsSettings { pin: (scheme == "https").then(|| "00".repeat(32)), ..TlsSettings::default() };
     let profile = profile(&format!("{scheme}://127.0.0.1:{port}"), tls);
-    let cluster = Cluster::new(Profile { connect_timeout: Duration::from_secs(3), ..profile }).unwrap();
+    let cluster = Cluster::new(profile.with_connect_timeout(Duration::from_secs(3))).unwrap();
     let node = cluster.node(&cluster.seed_endpoints()[0]).unwrap();
     let error = node.member_status(cluster.call_deadline()).await.unwrap_err();
     assert_eq!(unsent_code(&error), "handshake_timeout");

@@ -89,8 +89,7 @@ fn profile(endpoint: &str, tls: TlsSettings) -> Profile {
     Profile {
         endpoints: vec![Endpoint::parse(endpoint, false).unwrap()],
         tls,
-        timeout: TIMEOUT,
-        connect_timeout: TIMEOUT,
+        limits: TimeLimits::new(Some(TIMEOUT), Some(TIMEOUT)),
         ..Profile::default()
     }
 }

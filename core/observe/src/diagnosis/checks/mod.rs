@@ -86,13 +86,16 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let finding = ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy);
         found.push(ClusterFinding { unchecked: Some(subject), ..finding });
     };
+    if let Some(failure) = &facts.view.diagnosis_failure {
+        add("member states", failure.clone(), "pass a longer `--timeout`, or run `cluster recover --dry-run`");
+    }
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     let has_responded = facts.view.members.iter().any(|member| member.known_status().is_some());
     if has_responded && facts.later.is_none() || facts.members.iter().any(is_incomplete) {
         add(
             "trends",
             "transient problems could not be ruled out: the second sample timed out".to_owned(),
-            "run the command again",
+            "run the command again; a slow connection needs a longer `--timeout`",
         );
     }
     // A member that does not respond has a finding of its own.

@@ -11,7 +11,7 @@ use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, findi
 use crate::diagnosis::metrics::ROUND_TRIP;
 use crate::refusal::RefusalCode;
 use crate::state::RECOVER_ADVICE;
-use crate::unreachable_cluster::NO_RESPONSE_CODES;
+use crate::unreachable_cluster::{NO_RESPONSE_CODES, TIMEOUT_CODES};
 use crate::view::MemberView;
 
 finding_codes! {
@@ -63,7 +63,14 @@ pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, h
                  check the disks with `snapshot verify`, and which members to start"
             }
         };
-        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
+        let hint =
+            if TIMEOUT_CODES.contains(&error.code()) { "; a slow connection needs a longer `--timeout`" } else { "" };
+        return ClusterFinding::new(
+            Error,
+            FindingCode::NO_QUORUM,
+            format!("no member responds: {why}"),
+            format!("{remedy}{hint}"),
+        );
     }
     let message =
         format!("no configured endpoint responds; other members were not queried, so their state is unknown: {why}");

@@ -1,10 +1,10 @@
 //! The certificates of a cluster, without its other facts.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::tls_files::{TlsFiles, TlsRole};
 use futures_util::future::{join, join_all};
@@ -23,9 +23,9 @@ use crate::view::{MemberVerdict, MemberView};
 use crate::{ClusterView, ObserveDepth, observe_members};
 
 /// The time after which the hosts are asked for the members.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
 /// The time limit for all TLS files of a member, if the call depends on them.
-const FILES_TIMEOUT: Duration = Duration::from_secs(30);
+const FILES_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(30);
 
 etcdsh_base::choice! {
     /// What a certificate is used for.
@@ -56,7 +56,11 @@ pub(super) async fn read_tls_files(
     read_tls_files_within(ctx, member, if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT }).await
 }
 
-async fn read_tls_files_within(ctx: &CallContext<'_>, member: &MemberView, limit: Duration) -> Option<Fact<TlsFiles>> {
+async fn read_tls_files_within(
+    ctx: &CallContext<'_>,
+    member: &MemberView,
+    default: DefaultLimit,
+) -> Option<Fact<TlsFiles>> {
     let may_use_tls = |urls: &[String]| urls.is_empty() || urls.iter().any(|url| url.contains("s://"));
     let for_clients = may_use_tls(&member.member.client_urls);
     let for_peers = may_use_tls(&member.member.peer_urls);
@@ -64,6 +68,7 @@ async fn read_tls_files_within(ctx: &CallContext<'_>, member: &MemberView, limit
         return None;
     }
     let host = find_driver(ctx, &member.member.name).ok()??;
+    let limit = ctx.limits().at_least(default);
     Some(match timeout(limit, Box::pin(host.read_tls_files(ctx))).await {
         Ok(Ok(mut tls)) => {
             // etcd ignores the files of a port without TLS.
@@ -80,7 +85,7 @@ async fn observe_despite_tls(ctx: &CallContext<'_>) -> Result<ClusterView> {
     let cluster = ctx.require_cluster()?;
     // A connection of an earlier call would hide an expiry.
     cluster.close_connections();
-    let hurried = Arc::new(cluster.with_timeout(RESPONSE_TIMEOUT));
+    let hurried = Arc::new(cluster.with_timeout(cluster.limits().at_least(RESPONSE_TIMEOUT)));
     let first = if cluster.profile().hosts.is_some() { &hurried } else { cluster };
     let error = match observe_members(&ctx.with_cluster(Arc::clone(first)), ObserveDepth::Reads).await {
         Err(error) if ![codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&error.code()) => error,

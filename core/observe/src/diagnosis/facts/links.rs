@@ -2,7 +2,7 @@
 //! tolerates fewer failures than the number of healthy voters suggests.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
@@ -48,7 +48,7 @@ impl BrokenLinks {
     }
 
     async fn sample(cluster: &Arc<Cluster>, view: &ClusterView) -> Self {
-        let deadline = cluster.call_deadline().min(Instant::now() + PORT_TIMEOUT);
+        let deadline = cluster.quick_deadline(PORT_TIMEOUT);
         let reads = view.members.iter().filter(|member| is_healthy_voter(member)).map(async |member| {
             let (metrics, _) = read_metrics(&*metrics_node(cluster, member)?, member, deadline).await.ok()?;
             Some((member.member.id, metrics))

@@ -191,7 +191,7 @@ impl PlannedRestore {
                 return Err(RestoreRefusal::OldMemberRuns { url }.into());
             }
         }
-        find_url_in_use(others.into_iter())
+        find_url_in_use(ctx, others.into_iter())
             .await
             .map_or(Ok(()), |url| Err(RestoreRefusal::OldMemberRuns { url }.into()))
     }

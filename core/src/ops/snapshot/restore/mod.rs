@@ -167,7 +167,7 @@ impl Operation for SnapshotRestore {
         // Invalid arguments are reported before any connection is made.
         let cluster = plan_cluster(&spec)?;
         if !args.allow.contains(&MemberRestoreRefusalCode::MemberAnswers) {
-            check_urls_free(cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
+            check_urls_free(ctx, cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
         if !args.allow.contains(&MemberRestoreRefusalCode::WritesMissing) {
             file_source::check_not_outdated(&args.file)?;

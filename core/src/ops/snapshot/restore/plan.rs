@@ -469,7 +469,7 @@ impl PlannedRestore {
     /// complete.
     async fn create_in_dir(&self, ctx: &CallContext<'_>, directory: &Path) -> Result<()> {
         if !self.allows(RestoreRefusalCode::MemberAnswers) {
-            check_urls_free(self.new.peer_urls()).await?;
+            check_urls_free(ctx, self.new.peer_urls()).await?;
         }
         // An existing directory is not replaced: it may be a mount point or a link.
         let exists = directory.symlink_metadata().is_ok();

@@ -10,7 +10,7 @@ use super::{call_and_check_columns, call_operation, list_names};
 
 /// Calls an operation that may wait for a whole timeout, and checks that it does not wait for a second one.
 fn call_within_timeout(cluster: &TestCluster, profile: &Profile, name: &str) -> Json {
-    let (bound, mut took) = (profile.timeout * 2, Duration::ZERO);
+    let (bound, mut took) = (profile.limits.for_request() * 2, Duration::ZERO);
     // A busy machine makes a measurement longer, and never shorter.
     for _ in 0..3 {
         let start = Instant::now();
@@ -43,7 +43,7 @@ fn check_killed_members(version: &str) {
     let profile = cluster.profile_of_members(&[&dead, &other]);
     let start = Instant::now();
     call_and_check_columns(&cluster, &Profile { hosts: None, ..profile.clone() }, "health");
-    assert!(start.elapsed() < profile.connect_timeout, "{:?}", start.elapsed());
+    assert!(start.elapsed() < profile.limits.for_connecting(), "{:?}", start.elapsed());
     let health = call_and_check_columns(&cluster, &profile, "health");
     assert_eq!((list_names(&health).len(), list_names(&health)[0]), (3, dead.as_str()));
     let dead_row = get_row(&health, &dead);
@@ -73,7 +73,7 @@ fn check_killed_members(version: &str) {
 
     cluster.kill(&[&other]);
     // Reading the disks may take longer than the timeout.
-    let profile = Profile { timeout: Duration::from_secs(2), hosts: None, ..cluster.profile() };
+    let profile = Profile { hosts: None, ..cluster.profile() }.with_timeout(Duration::from_secs(2));
     // The last member stays leader until it notices the loss of the others.
     let quorum = wait_until("there is no leader", || match call_within_timeout(&cluster, &profile, "quorum") {
         quorum if quorum["leader"].is_null() => Ok(quorum),
@@ -112,8 +112,8 @@ fn check_frozen_member(version: &str) {
     let leader = cluster.wait_for_leader();
     let timeout = Duration::from_secs(2);
     // The first profile has open connections; the second has new ones, with the frozen member as its first endpoint.
-    let warm = Profile { timeout, ..cluster.profile() };
-    let first = Profile { timeout, ..cluster.profile_of_members(&[&frozen, &leader]) };
+    let warm = cluster.profile().with_timeout(timeout);
+    let first = cluster.profile_of_members(&[&frozen, &leader]).with_timeout(timeout);
     call_and_check_columns(&cluster, &warm, "health");
     cluster.pause(&frozen);
     for profile in [&warm, &first] {
