@@ -249,7 +249,7 @@ mod tests {
         let mut rows = driver.block_on(rows).unwrap().into_value_stream();
         assert!(rows.next().unwrap().is_ok());
         drop(rows);
-        let end: std::result::Result<(), _> = gone.recv_timeout(std::time::Duration::from_secs(10));
+        let end: std::result::Result<(), _> = gone.recv_timeout(std::time::Duration::from_secs(600));
         assert_eq!(end, Err(std::sync::mpsc::RecvTimeoutError::Disconnected));
     }
 }

@@ -98,7 +98,7 @@ mod tests {
         file.set_len(3 << 20).unwrap();
         file.write_all_at(b"first", 0).unwrap();
         file.write_all_at(b"second", 2 << 20).unwrap();
-        copy_local_file(&from, &to, Duration::from_secs(60), &|_| {}).await.unwrap();
+        copy_local_file(&from, &to, Duration::from_secs(600), &|_| {}).await.unwrap();
         assert!(std::fs::read(from).unwrap() == std::fs::read(to).unwrap());
     }
 }

@@ -13,7 +13,6 @@ mod settings;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
@@ -247,30 +246,27 @@ fn a_stream_error_has_the_position_of_the_loop() {
 #[case("etcd.test_forever()")]
 #[case("try { etcd.test_forever() } catch { }")]
 #[case("loop { try { loop {} } catch { } }")]
-#[case("sleep(600)")]
-#[case("sleep(600.0)")]
-#[case("sleep(\"10min\")")]
-#[case("fn f() { sleep(600) } f()")]
+#[case("sleep(86400)")]
+#[case("sleep(86400.0)")]
+#[case("sleep(\"24h\")")]
+#[case("fn f() { sleep(86400) } f()")]
 #[case("etcd.test_each([\"a\"], |row| etcd.test_forever())")]
-#[case("etcd.test_each([\"a\"], |row| sleep(600))")]
+#[case("etcd.test_each([\"a\"], |row| sleep(86400))")]
 fn ctrl_c_stops_everything_at_once(#[case] endless: &str) {
     let (interpreter, printed) = interpreter(GrantedCapabilities::all());
     let interrupt = Arc::clone(&interpreter.session.interrupt);
     let script = format!("print(\"begun\"); {endless}; print(\"went on\");");
     let seen = Arc::clone(&printed);
-    let script = std::thread::Builder::new().stack_size(crate::script::engine::SCRIPT_STACK_SIZE).spawn(move || {
-        let done = interpreter.run("test", &script);
-        (done.map(|_| ()), Instant::now())
-    });
+    let script = std::thread::Builder::new()
+        .stack_size(crate::script::engine::SCRIPT_STACK_SIZE)
+        .spawn(move || interpreter.run("test", &script).map(|_| ()));
     while seen.lock().unwrap().is_empty() {
         std::thread::yield_now();
     }
-    let pressed = Instant::now();
     interrupt.record_interrupt();
-    let (done, ended) = script.unwrap().join().unwrap();
+    // No script ends by itself within a day. `signals_end_a_script_within_a_second_by_the_clock` measures the time.
+    let done = script.unwrap().join().unwrap();
     assert!(matches!(done, Err(ScriptFailure::Stopped(StopReason::Interrupted(_), _))), "{done:?}");
-    // A tenth of the sleeps. `signals_end_a_script_within_a_second_by_the_clock` has the real bound.
-    assert!(ended - pressed < Duration::from_secs(60), "{:?}", ended - pressed);
     assert_eq!(printed.lock().unwrap().len(), 1);
 }
 

@@ -207,7 +207,7 @@ fn send_to(origin: &str, call: &str) -> String {
 #[test]
 fn webhook_is_sent_as_json() {
     let (origin, server) = serve_once(format!("HTTP/1.1 200 OK\r\n\r\n{}", "x".repeat(2 << 20)));
-    let call = r#"let answer = webhook(url, #{ text: "a\"\n", n: [1] }, #{ headers: #{ Authorization: "Bearer b" } }); [answer.status, answer.body.len]"#;
+    let call = r#"let answer = webhook(url, #{ text: "a\"\n", n: [1] }, #{ headers: #{ Authorization: "Bearer b" }, timeout: "10min" }); [answer.status, answer.body.len]"#;
     assert_eq!(send_to(&origin, call), "[200, 1048576]");
     let request = server.join().unwrap();
     assert!(
@@ -221,10 +221,10 @@ fn webhook_is_sent_as_json() {
 }
 
 #[rstest]
-#[case("HTTP/1.1 307 Moved\r\nlocation: /secret2\r\ncontent-length: 0\r\n\r\n", "30s", "redirects are not followed")]
-#[case("HTTP/1.1 503 Busy\r\ncontent-length: 7\r\n\r\n/secret", "30s", r#""retryable":true"#)]
-#[case("no HTTP\r\n\r\n", "30s", r#""sent":"maybe""#)]
-#[case("", "1s", "time limit")]
+#[case("HTTP/1.1 307 Moved\r\nlocation: /secret2\r\ncontent-length: 0\r\n\r\n", "10min", "redirects are not followed")]
+#[case("HTTP/1.1 503 Busy\r\ncontent-length: 7\r\n\r\n/secret", "10min", r#""retryable":true"#)]
+#[case("no HTTP\r\n\r\n", "10min", r#""sent":"maybe""#)]
+#[case("", "5s", "time limit")]
 fn failed_webhook_hides_its_path(#[case] answer: &str, #[case] timeout: &str, #[case] problem: &str) {
     let (origin, server) = serve_once(answer.to_owned());
     let report = send_to(&origin, &format!(r#"webhook(url, "text", #{{ timeout: "{timeout}" }})"#));

@@ -414,7 +414,7 @@ mod tests {
         assert_eq!(attempt().await, Err(1));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn cancelled_attempt_allows_the_next() {
         let single = SingleFlight::<()>::default();
         let given_up = single.get_or_make(|| None::<()>, std::future::pending());

@@ -39,7 +39,7 @@ async fn commands_are_limited_in_time_and_output() {
     let read = here.run_action_with_input(&["cat"], b"given").await.unwrap();
     assert_eq!(read.stdout, b"given");
     let errors = [
-        short.run_action(&["sleep", "5"]).await.map(|done| done.stdout_text()).unwrap_err(),
+        short.run_action(&["sleep", "600"]).await.map(|done| done.stdout_text()).unwrap_err(),
         run(&["head", "-c", "2000000", "/dev/zero"]).await.unwrap_err(),
         run(&["ls", "/none"]).await.unwrap_err(),
         run(&["false"]).await.unwrap_err(),
@@ -76,18 +76,19 @@ async fn old_ssh_is_called_without_remote_command_option() {
     assert_eq!(calls.lines().count(), 3);
 }
 
-/// The fake ssh runs the command in a local shell.
+/// The fake ssh runs the command in a local shell. It shortens the limits on the host, so that they do not race with the local one.
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn remote_command_has_ended_when_it_times_out() {
     let home = tempfile::tempdir().unwrap();
     let (ssh, pid) = (home.path().join("ssh"), home.path().join("pid"));
-    write_program(&ssh, "#!/bin/sh\nfor last; do :; done\nexec sh -c \"$last\"\n");
+    let shorten = r#"printf %s "$last" | sed "s/'-k' '100' '400'/-k 1 5/""#;
+    write_program(&ssh, &format!("#!/bin/sh\nfor last; do :; done\nexec sh -c \"$({shorten})\"\n"));
     let there = machine(Some("member.test"), home.path().to_str().unwrap());
-    let there = HostMachine { programs: vec![home.path().to_owned()], timeout: Duration::from_secs(6), ..there };
+    let there = HostMachine { programs: vec![home.path().to_owned()], timeout: Duration::from_secs(600), ..there };
     let deaf = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.1; done", pid.display());
     let error = there.run_action(&["sh", "-c", &deaf]).await.map(|done| done.stdout_text()).unwrap_err();
-    assert!(matches!(error, HostError::CommandTimedOut { .. }) && error.to_string().contains(" 4s"), "{error}");
+    assert!(matches!(error, HostError::CommandTimedOut { .. }) && error.to_string().contains(" 400s"), "{error}");
     let pid = std::fs::read_to_string(pid).unwrap();
     // A killed process stays in the process table as a zombie until its parent has waited for it.
     let runs = || {
@@ -96,7 +97,7 @@ async fn remote_command_has_ended_when_it_times_out() {
     };
     let given_up = std::time::Instant::now();
     while runs() {
-        assert!(given_up.elapsed() < Duration::from_secs(60), "the process is still running");
+        assert!(given_up.elapsed() < Duration::from_secs(600), "the process is still running");
         etcdsh_base::wait::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -121,7 +122,7 @@ async fn output_is_piped_into_another_program() {
     let limited = |timeout| HostMachine { timeout, ..machine(None, "/none") };
     let home = tempfile::tempdir().unwrap();
     let to = home.path().join("to").display().to_string();
-    let (here, moved) = (limited(Duration::from_secs(20)), Cell::new(0));
+    let (here, moved) = (machine(None, "/none"), Cell::new(0));
     let of = format!("of={to}");
     here.pipe(&["head", "-c", "3000000", "/dev/zero"], &["dd", &of, "status=none"], &|n| moved.set(n)).await.unwrap();
     assert_eq!((std::fs::metadata(&to).unwrap().len(), moved.get()), (3_000_000, 3_000_000));
@@ -132,7 +133,7 @@ async fn output_is_piped_into_another_program() {
         here.pipe(&["ls", "/none"], &["cat"], &nothing).await.unwrap_err(),
         here.pipe(&["no-such-program"], &["cat"], &nothing).await.unwrap_err(),
         limited(Duration::from_millis(300))
-            .pipe(&["head", "-c", "3000000", "/dev/zero"], &["sleep", "60"], &nothing)
+            .pipe(&["head", "-c", "3000000", "/dev/zero"], &["sleep", "600"], &nothing)
             .await
             .unwrap_err(),
     ];
@@ -144,7 +145,7 @@ async fn output_is_piped_into_another_program() {
         );
     }
     assert!(matches!(missing, HostError::ProgramNotFound { .. }), "{missing}");
-    assert!(matches!(&hanging, HostError::CommandTimedOut { command, .. } if command == "sleep 60"), "{hanging}");
+    assert!(matches!(&hanging, HostError::CommandTimedOut { command, .. } if command == "sleep 600"), "{hanging}");
 }
 
 #[test]

@@ -163,9 +163,9 @@ async fn endpoint_of_another_cluster_is_refused() {
 async fn shared_login_failure_names_the_endpoint_of_each_call(#[case] both_respond: bool) {
     let refusal = [GRPC, ("grpc-status", "14"), ("grpc-message", "etcdserver: request timed out")];
     let refusal = frame(HEADERS, END_HEADERS | END_STREAM, &headers(OK, &refusal));
-    let closed_port = async || TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+    let (closed_port, _socket) = reserve_closed_port();
     let first = serve_response(refusal.clone()).await;
-    let ports = [first, if both_respond { serve_response(refusal).await } else { closed_port().await }];
+    let ports = [first, if both_respond { serve_response(refusal).await } else { closed_port }];
     let mut profile = profile(&format!("http://127.0.0.1:{}", ports[0]), TlsSettings::default());
     profile.endpoints.push(Endpoint::parse(&format!("127.0.0.1:{}", ports[1]), false).unwrap());
     profile.user = Some(UserCredentials { name: "root".to_owned(), password: SecretText::new("pw".to_owned()) });

@@ -22,9 +22,7 @@ fn unsent_code(error: &Error) -> String {
 
 #[tokio::test]
 async fn closed_port_is_unreachable() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    drop(listener);
+    let (port, _socket) = reserve_closed_port();
     let error = refused("http", port, TlsSettings::default()).await;
     assert!(error.is_retryable());
     assert_eq!(unsent_code(&error), "unreachable");
@@ -62,9 +60,11 @@ async fn idle_connection_is_replaced() {
     let port = start_server(send_settings).await;
     let cluster = Cluster::new(profile(&format!("http://127.0.0.1:{port}"), TlsSettings::default())).unwrap();
     let node = cluster.node(&cluster.seed_endpoints()[0]).unwrap();
+    let before = Instant::now();
     node.link.connect().await.unwrap();
-    let is_reused = |later| node.link.reusable_connection(Instant::now() + Duration::from_secs(later)).is_some();
-    assert_eq!([0, 30, 61].map(is_reused), [true, true, false]);
+
+    let times = [before, before + Duration::from_secs(30), Instant::now() + Duration::from_secs(61)];
+    assert_eq!(times.map(|time| node.link.reusable_connection(time).is_some()), [true, true, false]);
 }
 
 /// Starts HTTP/2, and reads until the headers of a call have arrived.

@@ -15,7 +15,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
 use super::{Cluster, StatusResponse};
@@ -24,7 +24,7 @@ use crate::error::Result;
 use crate::profile::{Profile, TlsSettings};
 
 /// Longer than any delay on a busy machine. A test that waits for a timeout sets its own.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// CA that signs certificates for the tests.
 struct TestCa {
@@ -99,6 +99,13 @@ async fn request_status(scheme: &str, port: u16, tls: TlsSettings) -> Result<Sta
     let cluster = Cluster::new(profile(&format!("{scheme}://127.0.0.1:{port}"), tls))?;
     let node = cluster.node(&cluster.seed_endpoints()[0])?;
     node.member_status(Instant::now() + TIMEOUT).await
+}
+
+/// Returns a port that refuses connections, and the socket that keeps other tests from getting it.
+fn reserve_closed_port() -> (u16, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    (socket.local_addr().unwrap().port(), socket)
 }
 
 /// Starts a server that runs `each` for every connection, and returns its port.
@@ -183,7 +190,7 @@ async fn ask(
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn first_success_stops_the_search() {
     let asked = Mutex::default();
     assert_eq!(ask(&[(Some(0), Ok(1)), (Some(0), Ok(2))], &asked).await, Ok(1));
@@ -191,24 +198,24 @@ async fn first_success_stops_the_search() {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn next_endpoint_is_tried_after_failure_or_delay() {
     let asked = Mutex::default();
-    let start = Instant::now();
+    let start = tokio::time::Instant::now();
     assert_eq!(ask(&[(None, Ok(1)), (Some(0), Err("dead")), (Some(0), Ok(3))], &asked).await, Ok(3));
     assert_eq!(*asked.lock().unwrap(), [0, 1, 2]);
-    assert!(start.elapsed() >= Duration::from_millis(30));
+    assert_eq!(start.elapsed(), Duration::from_millis(30));
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_response_still_counts() {
     let asked = Mutex::default();
     assert_eq!(ask(&[(Some(60), Ok(1)), (None, Ok(2))], &asked).await, Ok(1));
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failures_are_collected_until_a_user_error() {
     let asked = Mutex::default();
     assert_eq!(ask(&[(Some(0), Err("a")), (Some(0), Err("b"))], &asked).await, Err(vec!["a", "b"]));

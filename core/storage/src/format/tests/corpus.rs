@@ -2,7 +2,7 @@
 //! result or an error with its location, without a panic and in a short time.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::*;
 use crate::fixtures::{FIRST, SECOND, corpus_files};
@@ -20,15 +20,25 @@ use crate::format::v2::V2Store;
 use crate::format::view::{KeyQuery, read_key_history, read_keys};
 use crate::format::wal;
 
-/// Time limit of all readers for one file. They take milliseconds, but debug builds on busy hosts are slow.
+/// The most CPU time of all readers for one file. They take milliseconds, but debug builds are slow.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
+
+/// Returns the CPU time of this thread, which does not grow with the load of the host.
+fn read_cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+    // These are utime and stime, in hundredths of a second.
+    let ticks = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
+    ticks.map(|ticks| Duration::from_millis(10) * ticks.parse::<u32>().unwrap()).sum()
+}
 
 /// Runs `inspect` on each file, and checks the time that it takes.
 fn for_each_file(inspect: impl Fn(&str, &[u8])) {
     for (name, bytes) in corpus_files() {
-        let start = Instant::now();
+        let start = read_cpu_time();
         inspect(&name, &bytes);
-        assert!(start.elapsed() < TIME_LIMIT, "{name} takes {:?}", start.elapsed());
+
+        let took = read_cpu_time() - start;
+        assert!(took < TIME_LIMIT, "{name} takes {took:?}");
     }
 }
 
