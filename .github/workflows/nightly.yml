@@ -19,6 +19,7 @@ jobs:
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "0"
       ETCDSH_RECOVER_SEED: ${{ github.run_number }}
+      ETCDSH_SSH_SEED: ${{ github.run_number }}
     runs-on: ubuntu-24.04
     # The tests need Debian 12's packages, root, namespaces and loop devices.
     container:

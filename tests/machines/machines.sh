@@ -48,6 +48,7 @@ print_settings() {
     local url=https://$net.$1
     printf '%s\n' "name infra$1" "data-dir /var/lib/etcd" "listen-client-urls $url:2379" "advertise-client-urls $url:2379" \
         "listen-peer-urls $url:2380" "initial-advertise-peer-urls $url:2380" "initial-cluster-state new" \
+        "heartbeat-interval 300" "election-timeout 3000" \
         "initial-cluster infra1=https://$net.1:2380,infra2=https://$net.2:2380,infra3=https://$net.3:2380"
 }
 

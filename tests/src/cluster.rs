@@ -71,10 +71,7 @@ impl TestCluster {
             let joined = shared_runner().block_on(cluster.sandbox.join_member(&name, &initial_cluster.join(","), wait));
             joined.unwrap_or_else(|error| panic!("{name} did not join: {error:?}"));
             change_members(&["promote", added.split_whitespace().nth(1).expect("a member ID")]);
-            let own = cluster.profile_of_members(&[&name]);
-            wait_until("the new voter serves", || {
-                run_command(cluster.etcdctl_for_profile(&own).args(["get", "/"]), "")
-            });
+            cluster.wait_until_serving(&[&name]);
         }
         cluster
     }
@@ -188,6 +185,33 @@ impl TestCluster {
             let view = self.observe().map_err(|error| format!("{error:?}"))?;
             view.find_leader().map(|leader| leader.member.name.clone()).ok_or_else(|| "no leader".to_owned())
         })
+    }
+
+    /// Waits until etcdctl gets a linearizable read from each of these members.
+    pub fn wait_until_serving(&self, members: &[&str]) {
+        for name in members {
+            let mut etcdctl = self.etcdctl_for_profile(&self.profile_of_members(&[name]));
+            etcdctl.args(["get", "/"]);
+            wait_until(&format!("{name} serves"), || run_command(&mut etcdctl, ""));
+        }
+    }
+
+    /// Waits until a member has noticed that it has no quorum.
+    pub fn wait_for_lost_leader(&self, name: &str) {
+        let mut etcdctl = self.etcdctl_for_profile(&self.profile_of_members(&[name]));
+        etcdctl.args(["endpoint", "status", "--write-out=fields"]);
+        wait_until(&format!("{name} has no leader"), || {
+            let status = run_command(&mut etcdctl, "")?;
+            if status.contains("\"Leader\" : 0\n") { Ok(()) } else { Err(status) }
+        });
+    }
+
+    /// Waits until a member that was started listens for its peers.
+    pub fn wait_for_peer_port(&self, name: &str) {
+        let peer = Endpoint::parse(self.member(name).peer_url(), false).expect("a URL");
+        wait_until(&format!("{name} listens"), || {
+            std::net::TcpStream::connect((peer.host(), peer.port())).map_err(|error| error.to_string())
+        });
     }
 
     /// Waits for a leader, and returns the names of the other members.

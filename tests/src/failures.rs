@@ -7,6 +7,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::LONG_TIMEOUT;
 use crate::caller::{TestCaller, json_to_record};
 use crate::cluster::value_to_json;
 use crate::fake_etcd::AUTH_TOKEN;
@@ -16,8 +17,6 @@ use etcdsh_core::profile::Profile;
 /// The password in every profile of these tests.
 pub const CANARY: &str = "canary-8f3a";
 
-/// The timeouts of calls that should not time out, however busy the host is.
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeouts of calls that should time out. The steps before the one that hangs have to fit into them.
 const EXPECTED_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -384,11 +384,7 @@ fn file_names_in(directory: &std::path::Path) -> Vec<String> {
 fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #[case] why: &str) {
     let cluster = TestCluster::start_three(version);
     cluster.call("sandbox break", json!({ "member": "infra2", "how": how })).unwrap();
-    // A check reads the disks only within its time limit, which a busy machine may exceed.
-    let health = etcdsh_tests::wait_until("the disk was read", || {
-        let health = cluster.call("health", json!({})).unwrap();
-        if get_row(&health, "infra2")["state"] == "unknown" { Err(health.to_string()) } else { Ok(health) }
-    });
+    let health = cluster.call("health", json!({})).unwrap();
     let infra2 = get_row(&health, "infra2");
     let error = infra2["error"].as_str().unwrap();
     assert!(infra2["verdict"] == "down" && error.contains(why), "{error}");

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use etcdsh_tests::machines::RealMachines;
 use etcdsh_tests::pages::{list_blocks, read_page};
-use etcdsh_tests::{ProgramOutput, TestHome, find_etcd, find_nu, find_program, wait_until};
+use etcdsh_tests::{LONG_TIMEOUT, ProgramOutput, TestHome, find_etcd, find_nu, find_program};
 
 /// These lines cannot run inside a test. `cargo xtask package --test` builds and installs the packages.
 const BUILD_LINES: [&str; 4] = ["cargo xtask try ", "cargo xtask test ", "cargo xtask package ", "sudo dpkg -i "];
@@ -35,16 +35,14 @@ fn machine_runs_the_readme() {
     let machines = RealMachines::boot("3.6");
     add_etcdsh_to_path(&machines.home);
     read_stdout(machines.command("bash").args(["-ec", &read_page("tests/manual/node.sh")]));
-    // Under load, a line can meet an election.
     let run_line = |line: &str| {
-        wait_until(line, || {
-            let output = if line.starts_with("sudo ") {
-                machines.try_shell(1, line)
-            } else {
-                ProgramOutput::run(machines.command("bash").args(["-c", line]))
-            };
-            if output.status.success() { Ok(output.stdout) } else { Err(format!("{output:?}")) }
-        })
+        let output = if line.starts_with("sudo ") {
+            machines.try_shell(1, &format!("{} --timeout {LONG_TIMEOUT:?}", line.split('#').next().unwrap()))
+        } else {
+            ProgramOutput::run(machines.command("bash").args(["-c", line]))
+        };
+        assert!(output.status.success(), "{line}: {output:?}");
+        output.stdout
     };
     let mut languages = Vec::new();
     for (language, text) in list_blocks(&read_page("README.md")) {

@@ -10,7 +10,9 @@ use chrono::{Datelike, Utc};
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::units::UtcTimestamp;
-use etcdsh_client::profile::{HostsConfig, Profile, SANDBOX_PROFILE, SecretText, TlsSettings, UserCredentials};
+use etcdsh_client::profile::{
+    HostsConfig, Profile, SANDBOX_PROFILE, SecretText, TimeLimits, TlsSettings, UserCredentials,
+};
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::{PrivateKey, RenewalTerms};
 use rcgen::{
@@ -232,6 +234,7 @@ impl Sandbox {
                 .password
                 .map(|password| UserCredentials { name: USER.to_owned(), password: SecretText::new(password) }),
             hosts: Some(HostsConfig::Sandbox { name: self.name.clone() }),
+            limits: TimeLimits::new(state.timeout, None),
             ..Profile::default()
         })
     }

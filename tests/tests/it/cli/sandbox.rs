@@ -1,7 +1,7 @@
 //! Local test clusters.
 
 use etcdsh_core::sandbox::{Sandbox, SandboxOptions};
-use etcdsh_tests::{TestCluster, find_program, wait_until};
+use etcdsh_tests::{TestCluster, find_program};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -65,10 +65,9 @@ fn members_run_with_wrong_data(#[values("3.4", "3.6")] version: &str) {
     let break_member =
         |name: &str, how: &str| cluster.call("sandbox break", json!({"member": name, "how": how})).unwrap();
     assert_eq!(break_member("infra2", "changed-value")["state"], "running");
-    wait_until("the hash of infra2 differs", || {
-        let hash = cluster.call("hash", json!({})).unwrap();
-        if hash["minority"] == json!(["infra2"]) { Ok(()) } else { Err(hash.to_string()) }
-    });
+    cluster.wait_until_serving(&["infra1", "infra2", "infra3"]);
+    let hash = cluster.call("hash", json!({})).unwrap();
+    assert_eq!(hash["minority"], json!(["infra2"]), "{hash:#}");
     let read = |name| cluster.run_etcdctl_on(name, &["get", "etcdsh-sandbox/0", "--print-value-only"]);
     assert_eq!(read("infra2"), read("infra1").replacen('w', "y", 1));
 

@@ -2,7 +2,7 @@
 
 use etcdsh_core::output::display::wrap_text;
 use etcdsh_tests::pages::compare_page;
-use etcdsh_tests::{ProgramOutput, TEST_HOST_CODES, TestCluster, find_program, wait_until};
+use etcdsh_tests::{ProgramOutput, TEST_HOST_CODES, TestCluster, find_program};
 
 use crate::fixtures::terminal::TestTerminal;
 
@@ -44,15 +44,6 @@ impl ScreenRecorder {
     fn record_in_any_order(&mut self, line: &str, most_lines: usize) {
         let screen =
             (1..=3).fold(self.read_screen(line), |text, number| text.replace(&format!("infra{number}"), "MEMBER"));
-        self.add_screen(line, &screen, most_lines);
-    }
-
-    /// Records a check once it has found a cause. On a busy host, it may run out of time before that.
-    fn record_cause(&mut self, line: &str, cause: &str, most_lines: usize) {
-        let screen = wait_until("the cause is shown", || {
-            let screen = self.read_screen(line);
-            if screen.contains(cause) { Ok(screen) } else { Err(screen) }
-        });
         self.add_screen(line, &screen, most_lines);
     }
 
@@ -101,7 +92,7 @@ fn mask_figures(line: &str, home: &str) -> String {
 #[test]
 fn page_of_everyday_screens_is_current() {
     let mut screens = ScreenRecorder::start();
-    screens.record_cause("doctor", "is healthy", 3);
+    screens.record("doctor", 3);
     for (line, most_lines) in [
         ("health", 5),
         ("quorum", 1),
@@ -144,15 +135,16 @@ fn page_of_outage_screens_is_current() {
         std::fs::remove_dir_all(screens.cluster.member(name).data_dir().join("member")).unwrap();
     };
     wipe(&screens, "infra3");
-    screens.cluster.wait_for_leader();
-    screens.record_cause("health", "has no data", 7);
-    screens.record_cause("doctor", "has no data", 8);
+    screens.cluster.wait_until_serving(&["infra1", "infra2"]);
+    screens.record("health", 7);
+    screens.record("doctor", 8);
     screens.record("member replace infra3", 6);
     screens.cluster.run_etcdctl_on("infra1", &["put", "/a", "2"]);
     wipe(&screens, "infra2");
     wipe(&screens, "infra3");
-    screens.record_cause("health", "rebuilds", 10);
-    screens.record_cause("doctor", "rebuilds", 10);
+    screens.cluster.wait_for_lost_leader("infra1");
+    screens.record("health", 10);
+    screens.record("doctor", 10);
     screens.record("cluster recover", 16);
     compare_page("tests/screens/outage.txt", &screens.page);
 }

@@ -126,11 +126,7 @@ fn certificates_that_end_or_have_another_name_are_found() {
         replace_certificate(&directory, "infra1", 5, "127.0.0.1");
         replace_certificate(&directory, "infra2", 20, "127.0.0.1");
         replace_certificate(&directory, "infra3", 300, "other.example");
-        let rows = wait_until("all ports have responded in time", || {
-            let rows = examine_quickly(&cluster);
-            let is_read = |row: &&Json| row["code"].as_str().unwrap().contains("cert_");
-            if rows.iter().filter(is_read).count() >= 6 { Ok(rows) } else { Err(format!("{rows:#?}")) }
-        });
+        let rows = examine_quickly(&cluster);
         let of = |code: &str, member: &str| {
             let row = rows.iter().find(|row| row["code"] == code && row["member"] == member);
             row.map(|row| row["severity"].as_str().unwrap().to_owned()).unwrap_or_else(|| panic!("{code}: {rows:#?}"))

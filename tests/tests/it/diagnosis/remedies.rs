@@ -298,10 +298,9 @@ fn expired_peer_certificate_refuses_restarts_and_replacements() {
         assert_eq!(find(check["findings"].as_array().unwrap(), "peer_cert_expiring")["member"], "infra3");
         cluster.kill(&["infra3"]);
         shared_runner().block_on(cluster.member("infra3").restart(Duration::ZERO)).unwrap();
-        wait_until("the certificate of the member that cannot join is named", || {
-            let rows = json!(examine_quickly(&cluster)).to_string();
-            if rows.contains("peer_cert_expiring") && !rows.contains("member replace") { Ok(()) } else { Err(rows) }
-        });
+        cluster.wait_for_peer_port("infra3");
+        let rows = json!(examine_quickly(&cluster)).to_string();
+        assert!(rows.contains("peer_cert_expiring") && !rows.contains("member replace"), "{rows}");
         for renewed in ["infra3", "front"] {
             replace_certificate(directory, renewed, 300, "127.0.0.1");
         }

@@ -67,12 +67,9 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
     fleet.kill("infra2");
     std::fs::remove_dir_all(fleet.data_dir("infra2")).unwrap();
     fleet.start_by_hand("infra2");
-    wait_until("health quotes the log", || {
-        let health = fleet.call("health", json!({})).map_err(|error| format!("{error:?}"))?;
-        let is_quoted =
-            get_row(&health, "infra2")["error"].as_str().is_some_and(|error| error.contains("in the member's log"));
-        if is_quoted && fleet.process_id("infra2").is_none() { Ok(()) } else { Err(health.to_string()) }
-    });
+    wait_until("it has exited", || fleet.process_id("infra2").map_or(Ok(()), |id| Err(format!("{id} runs"))));
+    let health = fleet.call("health", json!({})).unwrap();
+    assert!(get_row(&health, "infra2")["error"].to_string().contains("in the member's log"), "{health:#}");
     fleet.call("member replace", json!({ "member": "infra2" })).unwrap();
     check_replaced_member(&fleet, "infra2", &old);
 

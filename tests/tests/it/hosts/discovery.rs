@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::pages::work_tree_root;
-use etcdsh_tests::{ProgramOutput, find_etcd, find_program, get_column, wait_until, wait_until_within};
+use etcdsh_tests::{LONG_TIMEOUT, ProgramOutput, find_etcd, find_program, get_column, wait_until_within};
 use serde_json::Value as Json;
 
 const CONFIG: &str = "~/.config/etcdsh/config.toml";
@@ -46,7 +46,7 @@ impl EtcdNodes {
         }
     }
 
-    /// Repeats a shell line until it succeeds: under load, a member may be slow or the leader may change.
+    /// Repeats a shell line until it succeeds: the members of a layout start in the background, with the timeouts of their installer.
     fn wait_for(&self, machine: usize, line: &str) -> ProgramOutput {
         wait_until_within(Duration::from_secs(240), line, || match self.0.try_shell(machine, line) {
             output if output.status.success() => Ok(output),
@@ -167,10 +167,8 @@ fn check_workstation(machines: &RealMachines) {
     assert_eq!(get_column(&report["members"], "state"), ["verified"; 3]);
     assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert!(read_config().starts_with(&old) && !read_config().contains("cluster_id"), "{}", read_config());
-    wait_until("the profile works", || match machines.run_etcdsh("health --profile prod") {
-        output if output.status.success() => Ok(()),
-        output => Err(format!("{output:?}")),
-    });
+    let health = machines.run_etcdsh(&format!("health --profile prod --timeout {LONG_TIMEOUT:?}"));
+    assert!(health.status.success(), "{health:?}");
 }
 
 fn check_limits(nodes: &EtcdNodes) {

@@ -171,10 +171,8 @@ fn members_that_do_not_run_are_explained() {
     machines.remove_initial_cluster();
     machines.run_shell(1, "systemctl stop etcd; chown -R root: /var/lib/etcd/member; ! systemctl start etcd");
     for command in ["health", "doctor"] {
-        wait_until("the log is quoted", || {
-            let result = machines.read_result(command).to_string();
-            if result.contains("permission denied") { Ok(()) } else { Err(result) }
-        });
+        let result = machines.read_result(command).to_string();
+        assert!(result.contains("permission denied"), "{result}");
     }
     // The only endpoint of a new operator is that member.
     let config = std::fs::read_to_string(machines.home.path().join("config/etcdsh/config.toml")).unwrap();
@@ -216,7 +214,7 @@ fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
         .run_shell(3, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl reset-failed; systemctl start etcd");
     assert_eq!(machines.read_result("doctor")[0]["severity"], "error");
     // The diagnosis is left out if the hosts take longer than the timeout, as they can beside other tests.
-    let health = machines.read_result("health --timeout 10min");
+    let health = machines.read_result("health");
     assert_eq!(find_command(&health[0]["error"], "etcdsh cluster recover"), "etcdsh cluster recover", "{health:#}");
     carry_out(&machines, "cluster recover");
     carry_out(&machines, "member promote infra3");

@@ -17,7 +17,7 @@ fn list_values(offered: &[Value]) -> Vec<&str> {
 }
 
 #[test]
-fn members_complete_by_name_and_id() {
+fn members_complete_by_name_and_id_by_the_clock() {
     let cluster = SharedCluster::join(true);
     let list = cluster.caller.call(&cluster.profile(), "member list", json!({})).unwrap();
     let id = list[0]["member_id"].as_str().unwrap();
@@ -40,7 +40,7 @@ fn members_complete_by_name_and_id() {
 }
 
 #[test]
-fn keys_users_and_items_of_lists_complete() {
+fn keys_users_and_items_of_lists_complete_by_the_clock() {
     let cluster = TestCluster::start_three("3.6");
     for key in ["/app/a", "/app/b/c", "/other"] {
         cluster.run_etcdctl(&["put", key, "x"]);
@@ -62,11 +62,8 @@ fn keys_users_and_items_of_lists_complete() {
         ("etcdsh member remove infra2", &["infra2"]),
     ];
     for (line, expected) in cases {
-        // On a busy machine, the cluster may not respond within the time limit of a completion.
-        etcdsh_tests::wait_until(line, || {
-            let offered = complete_line(&cluster, &format!("$env.ETCDSH_PROFILE = 'sandbox'\n{external}"), line);
-            (list_values(&offered) == expected).then_some(()).ok_or_else(|| format!("{offered:?}"))
-        });
+        let offered = complete_line(&cluster, &format!("$env.ETCDSH_PROFILE = 'sandbox'\n{external}"), line);
+        assert_eq!(list_values(&offered), expected, "{line}");
     }
 }
 

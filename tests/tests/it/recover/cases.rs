@@ -39,13 +39,11 @@ fn health_doctor_and_the_dry_run_show_one_diagnosis() {
     let broken = break_cluster("3.5", &[Killed, Frozen, Wiped, CorruptWal, CorruptDatabase]);
     let (cluster, pids) =
         (&broken.cluster, || broken.cluster.sandbox.member_rows().unwrap().into_iter().map(|it| it.pid));
-    // A check reads the disks only within its time limit, which a busy machine may exceed.
     let check = |name: &str| {
-        etcdsh_tests::wait_until("the disks were read", || {
-            let result = cluster.call(name, json!({})).unwrap();
-            let text = result.to_string();
-            if text.contains("corrupt_wal") || text.contains("WAL is corrupt") { Ok(result) } else { Err(text) }
-        })
+        let result = cluster.call(name, json!({})).unwrap();
+        let text = result.to_string();
+        assert!(text.contains("corrupt_wal") || text.contains("WAL is corrupt"), "{result:#}");
+        result
     };
     let (before, health) = (pids().collect::<Vec<_>>(), check("health"));
     let states = ["stopped", "frozen", "no_data", "corrupt_wal", "corrupt_database"];
@@ -310,10 +308,8 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] versio
         cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();
     }
     cluster.run_etcdctl_on("infra2", &["put", "/old", "v"]);
-    etcdsh_tests::wait_until("the disks were read", || {
-        let health = cluster.call("health", json!({})).map_err(|error| error.to_string())?;
-        if get_row(&health, "infra2")["state"] == "removed" { Ok(()) } else { Err(health.to_string()) }
-    });
+    let health = cluster.call("health", json!({})).unwrap();
+    assert_eq!(get_row(&health, "infra2")["state"], "removed", "{health:#}");
     assert_eq!(broken.recover(json!({})).unwrap_err().code(), "histories_differ");
     // Another host has no record of the rebuild, and the passwords may differ by now.
     std::fs::remove_dir_all(cluster.dirs.state.join("beacons")).unwrap();
@@ -678,10 +674,9 @@ fn diverged_member_is_found_after_a_compaction_to_the_newest_revision() {
     cluster.run_etcdctl_on("infra3", &["compact", "2", "--physical"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "changed-value" })).unwrap();
     assert!(!cluster.run_etcdctl_on("infra3", &["get", "/k"]).contains("TRUE-VALUE"));
-    etcdsh_tests::wait_until("all members serve, and are compared", || {
-        let dry = cluster.call("cluster recover", json!({ "dry_run": true })).map_err(|error| error.to_string())?;
-        if read_summary(&dry).contains("infra3 (diverged)") { Ok(()) } else { Err(dry.to_string()) }
-    });
+    cluster.wait_until_serving(&["infra1", "infra2", "infra3"]);
+    let dry = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(read_summary(&dry).contains("infra3 (diverged)"), "{dry:#}");
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
     assert!(cluster.run_etcdctl_on("infra3", &["get", "/k"]).contains("TRUE-VALUE"));
 }
@@ -750,13 +745,11 @@ fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
     let cluster = TestCluster::start_three("3.6");
     let profile = etcdsh_core::profile::Profile { cluster_id: None, ..cluster.profile() };
     cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
+    cluster.wait_until_serving(&["infra2"]);
     cluster.kill(&["infra1", "infra3"]);
-    // A check reads the disks only within its time limit, which a busy machine may exceed.
     for (command, column, value) in [("health", "verdict", "degraded"), ("doctor", "code", "member_unhealthy")] {
-        etcdsh_tests::wait_until("the member is reported", || {
-            let rows = cluster.call_with_profile(&profile, command, json!({})).map_err(|error| error.to_string())?;
-            get_column(&rows, column).contains(&&json!(value)).then_some(()).ok_or_else(|| rows.to_string())
-        });
+        let rows = cluster.call_with_profile(&profile, command, json!({})).unwrap();
+        assert!(get_column(&rows, column).contains(&&json!(value)), "{rows:#}");
     }
 }
 

@@ -211,15 +211,12 @@ fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
     cluster.kill(&all);
     all.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
     cluster.call("sandbox restart", json!({ "wait": "0s" })).unwrap();
-    wait_until("all peer ports are read", || {
-        let rows = cluster.call("cert list", json!({})).map_err(|error| format!("{error:?}"))?;
-        let read = rows.as_array().unwrap().iter().filter(|row| row["usage"] == "peer" && !row["expires"].is_null());
-        if read.count() == 3 { Ok(()) } else { Err(rows.to_string()) }
-    });
-    wait_until("doctor blames the certificates", || {
-        let first = cluster.call("doctor", json!({ "sample": "500ms" })).unwrap()[0].take();
-        if first["remedy"].to_string().contains("peer_cert_expiring") { Ok(()) } else { Err(first.to_string()) }
-    });
+    all.iter().for_each(|name| cluster.wait_for_peer_port(name));
+    let rows = cluster.call("cert list", json!({})).unwrap();
+    let read = rows.as_array().unwrap().iter().filter(|row| row["usage"] == "peer" && !row["expires"].is_null());
+    assert_eq!(read.count(), 3, "{rows:#}");
+    let first = cluster.call("doctor", json!({ "sample": "500ms" })).unwrap()[0].take();
+    assert!(first["remedy"].to_string().contains("peer_cert_expiring"), "{first:#}");
 }
 
 /// The last write is on infra2 and in the WAL of infra3, until infra2 goes back to an older disk.

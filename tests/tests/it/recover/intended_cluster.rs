@@ -2,7 +2,7 @@
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, find_free_port, find_tool, get_column, run_command, wait_until};
+use etcdsh_tests::{TestCluster, find_free_port, find_tool, get_column, run_command};
 use serde_json::{Value as Json, json};
 
 use super::cases::{break_cluster, list_steps};
@@ -173,10 +173,9 @@ fn voter_that_never_ran_needs_one_command() {
     let cluster = TestCluster::start("3.6", choose_options(1));
     cluster.run_etcdctl(&["put", "/old", "v"]);
     cluster.run_etcdctl(&["member", "add", "second", "--peer-urls", &cluster.find_free_peer_url()]);
-    wait_until("`doctor` prints the command", || {
-        let findings = cluster.call("doctor", json!({})).map_err(|error| error.to_string())?.to_string();
-        if findings.contains("cluster recover --lost") { Ok(()) } else { Err(findings) }
-    });
+    cluster.wait_for_lost_leader("infra1");
+    let findings = cluster.call("doctor", json!({})).unwrap().to_string();
+    assert!(findings.contains("cluster recover --lost"), "{findings}");
     follow_refusal(&cluster, &cluster.profile(), "member_unknown");
     check_cluster(&cluster, 1, "/old\nv\n");
 }
