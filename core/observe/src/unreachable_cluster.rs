@@ -9,10 +9,11 @@ use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::{ClusterMembership, Member};
 use etcdsh_base::value::to_value;
 use etcdsh_base::wait::sleep;
+use etcdsh_client::rpc::Cluster;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver, StoredState};
 use futures_util::future::join_all;
 
-use crate::call::context::{CallContext, CancelToken};
+use crate::call::context::CallContext;
 use crate::hosts::observe_hosts;
 use crate::members::{ObserveDepth, observe_members};
 use crate::state::gather::UNKNOWN_CLUSTER;
@@ -67,38 +68,39 @@ pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
         return Ok(());
     }
 
-    let mut problem = "no endpoint has responded yet".to_owned();
-    let seeds_failed = CancelToken::new();
-    let seed_response = async {
-        // A rejected certificate or password is a response, and may come from another cluster.
-        if let Err(error) = cluster.probe_seeds().await
-            && (is_no_response(&error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER))
-        {
-            problem = error.to_single_line();
-            seeds_failed.cancel();
-            std::future::pending::<()>().await;
-        }
+    let scout = async {
+        sleep(FAILOVER_DELAY).await;
+        // The requests of one client share a login, which may be the one that hangs.
+        let client = Cluster::new_after_expiry(cluster.profile().clone())?;
+        reach_other_member(&ctx.with_cluster(client.into()), cached.as_ref(), has_more_hosts).await
     };
-    let failover = async {
-        seeds_failed.run_until_cancelled(sleep(FAILOVER_DELAY)).await;
-        Box::pin(reach_other_member(ctx, cached, has_more_hosts)).await
-    };
-    let reached = tokio::select! {
+    let problem = tokio::select! {
         biased;
-        () = seed_response => None,
-        reached = failover => reached?,
+        probed = cluster.probe_seeds() => match probed {
+            Err(error) if needs_other_member(&error) => error.to_single_line(),
+            _ => return Ok(()),
+        },
+        reached = Box::pin(scout) => match reached? {
+            Some(_) => "no endpoint has responded yet".to_owned(),
+            None => return Ok(()),
+        },
     };
 
-    if let Some(endpoint) = reached {
+    if let Some(endpoint) = reach_other_member(ctx, cached.as_ref(), has_more_hosts).await? {
         let message = format!("{problem}; connected through another member at {endpoint} instead");
         ctx.warn(message);
     }
     Ok(())
 }
 
+/// A rejected certificate or password is a response, and may come from another cluster.
+fn needs_other_member(error: &Error) -> bool {
+    is_no_response(error) || matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::NO_LEADER)
+}
+
 async fn reach_other_member(
     ctx: &CallContext<'_>,
-    cached: Option<ClusterMembership>,
+    cached: Option<&ClusterMembership>,
     has_more_hosts: bool,
 ) -> Result<Option<Endpoint>> {
     let cluster = ctx.require_cluster()?;
