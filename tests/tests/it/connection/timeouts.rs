@@ -118,11 +118,12 @@ fn choose_arguments(cluster: &TestCluster, entry: &CatalogueEntry) -> Value {
         args[param.name] = match param.name {
             "dry_run" => json!(true),
             "sample" => json!("500ms"),
+            "keep" if entry.spec.name == "compact" => json!(1),
             "peer_urls" => json!([cluster.find_free_peer_url()]),
             "key" | "value" | "folder" if param.positional => json!("a"),
             _ if !param.required => continue,
             "member" => json!("infra1"),
-            "action" => json!("stop"),
+            "action" => json!("restart"),
             "access" => json!("read"),
             "version" => json!("3.5"),
             "ttl" => json!("1min"),
@@ -166,7 +167,6 @@ fn long_timeout_gets_every_read_and_dry_run_through_a_slow_tunnel(#[values(false
     proxied.cluster.call("snapshot save", json!({"path": "backup.db"})).unwrap();
 
     let expected = run_all_reads(&proxied, LONG_TIMEOUT);
-    println!("{expected:?}");
     assert!(expected.contains(&("doctor", vec![])) && expected.contains(&("cluster recover", vec![])), "{expected:?}");
 
     let latency = FaultEffect::Delay(Duration::from_millis(600));
@@ -179,7 +179,7 @@ fn long_timeout_gets_every_read_and_dry_run_through_a_slow_tunnel(#[values(false
 
 #[test]
 fn frozen_endpoint_is_left_before_a_long_timeout() {
-    let cluster = TestCluster::start_three("3.6").unwrap();
+    let cluster = TestCluster::start_three("3.6");
     let frozen = cluster.list_followers().remove(0);
     let profile =
         Profile { limits: TimeLimits::new(Some(LONG_TIMEOUT), None), ..cluster.profile_of_members(&[&frozen]) };
@@ -195,7 +195,7 @@ fn frozen_endpoint_is_left_before_a_long_timeout() {
 
 #[test]
 fn late_diagnosis_is_shown_as_timed_out() {
-    let mut cluster = TestCluster::start_three("3.6").unwrap();
+    let mut cluster = TestCluster::start_three("3.6");
     let dead = cluster.list_followers().remove(0);
     cluster.kill(&[&dead]);
 
