@@ -59,7 +59,7 @@ impl OperatorMachine {
     /// Runs a shell line as root on a machine.
     pub fn try_shell(&self, machine: usize, line: &str) -> ProgramOutput {
         let host = format!("root@10.99.0.{machine}");
-        ProgramOutput::run(self.command("ssh").args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=10", &host, line]))
+        ProgramOutput::run(self.command("ssh").args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30", &host, line]))
     }
 
     /// Runs a shell line that has to succeed, and returns its output.

@@ -2,6 +2,7 @@
 //! the test is skipped.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -27,6 +28,11 @@ impl EtcdPrograms {
     /// Returns the path of a program.
     pub fn program(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    /// Returns the value of `ETCDSH_ETCD_DIR` with which etcdsh finds this version, and the others in the cache.
+    pub fn search_path(&self) -> OsString {
+        std::env::join_paths(self.directory.ancestors().take(2)).expect("paths without a colon")
     }
 
     /// Returns the minor version, for example 3.6.

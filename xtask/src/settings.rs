@@ -24,7 +24,7 @@ pub(crate) struct TaskSettings {
     pub(crate) etcd_dirs: Vec<PathBuf>,
     /// The names of the set variables that select a cluster.
     pub(crate) cluster_variables: Vec<OsString>,
-    /// The number of tests that run at once. The default is four for each core, because tests mostly wait for clusters.
+    /// The number of tests that run at once. The default is six for each core, because tests mostly wait for clusters.
     pub(crate) test_threads: OsString,
     /// Fail if anything cannot be tested.
     pub(crate) ci: bool,
@@ -55,7 +55,7 @@ impl TaskSettings {
             cluster_variables: env::vars_os().map(|(name, _)| name).filter(|name| selects_cluster(name)).collect(),
             test_threads: set("RUST_TEST_THREADS").unwrap_or_else(|| {
                 let cores = std::thread::available_parallelism().map_or(1, usize::from);
-                cores.saturating_mul(4).to_string().into()
+                cores.saturating_mul(6).to_string().into()
             }),
             ci: set("CI").is_some_and(|value| value == "true"),
             lints_always: set("ETCDSH_LINT").is_some(),

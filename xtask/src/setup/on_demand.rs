@@ -45,7 +45,7 @@ fn install(settings: &TaskSettings, cache: &LockedCache, name: &str) -> Result<P
         "docker-host" => machines::install_docker(settings, cache),
         "kubeadm" => kubeadm::install(settings, cache),
         "patroni" => patroni::install(settings, cache),
-        "openssl" | "ps" | "ssh" => {
+        "openssl" | "ssh" => {
             settings.find_on_path(name).ok_or_else(|| Error::unavailable(format!("{name} is not on PATH")))
         }
         _ => Err(Error::usage_error(&format!("setup has no program named {name:?}; it has {NAMES}"))),

@@ -31,7 +31,7 @@ impl BucketSetup {
     fn program(&self, program: PathBuf) -> Command {
         let mut command = self.cluster.command(program);
         command.envs(self.proxy.variables()).env("ETCDSH_PROFILE", "sandbox");
-        command.env("ETCDSH_ETCD_DIR", self.cluster.tools.directory.parent().unwrap());
+        command.env("ETCDSH_ETCD_DIR", self.cluster.tools.search_path());
         command.env("ETCDSH_LOG", "trace").env("ETCDSH_LOG_FILE", self.cluster.home().join("state/etcdsh/test.log"));
         command
     }

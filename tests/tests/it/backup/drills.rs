@@ -17,8 +17,8 @@ const CHECKS: [&str; 7] = ["healthy", "hash", "keys", "users", "roles", "leases"
 
 /// Adds all etcd versions to the user's directories.
 fn with_all_versions(mut cluster: TestCluster) -> TestCluster {
-    let all = cluster.tools.directory.parent().unwrap().to_owned();
-    cluster.caller.dirs.etcd.push(all);
+    let all = cluster.tools.search_path();
+    cluster.caller.dirs.etcd.extend(std::env::split_paths(&all));
     cluster
 }
 

@@ -23,6 +23,7 @@ fn two_of_three_stopped_members_are_started() {
         cluster.run_etcdctl(&["put", "kept", "before"]);
         let before = list_process_ids(&cluster);
         cluster.kill(&["infra1", "infra3"]);
+        cluster.use_default_timeouts();
         // A running member is not restarted.
         let error = cluster.call("rolling-restart", json!({ "members": ["infra2"] })).unwrap_err();
         assert_eq!(error.code(), "no_quorum", "{}", error_text(&error));

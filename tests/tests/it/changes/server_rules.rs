@@ -221,6 +221,7 @@ fn check_two_members_with_one_down(version: &str) {
     let (cluster, follower, new) = (&cluster, cluster.list_followers().remove(0), cluster.find_free_peer_url());
     // Its connections are old enough to count.
     assert!(check_prediction(cluster, &add_learner(&new)) && remove_member(cluster, &new));
+    cluster.use_default_timeouts();
     kill_member(cluster, &follower);
     let lost =
         || if cluster.observe().is_ok_and(|view| view.find_leader().is_none()) { Ok(()) } else { Err(String::new()) };

@@ -10,8 +10,8 @@ use etcdsh_core::value::Record;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::dns::DnsServer;
 use etcdsh_tests::{
-    MemberConfig, ProgramOutput, RestoredCluster, SharedCluster, TestCaller, TestCluster, etcdctl_command, find_etcd,
-    find_program, run_command, shared_runner,
+    MemberConfig, ProgramOutput, RestoredCluster, SharedCluster, TestCaller, TestCluster, find_etcd, find_program,
+    run_command, shared_runner,
 };
 use rstest::rstest;
 use serde_json::json;
@@ -50,7 +50,9 @@ fn endpoints_variable(endpoints: &str) -> (&str, &str) {
 
 /// Checks that etcdctl and etcdsh read a key with the same variables.
 fn check_both_read(cluster: &TestCluster, variables: &[(&str, &str)]) {
-    let mut ctl = etcdctl_command(&cluster.tools);
+    // etcdctl refuses a flag beside its variable, so the long timeout is a variable here.
+    let mut ctl = cluster.command(cluster.tools.program("etcdctl"));
+    ctl.env("ETCDCTL_COMMAND_TIMEOUT", format!("{:?}", etcdsh_tests::LONG_TIMEOUT));
     ctl.envs(variables.iter().copied()).args(["get", "a", "--print-value-only"]);
     assert_eq!(run_command(&mut ctl, "").unwrap().trim(), "1", "etcdctl with {variables:?}");
     let mut command = cluster.command(find_program("etcdsh"));

@@ -63,6 +63,7 @@ fn parked_manifests_and_crash_loops_are_named() {
     std::fs::rename(machine.join("manifests/etcd.yaml"), machine.join("etcdsh-parked/etcd.yaml")).unwrap();
     fleet.kill("infra3");
     ["infra1", "infra2"].into_iter().for_each(|name| fleet.corrupt_database(name));
+    // The kubelet keeps restarting the member, which is down only between two attempts.
     wait_until("health shows the panic", || {
         let health = fleet.call("health", json!({})).map_err(|error| format!("{error:?}"))?;
         let row = get_row(&health, "infra1");

@@ -53,6 +53,7 @@ impl<'c> KubeletHost<'c> {
             words.into_iter().chain([format!("--initial-cluster=infra4={peer_url}"), "--name=infra4".to_owned()]);
         std::fs::write(home.join("etcdsh-parked/etcd.yaml"), etcd_manifest(&words.collect::<Vec<_>>())).unwrap();
         let node = KubeletLoop::start(&home);
+        etcdsh_tests::find_tool("ssh");
         write_program(&home.join("ssh"), SSH);
         let mut dirs = cluster.dirs.clone();
         dirs.programs.insert(0, home.clone());

@@ -58,17 +58,19 @@ fn real_machines_are_recovered_and_an_unreachable_one_must_be_declared_lost() {
         "systemctl stop etcd; dd if=/dev/urandom of=/var/lib/etcd/member/snap/db bs=16k count=1 conv=notrunc",
     );
     machines.run_shell(2, "systemctl start --no-block etcd");
-    let report = machines.run_etcdsh("cluster recover").parse_json();
+    // Each observation waits for the member that hangs, and later for the machines that are off.
+    let run_impatiently = |line: &str| machines.run_etcdsh(&format!("{line} --timeout 10s"));
+    let report = run_impatiently("cluster recover").parse_json();
     assert_eq!((&report["ok"], machines.wait_for_one_cluster().len()), (&json!(true), 3), "{report:#}");
     assert_eq!(MACHINES.map(|machine| read(machine, "first")), ["v\n"; 3]);
 
     assert!(machines.run_etcdctl(1, "put last v").status.success());
     assert_eq!(read(2, "last"), "v\n");
     [1, 3].into_iter().for_each(|machine| machines.cut_power(machine));
-    let refused = machines.run_etcdsh("cluster recover");
+    let refused = run_impatiently("cluster recover");
     let override_line = "cluster recover --lost infra1,infra3";
     assert!(!refused.status.success() && refused.stderr.contains(override_line), "{refused:?}");
-    assert_eq!(machines.run_etcdsh(override_line).parse_json()["ok"], true);
+    assert_eq!(run_impatiently(override_line).parse_json()["ok"], true);
     machines.power_on(1);
     assert_eq!((read(2, "last"), machines.run_etcdctl(2, "member list").stdout.lines().count()), ("v\n".to_owned(), 1));
 }

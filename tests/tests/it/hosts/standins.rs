@@ -9,7 +9,7 @@ use etcdsh_tests::{ProgramOutput, TestHome, wait_until};
 use super::systemd_unit::{write_programs, write_unit};
 
 const SERVER: &str = "#!/bin/sh\necho \"started with $WORD\"\nexec sleep 600\n";
-const SSH_OPTIONS: &str = "-T -o BatchMode=yes -o ConnectTimeout=10 -o ControlMaster=auto -o ControlPersist=60 --";
+const SSH_OPTIONS: &str = "-T -o BatchMode=yes -o ConnectTimeout=30 -o ControlMaster=auto -o ControlPersist=60 --";
 /// Prints what the driver reads. Process ids, invocations and times differ, so they are left out.
 const SHOW: &str = "systemctl --no-pager show -- probe.service | sed -nE 's/^MainPID=[1-9].*/MainPID=N/; s/path=[^;]*//; s/ ; ignore.*//; \
                     s/ .ignore_errors.*//; /^(LoadState|ActiveState|SubState|MainPID|ExecStart|EnvironmentFiles)=/p' | sort";

@@ -117,11 +117,12 @@ fn health_names_rejected_peer_certificates() {
             std::fs::copy(certs.join(format!("client.{kind}")), certs.join(format!("{name}.{kind}"))).unwrap();
         }
         cluster.call("sandbox restart", json!({ "wait": "0s" })).unwrap();
-        wait_until("health shows the reason", || {
-            let health = cluster.call("health", json!({})).map_err(|error| format!("{error:?}"))?;
-            let infra1 = get_row(&health, "infra1");
-            let is_told = infra1["error"].as_str().is_some_and(|error| error.contains("certificate"));
-            if is_told && infra1["verdict"] != "healthy" { Ok(()) } else { Err(health.to_string()) }
+        wait_until("infra1 has logged a rejected peer", || {
+            let log = std::fs::read_to_string(cluster.sandbox.directory().join("logs/infra1.log")).unwrap();
+            if log.contains("bad certificate") || log.contains("x509: ") { Ok(()) } else { Err(log) }
         });
+        let health = cluster.call("health", json!({})).unwrap();
+        let infra1 = get_row(&health, "infra1");
+        assert!(infra1["error"].to_string().contains("certificate") && infra1["verdict"] != "healthy", "{health:#}");
     });
 }

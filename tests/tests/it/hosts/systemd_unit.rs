@@ -90,6 +90,8 @@ impl Drop for SystemdUnit<'_> {
 /// Writes the stand-ins for systemd and ssh.
 pub(crate) fn write_programs(machine: &Path) {
     std::fs::create_dir_all(machine).unwrap();
+    // The stand-in lets the real ssh check its options.
+    etcdsh_tests::find_tool("ssh");
     for (name, text) in [("systemctl", SYSTEMCTL), ("journalctl", JOURNALCTL), ("ssh", SSH)] {
         write_program(&machine.join(name), text);
     }

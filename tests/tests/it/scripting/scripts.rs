@@ -32,7 +32,7 @@ fn run_script(cluster: &TestCluster, name: &str, dry: bool, args: &[&str]) -> Ou
         command.args(options.split(' '));
     }
     command.arg(&path).args(dry.then_some("--dry-run")).args(args);
-    command.env("ETCDSH_ETCD_DIR", cluster.tools.directory.parent().unwrap());
+    command.env("ETCDSH_ETCD_DIR", cluster.tools.search_path());
     command.env("ETCDSH_PROFILE", "sandbox").output().unwrap()
 }
 

@@ -25,10 +25,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns the CPU time of this thread, which does not grow with the load of the host.
 fn read_cpu_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-    // These are utime and stime, in hundredths of a second.
-    let ticks = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
-    ticks.map(|ticks| Duration::from_millis(10) * ticks.parse::<u32>().unwrap()).sum()
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap()
 }
 
 /// Runs `inspect` on each file, and checks the time that it takes.

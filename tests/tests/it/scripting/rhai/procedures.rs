@@ -142,7 +142,7 @@ fn example_of_the_manual_works_step_by_step() {
         let line = line.split(['#', '>']).next().unwrap().split_once("etcdsh ").unwrap().1.to_owned();
         let mut command = cluster.command(find_program("etcdsh"));
         command.args(line.split_whitespace()).current_dir(home).env("SSL_CERT_FILE", &cacert);
-        let (code, out, err) = run_to_end(command.env("ETCDSH_ETCD_DIR", cluster.tools.directory.parent().unwrap()));
+        let (code, out, err) = run_to_end(command.env("ETCDSH_ETCD_DIR", cluster.tools.search_path()));
         (code, format!("{out}{err}"))
     };
     assert_eq!(run("etcdsh backup run --profile prod").0, 0);

@@ -20,7 +20,7 @@ fn check_runbook_tests(cluster: &TestCluster, args: &[&str], edits: &[(&str, &st
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts");
     let run = || {
         let mut command = etcdsh(cluster, &["test"]);
-        ProgramOutput::run(command.args(args).env("ETCDSH_ETCD_DIR", cluster.tools.directory.parent().unwrap()))
+        ProgramOutput::run(command.args(args).env("ETCDSH_ETCD_DIR", cluster.tools.search_path()))
     };
     assert!(Command::new("cp").arg("-R").arg(&scripts).arg(cluster.home()).status().unwrap().success());
     let output = run();
