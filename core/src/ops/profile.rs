@@ -255,8 +255,6 @@ fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, S
     let read_secret = |secret: Option<&etcdsh_client::profile::SecretText>| {
         secret.filter(|_| with_secrets).map(|secret| secret.expose_secret().to_owned())
     };
-    // etcdctl has the same defaults. As variables they would be explicit, and slow down the checks of etcdsh.
-    let format_limit = |limit: Duration| profile.limits.is_explicit().then(|| ElapsedTime::from(limit).to_string());
     let mut variables = vec![
         ("ETCDCTL_ENDPOINTS", Some(endpoints.join(","))),
         ("ETCDCTL_DISCOVERY_SRV", discovery.map(|dns| dns.domain.clone())),
@@ -265,8 +263,8 @@ fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, S
         ("ETCDCTL_CERT", path(&profile.tls.cert)),
         ("ETCDCTL_KEY", path(&profile.tls.key)),
         ("ETCDCTL_USER", profile.user.as_ref().map(|user| user.name.clone())),
-        ("ETCDCTL_COMMAND_TIMEOUT", format_limit(profile.limits.for_request())),
-        ("ETCDCTL_DIAL_TIMEOUT", format_limit(profile.limits.for_connecting())),
+        ("ETCDCTL_COMMAND_TIMEOUT", Some(ElapsedTime::from(profile.limits.for_request()).to_string())),
+        ("ETCDCTL_DIAL_TIMEOUT", Some(ElapsedTime::from(profile.limits.for_connecting()).to_string())),
     ];
     // An exported password is left alone, unless it is asked for.
     if with_secrets {

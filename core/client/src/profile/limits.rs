@@ -50,11 +50,6 @@ impl TimeLimits {
         TimeLimits { default_timeout, default_connect_timeout, ..self }
     }
 
-    /// Returns true if the user has set one of the timeouts.
-    pub fn is_explicit(self) -> bool {
-        self.timeout.is_some() || self.connect_timeout.is_some()
-    }
-
     /// Returns the limit for a request to etcd, including connecting.
     pub fn for_request(self) -> Duration {
         self.explicit_or(self.default_timeout)
