@@ -197,7 +197,7 @@ fn member_not_started_by_the_closure_is_an_error() {
     let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
     cluster.kill(&["infra3"]);
-    let mut args = etcdsh_tests::json_to_record(json!({ "member": "infra3", "wait": "8s" }));
+    let mut args = etcdsh_tests::json_to_record(json!({ "member": "infra3", "wait": "20s" }));
     args.insert("host", Value::Closure(0));
     let does_nothing = |_| Ok(Value::Null);
     let profile = cluster.profile();

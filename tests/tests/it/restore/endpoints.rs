@@ -15,7 +15,7 @@ fn profile_with_the_old_cluster_id_is_to_be_corrected() {
     let file = save_snapshot(&cluster, "backup.db");
     let profile = Profile { cluster_id: Some(cluster.observe().unwrap().cluster_id), ..cluster.profile() };
     let restored = |token: Option<&Json>| {
-        let args = json!({ "file": file, "hosts": true, "initial_cluster_token": token, "wait": "20s" });
+        let args = json!({ "file": file, "hosts": true, "initial_cluster_token": token });
         let made = cluster.call_with_profile(&profile, "snapshot restore plan", args);
         let made = made.unwrap_or_else(|error| panic!("{}", error_text(&error)));
         let id = made["cluster_id"].as_str().unwrap();
