@@ -249,18 +249,23 @@ impl Drop for MaintenanceLock {
 
 /// Renews the lease until it may have expired. From then on, a lease with this ID may be that of another run.
 async fn renew_maintenance_lease(voters: LockEndpoints) {
-    let (mut renewed, mut failures) = (Instant::now(), 0);
+    let voters = &voters;
+    let mut renewed = Instant::now();
+
     loop {
         sleep(MAINTENANCE_RENEW_INTERVAL).await;
-        let asked = Instant::now();
-        let Some(node) =
-            voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < renewed + MAINTENANCE_TTL)
-        else {
+        let expiry = renewed + MAINTENANCE_TTL;
+        if Instant::now() >= expiry {
             return;
+        }
+
+        let renew = |node: Arc<Node>| async move {
+            let asked = Instant::now();
+            let deadline = expiry.min(voters.renewal_deadline(MAINTENANCE_TTL));
+            node.lease_lock().renew_lease(MAINTENANCE_LEASE, deadline).await.map(|()| asked)
         };
-        match node.lease_lock().renew_lease(MAINTENANCE_LEASE, voters.renewal_deadline(MAINTENANCE_TTL)).await {
-            Ok(()) => renewed = asked,
-            Err(_) => failures += 1,
+        if let Some(asked) = voters.ask_any(renew).await {
+            renewed = asked;
         }
     }
 }
@@ -400,7 +405,7 @@ impl LockEndpoints {
     }
 
     /// Returns the first response to a request that is safe to repeat. A member that hangs does not delay it by a whole timeout.
-    async fn ask_any<T, F: Future<Output = Result<T>>>(&self, ask: impl Fn(Arc<Node>) -> F) -> Option<T> {
+    pub(super) async fn ask_any<T, F: Future<Output = Result<T>>>(&self, ask: impl Fn(Arc<Node>) -> F) -> Option<T> {
         let nodes: Vec<_> = self.nodes_for_attempt(0).into_iter().map(Ok).collect();
         try_in_order(nodes.into_iter(), FAILOVER_DELAY, ask, |_| false).await.ok()
     }

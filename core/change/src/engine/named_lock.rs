@@ -105,6 +105,11 @@ impl Drop for NamedLock {
     }
 }
 
+enum LockRenewal {
+    RenewedAt(Instant),
+    KeyDeleted,
+}
+
 /// Renews the lease, until the key is gone or a quarter of the TTL is left. That is the time for the holder to stop.
 async fn keep_alive(
     voters: LockEndpoints,
@@ -112,18 +117,30 @@ async fn keep_alive(
     (mut renewed, ttl): (Instant, Duration),
     lost: CancelToken,
 ) {
-    let (query, mut failures) = (KeySelection::Key(KeyBytes(key.into())).to_probe(Revision(0)), 0);
+    let voters = &voters;
+    let query = &KeySelection::Key(KeyBytes(key.into())).to_probe(Revision(0));
+
     loop {
         let limit = renewed + ttl * 3 / 4;
         sleep(CHECK_INTERVAL.min(ttl / 8).min(limit.saturating_duration_since(Instant::now()))).await;
-        let asked = Instant::now();
-        let Some(node) = voters.nodes_for_attempt(failures).into_iter().next().filter(|_| asked < limit) else { break };
-        let deadline = limit.min(voters.renewal_deadline(ttl));
-        // A leader that is cut off still renews leases, but serves no linearizable read.
-        match (node.lease_lock().renew_lease(lease, deadline).await, node.read_range(&query, deadline).await) {
-            (_, Ok(page)) if page.count == 0 => break,
-            (Ok(()), Ok(_)) => renewed = asked,
-            _ => failures += 1,
+        if Instant::now() >= limit {
+            break;
+        }
+
+        let renew = |node: Arc<Node>| async move {
+            let asked = Instant::now();
+            let deadline = limit.min(voters.renewal_deadline(ttl));
+            let renewal = node.lease_lock().renew_lease(lease, deadline).await;
+            // A leader that is cut off still renews leases, but serves no linearizable read.
+            if node.read_range(query, deadline).await?.count == 0 {
+                return Ok(LockRenewal::KeyDeleted);
+            }
+            renewal.map(|()| LockRenewal::RenewedAt(asked))
+        };
+        match voters.ask_any(renew).await {
+            Some(LockRenewal::RenewedAt(asked)) => renewed = asked,
+            Some(LockRenewal::KeyDeleted) => break,
+            None => {}
         }
     }
     lost.cancel();

@@ -216,3 +216,18 @@ fn undo_of_a_stopped_import_leaves_the_keys_that_it_did_not_write() {
     cluster.call("change undo", run).unwrap();
     assert_eq!(cluster.run_etcdctl(&["get", "--prefix", "/app/", "--print-value-only"]), "old\n".repeat(299));
 }
+
+#[test]
+fn lock_with_a_long_timeout_outlasts_two_members_that_hang_by_the_clock() {
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 5, ..SandboxOptions::default() });
+    cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
+    cluster.write_file("job", "touch started; sleep 13");
+
+    let holder = spawn(etcdsh(&cluster, &["lock", "--ttl=15s", "--timeout=30s", "/l", "sh", "job"]));
+    wait_until("the job runs", || cluster.home().join("started").metadata().map_err(|error| error.to_string()));
+    cluster.pause("infra1");
+    cluster.pause("infra2");
+
+    let output = ProgramOutput::wait_with_timeout(holder, Duration::from_secs(120));
+    assert!(output.status.success(), "{output:?}");
+}
