@@ -129,7 +129,27 @@ pub async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> R
     };
     let Some(mut view) = read_view(ctx, true).await? else { return Err(error) };
 
-    // After a timeout, only its host could show that a member is down.
+    mark_unseen(&mut view, &error);
+    Ok(view)
+}
+
+/// Returns the view of the members' hosts, if it proves that a cluster that has failed with this error has no quorum.
+///
+/// # Errors
+/// The given error, if enough voters may be running. They may serve other clients, although none responds to this host.
+pub async fn prove_lost_quorum(ctx: &CallContext<'_>, error: Error) -> Result<ClusterView> {
+    let Some(mut view) = view_of_hosts(ctx).await? else { return Err(error) };
+    mark_unseen(&mut view, &error);
+
+    let may_run = view.voters().filter(|voter| voter.has_failed_with(&[codes::TIMEOUT])).count();
+    if has_running_quorum(&view) || may_run >= view.quorum_size() {
+        return Err(error);
+    }
+    Ok(view)
+}
+
+/// After a timeout, only its host could show that a member is down.
+fn mark_unseen(view: &mut ClusterView, error: &Error) {
     for member in &mut view.members {
         let host = view.hosting.find_host(&member.member.name);
         if TIMEOUT_CODES.contains(&error.code())
@@ -139,7 +159,6 @@ pub async fn observe_with_hosts(ctx: &CallContext<'_>, depth: ObserveDepth) -> R
             failure.code = codes::TIMEOUT;
         }
     }
-    Ok(view)
 }
 
 /// If no member responds, adds a row to the error for each member that an earlier run cached.

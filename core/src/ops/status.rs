@@ -17,9 +17,7 @@ use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe
 use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::observe_servers;
 use etcdsh_observe::state::{MemberState, RECOVER_ADVICE};
-use etcdsh_observe::unreachable_cluster::{
-    add_known_rows, has_running_quorum, is_no_response, observe_with_hosts, view_of_hosts,
-};
+use etcdsh_observe::unreachable_cluster::{add_known_rows, is_no_response, observe_with_hosts, prove_lost_quorum};
 use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
 use futures_util::future::join_all;
 
@@ -404,9 +402,7 @@ impl Operation for QuorumOperation {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<QuorumReport> {
         let observe = async {
             let view = match observe_members(ctx, ObserveDepth::Reads).await {
-                Err(error) if is_no_response(&error) => {
-                    view_of_hosts(ctx).await?.filter(|view| !has_running_quorum(view)).ok_or(error)?
-                }
+                Err(error) if is_no_response(&error) => prove_lost_quorum(ctx, error).await?,
                 observed => observed?,
             };
             complete_view(ctx, view).await

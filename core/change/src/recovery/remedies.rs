@@ -34,7 +34,7 @@ async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<(Clu
     let gathered = gather_quickly(ctx, view).await?;
     let evidence = gathered.evidence;
 
-    let mut warnings = Vec::new();
+    let mut warnings = gathered.late_hosts;
     let lone = find_lone_member(ctx, &evidence).await;
     if let Some(lone) = &lone {
         warnings.push(format!("{}; run `cluster recover --dry-run`", lone.describe(&evidence.view)));

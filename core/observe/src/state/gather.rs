@@ -31,7 +31,7 @@ use super::states::DataChoice;
 use crate::call::context::CallContext;
 use crate::diagnosis::facts::{PeerPort, probe_peer_url};
 use crate::hash::{MemberHasher, NeededMember};
-use crate::hosts::{describe_unknown_host, observe_host, observe_hosts_within};
+use crate::hosts::{describe_late_host, describe_unknown_host, observe_host, observe_hosts_within};
 use crate::members::{ObserveDepth, observe_cluster};
 use crate::unreachable_cluster::{find_other_members, is_no_response};
 use crate::view::{ClusterView, HostAccess, HostObservation, MemberView};
@@ -63,6 +63,8 @@ pub struct GatheredEvidence {
     pub files: Vec<DiskCopy>,
     /// It has the snapshots of the serving members that were compared on this host.
     pub hasher: MemberHasher,
+    /// A message for each host that has not responded in time.
+    pub late_hosts: Vec<String>,
     pub(super) _staging: Option<StagingDir>,
 }
 
@@ -238,17 +240,28 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
         || read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
     let is_suspect = has_few_hosts(view, drivers.len()) || !drivers.is_empty() && is_replaced();
     let all_serve = view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member));
+
+    let host_limit = profile.limits.for_request().max(profile.limits.at_least(QUICK_TIME));
     let inspect = async |driver: &MemberDriver| {
         // ssh would hang on a host that is powered off.
         let is_off =
             view.members.iter().any(|it| it.member.name == driver.member_name() && view.is_host_unresponsive(it));
-        observe_host(ctx, driver, is_off, profile.limits.for_request().max(profile.limits.at_least(QUICK_TIME))).await
+        tokio::time::timeout(host_limit, observe_host(ctx, driver, is_off, Duration::MAX)).await
     };
     let mut hosts = Vec::new();
+    let mut late_hosts = Vec::new();
     // A StatefulSet has no spares.
     let has_outsiders = profile.find_statefulset().is_some() && drivers.len() > view.members.len();
     if is_suspect || has_outsiders || !all_serve || may_differ(view) {
-        hosts = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await?;
+        let inspected = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await?;
+        for (driver, host) in drivers.iter().zip(inspected) {
+            let why = describe_late_host(host_limit);
+            if host.is_err() {
+                late_hosts
+                    .push(format!("{} was not diagnosed: {why}; pass a longer `--timeout`", driver.member_name()));
+            }
+            hosts.push(host.unwrap_or_else(|_| describe_unknown_host(driver, why)));
+        }
     }
 
     // A disk or a port that takes all of its own time must leave some for the rest.
@@ -263,14 +276,15 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
         let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id)?));
         tokio::time::timeout(limit, read).await.map_err(|_| DiagnosisTimedOut { limit: limit.into() })?
     };
-    match read(&hosts).await {
+    let gathered = match read(&hosts).await {
         // Without any evidence, such a cluster would pass the check.
         Err(error) if is_suspect => {
             let unknown: Vec<_> = drivers.iter().map(|it| describe_unknown_host(it, error.to_single_line())).collect();
             read(&unknown).await
         }
         gathered => gathered,
-    }
+    };
+    Ok(GatheredEvidence { late_hosts, ..gathered? })
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -112,7 +112,15 @@ impl FactReader<'_> {
         let evidence = infer_observed(&facts, self.source);
         files.resize_with(evidence.members.len(), DiskCopy::default);
         let cluster = Arc::clone(ctx.require_cluster()?);
-        Ok(GatheredEvidence { facts, evidence, cluster, files, hasher: self.hasher, _staging: staging })
+        Ok(GatheredEvidence {
+            facts,
+            evidence,
+            cluster,
+            files,
+            hasher: self.hasher,
+            late_hosts: Vec::new(),
+            _staging: staging,
+        })
     }
 
     /// `is_whole` is true if a quorum has a member for each host.

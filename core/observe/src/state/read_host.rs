@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
+use etcdsh_base::units::ElapsedTime;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::{
     CopiedPart, DataAccess, DataOwner, DiskCopy, DiskSummary, ExitCause, HostProcessState, MemberDriver,
@@ -80,9 +81,13 @@ pub(super) async fn read_host(
         if depth != EvidenceDepth::Quick {
             return Some(read_disk(ctx, &driver, u64::MAX, directory).await);
         }
-        tokio::time::timeout(ctx.limits().at_least(QUICK_COPY_TIME), read_disk(ctx, &driver, QUICK_SIZE, directory))
-            .await
-            .ok()
+        let limit = ctx.limits().at_least(QUICK_COPY_TIME);
+        let read = tokio::time::timeout(limit, read_disk(ctx, &driver, QUICK_SIZE, directory)).await;
+        if read.is_err() {
+            let name = driver.member_name();
+            ctx.warn(format!("verifying the data of {name} timed out after {}", ElapsedTime::from(limit)));
+        }
+        read.ok()
     };
     let (process, disk) = join(read_process(ctx, &driver, host, &known.peer_urls), Box::pin(read)).await;
     (known.process, known.peer_port) = process;

@@ -9,6 +9,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::{Profile, TimeLimits};
 use etcdsh_core::spec::{OperationEffect, OperationTarget};
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::failures::{expect_error, test_profile};
 use etcdsh_tests::fake_etcd::wire::WatchMessage;
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, server_url, snapshot_messages};
@@ -223,4 +224,48 @@ fn late_diagnosis_is_shown_as_timed_out() {
         let (_, text) = call_with_warnings(&cluster.caller, &profile, "quorum", json!({}));
         assert!(is_late(&text), "{text}");
     });
+}
+
+/// Returns a profile in which infra1 runs on this host, and a shell line stands in for ssh to the others.
+fn profile_with_ssh(cluster: &TestCluster, ssh: &str) -> Profile {
+    std::fs::create_dir(cluster.bin()).unwrap();
+    write_program(&cluster.bin().join("ssh"), &format!("#!/bin/sh\n{ssh}\n"));
+    cluster.write_config(&format!(
+        "[profiles.p]\nendpoints = [{:?}]\n\
+         [profiles.p.hosts]\ndriver = 'command'\nstart = 'true'\nstop = 'true'\nstate = 'true'\ndata_dir = {:?}\n\
+         members = {{ infra1 = {{}}, infra2 = {{ host = 'two.test' }}, infra3 = {{ host = 'three.test' }} }}\n",
+        cluster.member("infra1").client_url(),
+        cluster.member("infra1").data_dir(),
+    ));
+
+    Profile { hosts: cluster.caller.profile(&[("profile", "p")]).unwrap().hosts, ..cluster.profile() }
+}
+
+#[test]
+fn late_host_is_shown_as_timed_out() {
+    let cluster = TestCluster::start_three("3.6");
+    let profile = profile_with_ssh(&cluster, "exec sleep 600").with_timeout(Duration::from_secs(10));
+    cluster.kill(&["infra3"]);
+    cluster.wait_until_serving(&["infra1", "infra2"]);
+
+    let (_, text) = call_with_warnings(&cluster.caller, &profile, "health", json!({}));
+    assert!(text.contains("infra3 was not diagnosed") && text.contains("timed out after 10s"), "{text}");
+}
+
+#[test]
+fn timeouts_and_unreadable_hosts_prove_no_lost_quorum() {
+    let cluster = TestCluster::start_three("3.6");
+    let profile = profile_with_ssh(&cluster, "exit 255").with_timeout(Duration::from_secs(1));
+    // This commits the member list to each database.
+    cluster.run_etcdctl(&["defrag"]);
+    for name in ["infra1", "infra2", "infra3"] {
+        cluster.pause(name);
+    }
+
+    let (code, text) = call_with_warnings(&cluster.caller, &profile, "quorum", json!({}));
+    assert_eq!(code, Some("timeout"), "{text}");
+
+    cluster.kill(&["infra1", "infra2", "infra3"]);
+    let refused = cluster.call_with_profile(&profile.with_timeout(LONG_TIMEOUT), "quorum", json!({}));
+    assert_eq!(refused.unwrap()["verdict"], "no_quorum");
 }

@@ -63,8 +63,11 @@ pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, h
                  check the disks with `snapshot verify`, and which members to start"
             }
         };
-        let hint =
-            if TIMEOUT_CODES.contains(&error.code()) { "; a slow connection needs a longer `--timeout`" } else { "" };
+        let hint = if TIMEOUT_CODES.contains(&error.code()) {
+            "; a slow connection needs a longer `--timeout` or `--connect-timeout`"
+        } else {
+            ""
+        };
         return ClusterFinding::new(
             Error,
             FindingCode::NO_QUORUM,
