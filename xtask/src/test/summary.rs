@@ -10,17 +10,10 @@ pub(super) fn summarize_run(output: &str) -> String {
 
     let slow = list_results(output).filter(|(_, result)| result.starts_with("ignored, slow")).count();
     if slow > 0 {
-        summary += &format!(
-            "slow tests, which only `cargo xtask test --full` runs: {slow}
-"
-        );
+        summary += &format!("slow tests, which only `cargo xtask test --full` runs: {slow}\n");
     }
 
-    if let Some((_, failures)) = output.split_once(
-        "
-failures:
-",
-    ) {
+    if let Some((_, failures)) = output.split_once("\nfailures:\n") {
         summary += &summarize_panics(failures);
     }
     summary
@@ -45,14 +38,9 @@ fn summarize_times(output: &str) -> String {
     }
 
     times.sort_by(|one, other| other.0.total_cmp(&one.0));
-    let mut summary = "slowest tests:
-"
-    .to_owned();
+    let mut summary = "slowest tests:\n".to_owned();
     for (seconds, name) in times.iter().take(SLOWEST) {
-        summary += &format!(
-            "{seconds:5.0} s  {name}
-"
-        );
+        summary += &format!("{seconds:5.0} s  {name}\n");
     }
     summary
 }
@@ -66,15 +54,9 @@ fn summarize_skips(output: &str) -> String {
 
     let mut summary = String::new();
     for (reason, tests) in skips {
-        summary += &format!(
-            "SKIPPED, wholly or in part: {reason}
-"
-        );
+        summary += &format!("SKIPPED, wholly or in part: {reason}\n");
         for test in tests {
-            summary += &format!(
-                "  {test}
-"
-            );
+            summary += &format!("  {test}\n");
         }
     }
     summary

@@ -206,14 +206,17 @@ fn check_reads(user: &PastUser<'_>, good: &RecoveryTarget) {
         let diff = user.call(&format!("snapshot diff backups {other} --at {at}"));
         assert_eq!((&diff["removed"], &diff["added"]), (&json!(3), &json!(1)), "{other}");
     }
-    let by_nu = user.cluster.run_nu(&format!(
-        "[(etcd get /k/a --db backups --at {at}).value (etcd backup extract backups nu.db --at '{time_of_day}').revision] | to json"
-    ));
     let script = format!(
         "[open_db(\"backups\", #{{ at: \"{at}\" }}).get(\"/k/a\").value, etcd.snapshot_status(\"backups\", #{{ at: \"{at}\" }}).revision]"
     );
     let by_rhai = ProgramOutput::run(user.command("eval -o json").arg(script));
-    assert_eq!([by_nu.parse_json(), by_rhai.parse_json()], [0, 1].map(|_| json!(["second", good.revision])));
+    assert_eq!(by_rhai.parse_json(), json!(["second", good.revision]));
+    etcdsh_tests::unless_skipped(|| {
+        let by_nu = user.cluster.run_nu(&format!(
+        "[(etcd get /k/a --db backups --at {at}).value (etcd backup extract backups nu.db --at '{time_of_day}').revision] | to json"
+    ));
+        assert_eq!(by_nu.parse_json(), by_rhai.parse_json());
+    });
     assert_eq!(user.cluster.dirs.state.join("unpacked").read_dir().unwrap().count(), 0);
 }
 

@@ -54,7 +54,7 @@ fn space_recover_enables_writes_again(#[values("3.4", "3.5", "3.6", "3.7")] vers
     let refusal = expect_error(&cluster, "alarm disarm", json!({}));
     assert_eq!(refusal.code(), "space_not_free", "{refusal:?}");
     // Before 3.6 the quota is unknown, and has to be given.
-    let is_quota_known = !matches!(version, "3.4" | "3.5");
+    let is_quota_known = !matches!(cluster.tools.minor(), "3.4" | "3.5");
     assert_eq!(refusal.help().unwrap().contains("space recover"), is_quota_known, "{refusal:?}");
     let refusal = expect_error(&cluster, "alarm disarm", json!({ "quota": QUOTA }));
     assert_eq!(refusal.code(), "space_not_free", "{refusal:?}");

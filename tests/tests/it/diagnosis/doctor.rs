@@ -143,6 +143,7 @@ fn certificates_that_end_or_have_another_name_are_found() {
         let only = cluster.profile_of_members(&["infra1"]);
         let rows = cluster.call_with_profile(&only, "doctor", json!({ "sample": "500ms" })).unwrap();
         find(rows.as_array().unwrap(), "server_cert_expiring");
+        // The members notice the lost link after some seconds.
         wait_until("the lost link is found", || {
             let rows = examine_quickly(&cluster);
             let link = rows.iter().find(|row| row["code"] == "peer_link_down");

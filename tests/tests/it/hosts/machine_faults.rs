@@ -185,6 +185,7 @@ fn members_that_do_not_run_are_explained() {
     machines.cut_power(3);
     std::fs::create_dir(machines.home.bin()).unwrap();
     write_program(&machines.home.bin().join("ssh"), "#!/bin/sh\necho \"$@\" >>bin/calls\nexec /usr/bin/ssh \"$@\"\n");
+    // The others count the machine as connected until their streams to it time out.
     wait_until("the others serve", || match machines.read_result("health") {
         health
             if get_row(&health, "infra1")["verdict"] == "healthy"

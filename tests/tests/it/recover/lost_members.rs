@@ -79,10 +79,9 @@ fn member_that_waits_for_a_quorum_is_not_lost() {
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
-    wait_until("its peer port responds", || {
-        let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
-        report["summary"].to_string().contains("infra1 (waiting)").then_some(()).ok_or(report.to_string())
-    });
+    cluster.wait_for_peer_port("infra1");
+    let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert!(report["summary"].to_string().contains("infra1 (waiting)"), "{report:#}");
     hide_processes(&cluster, || {
         let error = cluster.call("cluster recover", json!({ "lost": LOST })).unwrap_err();
         assert!(error.to_string().contains("the peer port of infra1 responds"), "{error:?}");
