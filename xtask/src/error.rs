@@ -8,12 +8,12 @@ use std::path::Path;
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// The exit code for something that this host cannot have. As in Automake, it tells a test to skip.
-pub(crate) const UNAVAILABLE: u8 = 77;
+const UNAVAILABLE: u8 = 77;
 
 /// An error that ends a task.
 #[derive(Debug)]
 pub(crate) struct Error {
-    /// The message; it may have several lines.
+    /// The message; it may have several lines, or be empty if the task has printed it.
     pub(crate) message: String,
     /// The exit code of the process, never 0.
     pub(crate) code: u8,

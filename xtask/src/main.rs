@@ -65,7 +65,9 @@ fn main() -> ExitCode {
     match run_task(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error}");
+            if !error.message.is_empty() {
+                eprintln!("error: {error}");
+            }
             ExitCode::from(error.code)
         }
     }

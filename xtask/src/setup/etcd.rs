@@ -119,7 +119,9 @@ pub(super) fn install_minor(settings: &TaskSettings, cache: &LockedCache, minor:
     let made = if minor == DEBIAN_MINOR {
         print_progress(&label, "downloading Debian packages, about 13 MB");
         debian::unpack_etcd(settings, version, &stage).map_err(|error| {
-            Error::unavailable(format!("{label} comes only from Debian 12 or from ETCDSH_ETCD_DIR ({error})"))
+            // The command line of apt would hide its message.
+            let cause = error.message.rsplit("E: ").next().unwrap_or_default();
+            Error::unavailable(format!("{label} comes only from Debian 12 or from ETCDSH_ETCD_DIR ({cause})"))
         })?
     } else {
         let go = go::install(settings, cache)?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::{etcd, go, kubeadm, machines, nu, patroni, tools};
 use crate::cache::LockedCache;
-use crate::error::{Error, Result, UNAVAILABLE};
+use crate::error::{Error, Result};
 use crate::settings::TaskSettings;
 
 const NAMES: &str = "etcd-3.4 to etcd-3.7, nu, nu-VERSION, go, versitygw, age, age-keygen, zstd, promtool, strace, \
@@ -20,7 +20,8 @@ pub(crate) fn run(settings: &TaskSettings, name: &str) -> Result<()> {
         Ok(path) => println!("{}", path.display()),
         Err(reason) if reason.is_unavailable() => {
             println!("{reason}");
-            std::process::exit(UNAVAILABLE.into());
+            // A skip is no error in the log of the tests.
+            return Err(Error::unavailable(""));
         }
         Err(error) => return Err(error),
     }
