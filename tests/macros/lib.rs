@@ -5,13 +5,11 @@ use proc_macro::TokenStream;
 /// Declares a test that ends without a failure if a fixture calls `etcdsh_tests::skip`.
 #[proc_macro_attribute]
 pub fn test(_arguments: TokenStream, item: TokenStream) -> TokenStream {
-    let syn::ItemFn { attrs, vis, sig, block } = syn::parse_macro_input!(item);
-    let test = quote::quote! {
-        #[::core::prelude::v1::test]
-        #(#attrs)*
-        #vis #sig {
-            ::etcdsh_tests::unless_skipped(|| #block);
-        }
-    };
-    test.into()
+    let mut function: syn::ItemFn = syn::parse_macro_input!(item);
+
+    // The function keeps its own braces, because lints pass over a block that a macro has made.
+    let body = std::mem::take(&mut function.block.stmts);
+    function.block.stmts.push(syn::parse_quote! { ::etcdsh_tests::unless_skipped(|| { #(#body)* }); });
+
+    quote::quote! { #[::core::prelude::v1::test] #function }.into()
 }
