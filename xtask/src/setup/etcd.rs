@@ -43,10 +43,10 @@ struct ExistingEtcd {
 /// distribution, else a built one. The directory also has these programs.
 pub(crate) fn install_any(settings: &TaskSettings, cache: &LockedCache, programs: &[&str]) -> Result<PathBuf> {
     let packaged = cache.root.join("packaged-etcd");
-    let cached = fs::read_dir(cache.root.join("etcd")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let cached = list_cached(settings)?;
     let on_path = settings.path.iter().filter(|directory| directory.is_absolute()).cloned();
     let mut existing = find_existing(settings)?;
-    existing.extend(on_path.chain(cached).chain([packaged.clone()]).filter_map(|directory| inspect_dir(&directory)));
+    existing.extend(on_path.chain([packaged.clone()]).chain(cached).filter_map(|directory| inspect_dir(&directory)));
     existing.retain(|etcd| programs.iter().all(|name| settings::is_program(&etcd.directory.join(name))));
     if let Some(etcd) = choose_for_tour(existing) {
         return Ok(etcd.directory);

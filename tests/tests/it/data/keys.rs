@@ -135,7 +135,7 @@ fn keys_are_the_same_as_with_etcdctl(#[values("3.4", "3.5", "3.6", "3.7")] versi
     // The first two reads are a health check and a small page. After them etcd 3.7 streams the keys, and others return pages.
     let count = |method: &str| made.iter().filter(|made| *made == method).count();
     let pages = made.iter().filter(|made| *made == "Range").count();
-    if version == "3.7" {
+    if cluster.tools.minor() == "3.7" {
         assert_eq!((count("RangeStream"), pages), (1, 2), "{made:?}");
     } else {
         assert!(pages > 3, "{made:?}");

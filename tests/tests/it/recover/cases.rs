@@ -129,7 +129,8 @@ fn rebuild_says_how_to_update_a_pinned_cluster_id() {
 /// etcd raises the alarm for a follower, or for no member at all.
 #[rstest]
 fn corrupt_leader_is_replaced_and_the_alarm_is_cleared(#[values("3.5", "3.6")] version: &str) {
-    let flag = if version == "3.5" { "--experimental-corrupt-check-time=2s" } else { "--corrupt-check-time=2s" };
+    let is_old = matches!(etcdsh_tests::find_etcd(version).minor(), "3.4" | "3.5");
+    let flag = if is_old { "--experimental-corrupt-check-time=2s" } else { "--corrupt-check-time=2s" };
     let options = SandboxOptions { flags: vec![flag.to_owned()], ..SandboxOptions::default() };
     let faults = [MemberFault { kind: ChangedValue, is_started: true }, Nothing.into(), Nothing.into()];
     let broken = BrokenCluster::start_with(version, options, 1, &faults);
