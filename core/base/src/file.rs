@@ -411,39 +411,50 @@ impl StagingDir {
     pub fn create_beside(target: &Path) -> Result<Self> {
         reject_bucket_url(target)?;
         let begin = format!(".{}.tmp-", target.file_name().unwrap_or_default().to_string_lossy());
-        let path = target.with_file_name(format!("{begin}{}", random_suffix()));
-        let create = || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-            let locked = File::open(&path)?;
-            // Some file systems do not support locks.
-            let _ = locked.try_lock();
-            Ok(locked)
-        };
-        let failed = |source: io::Error| Error::from(FileWriteError::from_io("create", target, source));
-        let locked = create().map_err(failed)?;
-        let staged = StagingDir { path, _locked: locked };
-        for left in staged.find_abandoned(&begin) {
-            let _ = std::fs::remove_dir_all(left);
+        loop {
+            let path = target.with_file_name(format!("{begin}{}", random_suffix()));
+            let created =
+                Self::create_locked(path).map_err(|source| FileWriteError::from_io("create", target, source))?;
+            if let Some(staged) = created {
+                staged.remove_abandoned(&begin);
+                return Ok(staged);
+            }
         }
-        Ok(staged)
+    }
+
+    /// Returns none if another call has taken the directory for abandoned, in the moment before it was locked.
+    fn create_locked(path: PathBuf) -> io::Result<Option<Self>> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        let locked = match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+
+        // Other errors come from file systems without locks.
+        if matches!(locked.try_lock(), Err(std::fs::TryLockError::WouldBlock)) || !path.try_exists()? {
+            return Ok(None);
+        }
+        Ok(Some(StagingDir { path, _locked: locked }))
+    }
+
+    /// Removes the staging dirs whose processes have ended. Each stays locked meanwhile, so that no call begins to use it.
+    fn remove_abandoned(&self, begin: &str) {
+        let beside = self.path.parent().and_then(|parent| std::fs::read_dir(parent).ok());
+        for entry in beside.into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if name.to_str().and_then(|name| name.strip_prefix(begin)).is_some_and(is_random_suffix)
+                && entry.path() != self.path
+                && let Ok(directory) = File::open(entry.path())
+                && directory.try_lock().is_ok()
+            {
+                let _ = std::fs::remove_dir_all(entry.path());
+            }
+        }
     }
 
     /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// Returns staging dirs whose processes have ended.
-    fn find_abandoned(&self, begin: &str) -> Vec<PathBuf> {
-        let beside =
-            self.path.parent().and_then(|parent| std::fs::read_dir(parent).ok()).into_iter().flatten().flatten();
-        let is_left = |entry: &std::fs::DirEntry| {
-            let name = entry.file_name();
-            name.to_str().and_then(|name| name.strip_prefix(begin)).is_some_and(is_random_suffix)
-                && entry.path() != self.path
-                && File::open(entry.path()).is_ok_and(|directory| directory.try_lock().is_ok())
-        };
-        beside.filter(is_left).map(|entry| entry.path()).collect()
     }
 }
 
@@ -702,6 +713,23 @@ mod tests {
     //
     // A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one beside the same
     // target removes those that are no longer locked.
+
+    #[test]
+    fn concurrent_calls_keep_their_staging_dirs() {
+        let home = tempfile::tempdir().unwrap();
+        let stage_files = || {
+            for _ in 0..500 {
+                let staged = StagingDir::create_beside(&home.path().join("a")).unwrap();
+                std::fs::write(staged.path().join("file"), "").unwrap();
+            }
+        };
+
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(stage_files);
+            }
+        });
+    }
 
     #[test]
     fn abandoned_staging_dirs_are_removed() {
