@@ -49,7 +49,7 @@ pub use programs::{
 pub use restored_cluster::{MemberConfig, RestoredCluster, single_member_restore};
 pub use rpc_calls::record_rpc_calls;
 pub use shared_cluster::SharedCluster;
-pub use skip::{require_mounts, skip, unless_skipped};
+pub use skip::{require_mounts, require_success, skip, unless_skipped};
 pub use supervisor::MemberSupervisor;
 pub use tables::{get_column, get_row};
 pub use timing::{LONG_TIMEOUT, add_long_timeout};

@@ -32,7 +32,7 @@ pub fn unless_skipped<T>(part: impl FnOnce() -> T) -> Option<T> {
 }
 
 /// Skips the test unless a shell command succeeds on this host.
-pub(crate) fn require_success(probe: &str) {
+pub fn require_success(probe: &str) {
     if run_command(Command::new("sh").args(["-c", probe]), "").is_err() {
         skip(&format!("`{probe}` does not work here"));
     }

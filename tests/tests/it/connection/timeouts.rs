@@ -1,7 +1,6 @@
 //! Each wait for a server that hangs ends at its timeout, and none ends before a timeout that the user has set.
 
 use std::cell::RefCell;
-use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::catalogue::CATALOGUE;
@@ -202,8 +201,8 @@ fn late_diagnosis_is_shown_as_timed_out() {
 
     // The disk of the member hangs.
     let programs = cluster.home().join("hanging");
-    cluster.write_file("hanging/stat", "#!/bin/sh\nexec sleep 600\n");
-    std::fs::set_permissions(programs.join("stat"), PermissionsExt::from_mode(0o755)).unwrap();
+    std::fs::create_dir(&programs).unwrap();
+    write_program(&programs.join("stat"), "#!/bin/sh\nexec sleep 600\n");
     cluster.caller.dirs.programs.insert(0, programs);
 
     let profile = cluster.profile().with_timeout(Duration::from_secs(10));

@@ -82,6 +82,7 @@ impl<'c> KubeletHost<'c> {
 
     /// Mounts the data directory at another path in the container. The machine has an empty directory at that path.
     pub(crate) fn mount_data_at(&self, inside: &str) {
+        etcdsh_tests::require_success("unshare --mount true");
         let (home, parked) = (self.home.display(), self.home.join("etcdsh-parked/etcd.yaml"));
         std::fs::create_dir_all(self.home.join(inside)).unwrap();
         let text = std::fs::read_to_string(&parked).unwrap();

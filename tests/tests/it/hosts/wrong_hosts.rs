@@ -189,6 +189,7 @@ fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
 /// A container on the same machine may run another etcd whose data directory has the same path inside the container.
 #[test]
 fn an_etcd_in_another_container_is_not_the_member() {
+    etcdsh_tests::require_mounts();
     let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
     let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());

@@ -105,8 +105,8 @@ fn run_cases(members: usize, is_wanted: impl Fn(usize) -> bool) {
             scope.spawn(|| {
                 while let Some((number, kinds)) = take() {
                     let case = std::thread::Builder::new()
-                        .name(format!("case {number}"))
-                        .spawn(move || run_case(number, &kinds));
+                        .name(format!("recover::matrix case {number}"))
+                        .spawn(move || etcdsh_tests::unless_skipped(|| run_case(number, &kinds)));
                     if case.unwrap().join().is_err() {
                         failed.lock().unwrap().push(number);
                     }
