@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
+use etcdsh_base::file::LockedFile;
 
 use super::Sandbox;
 use super::error::io_error;
@@ -20,7 +21,7 @@ pub struct EphemeralSandbox {
     sandbox: Sandbox,
     alive: PathBuf,
     /// The lock that protects the sandbox from being cleaned up by another call. It is dropped last.
-    _lock: File,
+    _lock: LockedFile,
     ended: bool,
 }
 
@@ -41,7 +42,7 @@ impl EphemeralSandbox {
         // The file is locked before it gets the name that other calls look for. Without file locks, nothing is cleaned up.
         let _ = lock.try_lock();
         rename_path(&part, &alive)?;
-        Ok((EphemeralSandbox { sandbox, alive, _lock: lock, ended: false }, deleted))
+        Ok((EphemeralSandbox { sandbox, alive, _lock: LockedFile(lock), ended: false }, deleted))
     }
 
     pub fn name(&self) -> &str {
