@@ -1,4 +1,4 @@
-//! A simulated `backup follow`. It calls the real parts in the order of `follow/mod.rs` and `follow/housekeeping.rs`, and rests where
+//! A simulated `backup follow`. It calls the real parts in the order of `follow.rs` and `follow/housekeeping.rs`, and rests where
 //! those sleep.
 
 use std::cell::{Cell, RefCell};
