@@ -77,7 +77,8 @@ pub fn parse_call(
         spans.add_positional(name, value.span());
         positional.push(reader.read_value(value.clone()).map_err(|error| with_argument_name(name, error))?);
     }
-    let (mut own, mut flags) = (Record::new(), Record::new());
+    let mut own = Record::new();
+    let mut flags = Record::new();
     for (flag, value) in &call.named {
         let name = flag.item.replace('-', "_");
         spans.add_flag(&name, value.as_ref().map_or(flag.span, nu_protocol::Value::span));

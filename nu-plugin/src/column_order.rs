@@ -302,7 +302,8 @@ fn find_better_order<'c>(
 fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item = Vec<&'c MeasuredColumn>> {
     let pairs = (0..order.len()).flat_map(|from| (0..order.len()).map(move |to| (from, to)));
     let orders = pairs.flat_map(|(from, to)| {
-        let (mut moved, mut swapped) = (order.to_vec(), order.to_vec());
+        let mut moved = order.to_vec();
+        let mut swapped = order.to_vec();
         let column = moved.remove(from);
         moved.insert(to, column);
         swapped.swap(from, to);
@@ -323,7 +324,8 @@ fn rate_order(order: &[&MeasuredColumn], index_width: usize, styles: &[TableStyl
             TableStyle::Folded(width) => (fit_folded(order, width.saturating_sub(1 + index_width + FRAME)), false),
             TableStyle::Expanded(width) => (fit_expanded(order, width.saturating_sub(1 + index_width + FRAME)), true),
         };
-        let (mut wrapped, mut other) = (0, 0);
+        let mut wrapped = 0;
+        let mut other = 0;
         for (column, width) in order.iter().zip(&widths) {
             let size = if expands { column.expanded } else { column.folded };
             let count_lines = |natural: usize| natural.div_ceil((*width).max(1)).max(1);

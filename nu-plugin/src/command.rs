@@ -169,7 +169,8 @@ fn cancel_on_interrupt(engine: &EngineInterface, cancel: &CancelToken) -> Result
 fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
     let shell = getppid()?;
     let programs = Arc::new(ProcessTree::watch(shell));
-    let (tracked, mut terminate) = (Arc::downgrade(&programs), Some(Signal::TERM));
+    let tracked = Arc::downgrade(&programs);
+    let mut terminate = Some(Signal::TERM);
     // Ctrl-C may end a program and not its children, which could not be found afterwards.
     std::thread::spawn(move || {
         let mut interrupted = None;

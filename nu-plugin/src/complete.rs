@@ -149,7 +149,8 @@ fn list_values(
     call: &Call,
     begun: &str,
 ) -> Option<Vec<DynamicSuggestion>> {
-    let (deadline, has_caller) = (Instant::now() + LOOKUP_TIMEOUT, plugin.nushell.answers_during_completion());
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let has_caller = plugin.nushell.answers_during_completion();
     let open_shell = || if has_caller { CallerShell::new(engine).ok() } else { Some(CallerShell::from_process()) };
     let find_profile = || {
         // The environment of the process may select another cluster than that of the caller.

@@ -92,7 +92,8 @@ fn flags_are_kebab_case_and_distinct() {
 #[test]
 fn connection_flags_are_the_same_everywhere() {
     let with_profile = |command: &Command| command.signature().named.iter().any(|flag| flag.long == "profile");
-    let (mut described, mut multi_cluster) = (HashSet::new(), HashSet::new());
+    let mut described = HashSet::new();
+    let mut multi_cluster = HashSet::new();
     for command in commands().iter().filter(|command| with_profile(command)) {
         let flags = command.signature().named;
         let settings =

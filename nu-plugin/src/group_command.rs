@@ -41,7 +41,8 @@ impl GroupCommand {
 
     /// Reports an unknown subcommand and suggests a similar one. Nushell itself would only report an extra argument.
     fn unknown_command_error(&self, word: &NuValue, more: &[NuValue]) -> LabeledError {
-        let (name, span) = (&self.name, word.span());
+        let name = &self.name;
+        let span = word.span();
         let word = word.coerce_str().unwrap_or_default();
         let next: Vec<&str> = self.subcommands.iter().map(String::as_str).collect();
         let words = name.split(' ').skip(1).chain([word.as_ref()]).collect::<Vec<_>>().join(" ");
@@ -122,7 +123,8 @@ mod tests {
     #[test]
     fn only_the_first_word_has_the_introduction() {
         let new = |name: &str| GroupCommand::new(name.to_owned(), ["etcd member list"].into_iter());
-        let (member, etcd) = (new("etcd member"), new("etcd"));
+        let member = new("etcd member");
+        let etcd = new("etcd");
         assert!(member.description.contains("`etcd member`"), "{}", member.description);
         assert_eq!((member.subcommands, etcd.subcommands), (vec!["list".to_owned()], vec!["member".to_owned()]));
         assert!(etcd.extra.starts_with(GETTING_STARTED) && !member.extra.contains(GETTING_STARTED));

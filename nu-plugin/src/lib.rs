@@ -70,7 +70,8 @@ const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Cancels running operations when Nushell has exited, because their result would be lost and the user could not stop
 /// them.
 fn cancel_when_shell_exits(orphaned: &CancelToken) {
-    let (orphaned, shell) = (orphaned.clone(), rustix::process::getppid());
+    let orphaned = orphaned.clone();
+    let shell = rustix::process::getppid();
     std::thread::spawn(move || {
         while rustix::process::getppid() == shell {
             std::thread::park_timeout(PARENT_CHECK_INTERVAL);
@@ -94,7 +95,9 @@ pub struct EtcdPlugin {
 
 impl EtcdPlugin {
     fn new(catalogue: &'static [CatalogueEntry], nushell: NushellVersion) -> Self {
-        let (driver, members, orphaned) = (OnceLock::new(), MemberCache::default(), CancelToken::new());
+        let driver = OnceLock::new();
+        let members = MemberCache::default();
+        let orphaned = CancelToken::new();
         EtcdPlugin {
             catalogue,
             driver,

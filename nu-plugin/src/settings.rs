@@ -31,7 +31,8 @@ impl<'a> CallerShell<'a> {
     /// # Errors
     /// The shell has no current directory, or a variable cannot be read.
     pub fn new(engine: &'a EngineInterface) -> Result<Self> {
-        let (cwd, later) = (engine.get_current_dir().map_err(wrap_shell_error)?, engine.clone());
+        let cwd = engine.get_current_dir().map_err(wrap_shell_error)?;
+        let later = engine.clone();
         let variables = CallerVariables::new(move |name| read_env_var(&later, name));
         let dirs = CallerDirs::from_env(PathBuf::from(cwd), |name| variables.read_exactly(name));
         variables.check_reads()?;

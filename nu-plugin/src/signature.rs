@@ -61,7 +61,8 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
 
 /// Returns the types of input. Nushell refuses all others, unless `nothing` is the only one. So `any` lets a loop pass its item.
 fn list_input_types(entry: &CatalogueEntry) -> Vec<Type> {
-    let (names, rows) = (Type::list(Type::String), Type::table());
+    let names = Type::list(Type::String);
+    let rows = Type::table();
     let own = match entry.spec.input {
         Some(PipedInput::Keys) => vec![rows, names, Type::Any],
         Some(PipedInput::Rows) => vec![rows, Type::Binary, Type::Any],

@@ -49,8 +49,8 @@ pub fn serve_nushell<P: Plugin>(make_plugin: impl FnOnce(NushellVersion) -> P) -
         ClientCommunicationIo::Stdio(input, output) => (Box::new(input), Box::new(output), true),
         ClientCommunicationIo::LocalSocket { read_in, write_out } => (Box::new(read_in), Box::new(write_out), false),
     };
-    let (mut input, mut output) =
-        (BufReader::with_capacity(BUFFER_SIZE, input), BufWriter::with_capacity(BUFFER_SIZE, output));
+    let mut input = BufReader::with_capacity(BUFFER_SIZE, input);
+    let mut output = BufWriter::with_capacity(BUFFER_SIZE, output);
     output.write_all(ENCODING).and_then(|()| output.flush()).map_err(to_shell_error)?;
     // Nushell closes the first connection if the plugin supports a local socket.
     let Ok(hello) = rmpv::decode::read_value(&mut input) else { return Ok(()) };

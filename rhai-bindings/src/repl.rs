@@ -151,7 +151,8 @@ impl InteractiveShell<'_> {
                 (Some(code), _) | (None, Err(InputStop::Exit(code))) => return Ok(code),
                 _ => self.prompted = self.cluster_name(),
             }
-            let (is_after_failure, prompted_at) = (done.is_err() && has_waiting_input(), Instant::now());
+            let is_after_failure = done.is_err() && has_waiting_input();
+            let prompted_at = Instant::now();
             done = match self.editor.read_line(&ClusterPrompt(self.output.paint(ColourRole::Prompt, &self.prompted)))? {
                 Signal::Success(text) => {
                     // The shell also works without saved history.
@@ -211,7 +212,9 @@ impl InteractiveShell<'_> {
 
     /// Runs the inputs of a text in order. After a failure or Ctrl-C, the others are not run: they may rely on it.
     fn run_block(&mut self, text: &str, echoes: bool) -> InputResult {
-        let (signals, had_more, mut rest) = (self.received.count(), self.has_more, text);
+        let signals = self.received.count();
+        let had_more = self.has_more;
+        let mut rest = text;
         self.define_functions(text);
         while !rest.is_empty() {
             let input;
@@ -244,7 +247,8 @@ impl InteractiveShell<'_> {
 
     /// Runs an input, and prints its duration if that is wanted or long.
     fn run_timed(&mut self, text: &str, shows_time: bool) -> InputResult {
-        let (input, start) = (self.parser().parse(text), Instant::now());
+        let input = self.parser().parse(text);
+        let start = Instant::now();
         self.paged_time.take();
         let done = self.run_input(input);
         let took = start.elapsed().saturating_sub(self.paged_time.get());

@@ -96,7 +96,8 @@ impl TestCaller {
     /// The operation failed.
     pub fn call_on_file(&self, file: &Path, name: &str, args: serde_json::Value) -> Result<serde_json::Value> {
         let file = DbFile { path: file.to_owned(), skip_hash_check: false };
-        let (args, source) = (json_to_record(args), Some(DataSource::File(file)));
+        let args = json_to_record(args);
+        let source = Some(DataSource::File(file));
         let answer =
             self.run_entry(name, |entry| OperationCall { source, ..OperationCall::new(entry, args, &self.dirs) });
         answer.map(|value| value_to_json(&value))

@@ -37,7 +37,8 @@ pub fn choose_profile(caller: &TestCaller, endpoints: &str, hangs: bool) -> Prof
 
 /// Runs an operation that has to fail without waiting for a long timeout, and returns its error.
 pub fn expect_error(caller: &TestCaller, profile: &Profile, name: &str, args: serde_json::Value) -> Error {
-    let (panics, start) = (count_panics(), Instant::now());
+    let panics = count_panics();
+    let start = Instant::now();
     let error = match caller.call_for_value(profile, name, json_to_record(args)) {
         Err(error) => error,
         Ok(answer) => panic!("{name} did not fail, and answered {}", value_to_json(&answer)),
@@ -128,7 +129,8 @@ impl CaseTable {
         let text = error_text(error);
         assert!(text.contains(data), "{case}: {data:?} is not in {text}");
         assert!(error.help().is_some_and(|help| !help.is_empty()), "{case}: there is no remedy: {text}");
-        let (code, message) = (error.code(), message_without_data(error, data));
+        let code = error.code();
+        let message = message_without_data(error, data);
         let same = self.messages.iter().find(|(_, known, other)| (*known, other) == (code, &message));
         let like = same.map(|(first, ..)| format!(", like {first}")).unwrap_or_default();
         if like.is_empty() {

@@ -53,7 +53,9 @@ impl Deref for RealMachines {
 impl RealMachines {
     /// Boots the machines, and waits until the cluster serves.
     pub fn boot(version: &str) -> Self {
-        let (debian, tools, home) = (find_tool("systemd-host"), find_etcd(version), TestHome::new());
+        let debian = find_tool("systemd-host");
+        let tools = find_etcd(version);
+        let home = TestHome::new();
         home.write_config(PROFILE);
         std::fs::create_dir(home.path().join("tls")).expect("a directory");
         let authority = CertAuthority::new(&home.path().join("tls"), "lab", CertValidity::Current);

@@ -96,7 +96,8 @@ impl RestoredCluster {
 
     /// Stops the members with SIGTERM, and starts them again.
     pub fn restart(self) -> Self {
-        let (members, tools) = (self.members.clone(), self.tools.clone());
+        let members = self.members.clone();
+        let tools = self.tools.clone();
         drop(self);
         RestoredCluster::start(&members, &tools)
     }

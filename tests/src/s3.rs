@@ -43,7 +43,8 @@ impl S3Server {
     }
 
     fn start_with(has_tls: bool) -> Self {
-        let (home, port) = (TestHome::new(), find_free_port());
+        let home = TestHome::new();
+        let port = find_free_port();
         let [data, versions, attributes] = ["data", "versions", "attributes"].map(|name| home.path().join(name));
         for directory in [&data.join("bucket"), &versions, &attributes] {
             std::fs::create_dir_all(directory).expect("a directory");
@@ -130,10 +131,11 @@ impl S3Server {
     /// # Panics
     /// The server refused.
     pub fn request(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> String {
-        let (host, time) =
-            (format!("127.0.0.1:{}", self.port), chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string());
+        let host = format!("127.0.0.1:{}", self.port);
+        let time = chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string();
         let sum = digest::digest(&digest::SHA256, body);
-        let (hash, checksum) = (to_hex(sum.as_ref()), base64::Engine::encode(&base64::prelude::BASE64_STANDARD, sum));
+        let hash = to_hex(sum.as_ref());
+        let checksum = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, sum);
         let mut headers = headers.to_vec();
         headers.extend([("host", &*host), ("x-amz-content-sha256", &hash), ("x-amz-date", &time)]);
         headers.extend((!body.is_empty()).then_some(("x-amz-checksum-sha256", &*checksum)));
@@ -251,7 +253,8 @@ impl S3Proxy {
     pub fn start(server: &S3Server) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let proxy = S3Proxy { port: listener.local_addr().expect("a port").port(), state: Arc::default() };
-        let (state, target) = (Arc::clone(&proxy.state), server.port);
+        let state = Arc::clone(&proxy.state);
+        let target = server.port;
         std::thread::spawn(move || {
             for client in listener.incoming().flatten().take_while(|_| !state.is_stopped.load(Ordering::SeqCst)) {
                 let state = Arc::clone(&state);
@@ -369,7 +372,8 @@ impl S3ProxyState {
 
     fn choose_fault(&self, head: &str) -> Option<S3Fault> {
         let mut words = head.split(' ').map(str::to_owned);
-        let (method, target) = (words.next()?, words.next()?);
+        let method = words.next()?;
+        let target = words.next()?;
         let request = {
             let mut requests = self.requests.lock().expect("the requests");
             let request = S3Request { number: requests.len() + 1, method, target, head: head.to_owned() };

@@ -25,7 +25,8 @@ impl SharedCluster {
         let start = || TestCluster::start("3.6", SandboxOptions { tls, ..SandboxOptions::default() });
         let cluster = running.upgrade().unwrap_or_else(|| Arc::new(start()));
         *running = Arc::downgrade(&cluster);
-        let (caller, sandbox) = (TestCaller::new(), cluster.sandbox.directory());
+        let caller = TestCaller::new();
+        let sandbox = cluster.sandbox.directory();
         let link = caller.home().join(sandbox.strip_prefix(cluster.home()).expect("a sandbox lies in its home"));
         std::fs::create_dir_all(link.parent().expect("a parent")).expect("a directory");
         std::os::unix::fs::symlink(sandbox, link).expect("a link");

@@ -25,7 +25,8 @@ impl UpgradableCluster {
         let links = tempfile::tempdir().expect("a directory for the links");
         let mut only = options.only;
         for number in 1..=options.members {
-            let (name, path) = (format!("infra{number}"), links.path().join(format!("infra{number}")));
+            let name = format!("infra{number}");
+            let path = links.path().join(format!("infra{number}"));
             std::os::unix::fs::symlink(&program, &path).expect("a link");
             let member: &mut MemberOptions = only.entry(name).or_default();
             member.etcd = Some(path.to_string_lossy().into_owned());
@@ -37,7 +38,8 @@ impl UpgradableCluster {
 
     /// Sets the etcd binary for the next start of a member.
     pub fn set_etcd(&self, member: &str, program: &Path) {
-        let (link, new) = (self.links.path().join(member), self.links.path().join(format!("{member}.new")));
+        let link = self.links.path().join(member);
+        let new = self.links.path().join(format!("{member}.new"));
         std::os::unix::fs::symlink(program, &new).expect("a link");
         std::fs::rename(new, link).expect("a link in its place");
     }

@@ -71,7 +71,8 @@ pub fn run_on_versions(versions: &[&'static str], test: impl Fn(VersionSetup) + 
     };
     std::thread::scope(|scope| {
         let start = |(number, version): (usize, &&'static str)| {
-            let (setup, test) = (new_setup(number, version), &test);
+            let setup = new_setup(number, version);
+            let test = &test;
             let name = format!("{} on etcd {version}", std::thread::current().name().unwrap_or("a test"));
             let thread = std::thread::Builder::new().name(name);
             let run = move || {

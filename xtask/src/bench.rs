@@ -139,7 +139,8 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
         return Err(Error::new(format!("these subjects failed, as shown above: {}", failed.join(", "))));
     }
     if options.writes_page {
-        let (page, readme) = (settings.root.join(PAGE), settings.root.join("README.md"));
+        let page = settings.root.join(PAGE);
+        let readme = settings.root.join("README.md");
         let results = report::format_summary(&headlines) + &text;
         write_file(&page, &report::replace_results(&read_file(&page)?, &results)?)?;
         write_file(&readme, &report::replace_headlines(&read_file(&readme)?, &headlines))?;
@@ -166,7 +167,8 @@ fn describe_method(bench: &BenchRun, is_debug: bool) -> Result<String> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let cpu = measure::read_field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
     let etcd = setup::etcd::built_version("3.6")?;
-    let (nu, runs) = (setup::nu::VERSION, bench.size.runs);
+    let nu = setup::nu::VERSION;
+    let runs = bench.size.runs;
     Ok(format!(
         "## Method\n\n\
          All figures come from one run on {date}, with a {build} build of {version}.\n\n\

@@ -31,7 +31,8 @@ pub(crate) fn run(settings: &TaskSettings, root: Option<PathBuf>) -> Result<()> 
 /// Copies a binary and registers it with cargo, so that `cargo install` replaces it and `cargo uninstall` removes it.
 fn install_program(root: &Path, name: &str, program: &Path, package: &str) -> Result<()> {
     // A running binary cannot be overwritten, but another file can be renamed over it.
-    let (part, installed) = (root.join(format!("bin/.{name}.part")), root.join("bin").join(name));
+    let part = root.join(format!("bin/.{name}.part"));
+    let installed = root.join("bin").join(name);
     fs::copy(program, &part).map_err(Error::io_error("write", &part))?;
     fs::rename(&part, &installed).map_err(Error::io_error("replace", &installed))?;
 

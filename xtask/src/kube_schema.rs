@@ -44,8 +44,9 @@ fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<St
     let cache = LockedCache::open(&settings.cache)?;
     let go = go::install(settings, &cache)?;
     let directory = cache.create_staging_dir("kube-schema")?;
-    let (source, copy, module) =
-        (settings.root.join(GENERATOR_PATH), directory.join("main.go"), directory.join("go.mod"));
+    let source = settings.root.join(GENERATOR_PATH);
+    let copy = directory.join("main.go");
+    let module = directory.join("go.mod");
     fs::copy(&source, &copy).map_err(Error::io_error("copy", &source))?;
     // client-go 0.37.3 belongs to Kubernetes 1.37.3.
     let requirement = format!("k8s.io/client-go v0.{}.{}", version.minor, version.patch);

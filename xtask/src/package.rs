@@ -67,7 +67,9 @@ struct PackageJob<'a> {
 
 /// Builds the binaries, packs them, and checks the packages.
 pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
-    let (mut is_test, mut is_quick, mut directory) = (false, false, None);
+    let mut is_test = false;
+    let mut is_quick = false;
+    let mut directory = None;
     let mut options = options.iter();
     while let Some(option) = options.next() {
         match *option {
@@ -132,7 +134,8 @@ fn make_packages<'a>(
         let started = Instant::now();
         format.write_package(&job)?;
         contents::check_package(&job, format)?;
-        let (name, size) = (format.name_file(&job), read_size(&job.locate_package(format))?.div_ceil(1_000_000));
+        let name = format.name_file(&job);
+        let size = read_size(&job.locate_package(format))?.div_ceil(1_000_000);
         print_progress(format.word(), &format!("{name}: {size} MB, built and checked in {}", format_elapsed(started)));
     }
     let names = PackageFormat::ALL.map(|format| format.name_file(&job));

@@ -26,7 +26,8 @@ fn metadata_name(path: &Path) -> String {
 /// # Errors
 /// The listing or a metadata file cannot be fetched. A part of the backups must not pass for all.
 pub(crate) async fn read_bucket(repository: &BackupRepository) -> Result<SnapshotListing> {
-    let (files, path) = (&repository.files, repository.location.path());
+    let files = &repository.files;
+    let path = repository.location.path();
     let listing = files.list().await?;
     if listing.files.is_empty()
         && let Some(parent) = files.parent()
@@ -38,7 +39,8 @@ pub(crate) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
     let snapshots = || listing.files.iter().filter(|file| is_snapshot_name(file.name.as_ref()));
     let reads: Vec<_> = snapshots().map(|file| read_metadata_of(files, sizes, file)).collect();
     let all_metadata: Vec<_> = stream::iter(reads).buffered(REQUESTS_AT_ONCE).try_collect().await?;
-    let (mut contents, mut clock) = (SnapshotListing::default(), None);
+    let mut contents = SnapshotListing::default();
+    let mut clock = None;
     for (file, metadata) in snapshots().zip(all_metadata) {
         // Without any metadata, another run has just deleted the backup.
         let (path, Some(metadata)) = (path.join(&file.name), metadata) else { continue };
@@ -95,7 +97,8 @@ pub(crate) async fn is_backup_locked(files: &Location, backup: &BackupFile) -> R
 
 /// Deletes a backup. If the server refuses to delete the snapshot, the metadata file is put back.
 pub(crate) async fn delete_backup(files: &Location, backup: &BackupFile) -> Result<()> {
-    let (name, metadata) = (file_name(&backup.path), metadata_name(&backup.path));
+    let name = file_name(&backup.path);
+    let metadata = metadata_name(&backup.path);
     files.delete(&metadata).await?;
     let deleted = files.delete(&name).await;
     // After other errors the request may still arrive, and the metadata would describe nothing.

@@ -116,7 +116,8 @@ impl BackupHistory<'_> {
 
     /// Returns true if it has had no write since another history began, and no sign of life either, or none for a day.
     pub(crate) fn has_ended_before(&self, new: &BackupHistory<'_>) -> bool {
-        let (start, last) = (Some(new.find_first_time()), self.find_last_time());
+        let start = Some(new.find_first_time());
+        let last = self.find_last_time();
         let day_later = last.map(|last| UtcTimestamp(last.0.saturating_add(24 * HOUR)));
         self.find_last_write() < start && (last < start || day_later < new.find_last_time())
     }
@@ -186,11 +187,13 @@ impl BackupCatalog {
     pub fn list_histories(&self) -> Vec<BackupHistory<'_>> {
         let mut histories = BTreeMap::new();
         for log in &self.logs.logs {
-            let (id, cluster_id) = (log.manifest.history_id, log.manifest.cluster_id);
+            let id = log.manifest.history_id;
+            let cluster_id = log.manifest.cluster_id;
             histories.insert(id, BackupHistory { id, cluster_id, backups: Vec::new(), log: Some(log) });
         }
         for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.verified) {
-            let (id, cluster_id) = (backup.history_id(), backup.metadata.cluster_id);
+            let id = backup.history_id();
+            let cluster_id = backup.metadata.cluster_id;
             let history =
                 histories.entry(id).or_insert(BackupHistory { id, cluster_id, backups: Vec::new(), log: None });
             history.backups.push(backup);
@@ -200,7 +203,8 @@ impl BackupCatalog {
 
     /// Lists the histories that have ended, each with the one that a restore has put in its place.
     fn list_restores(&self, dirs: &CallerDirs) -> Vec<HistoryRestore> {
-        let (histories, mut restores) = (self.list_histories(), Vec::new());
+        let histories = self.list_histories();
+        let mut restores = Vec::new();
         let given_up = self.list_given_up();
         for new in histories.iter().filter(|history| !given_up.contains(&history.id)) {
             let mut sources = new.list_restore_sources();
@@ -209,7 +213,8 @@ impl BackupCatalog {
                 .iter()
                 .all(|it| it.cluster_id != new.cluster_id || it.find_first_time() >= new.find_first_time())
             {
-                let (all, cluster) = (histories.iter().collect::<Vec<_>>(), (new.cluster_id, &new.find_origin()));
+                let all = histories.iter().collect::<Vec<_>>();
+                let cluster = (new.cluster_id, &new.find_origin());
                 let lowest = new.backups.iter().map(|backup| backup.metadata.revision).min();
                 sources.extend(lowest.into_iter().flat_map(|it| list_recorded_sources(dirs, &all, cluster, it)));
             }
@@ -231,7 +236,9 @@ impl BackupCatalog {
     /// Lists the histories that one has replaced, directly or through others. The flag is true if it has taken over their URLs. Otherwise
     /// it may be a clone, and they may still run.
     pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeMap<HistoryId, bool> {
-        let (restores, mut found, mut left) = (self.list_restores(dirs), BTreeMap::new(), vec![(id, true)]);
+        let restores = self.list_restores(dirs);
+        let mut found = BTreeMap::new();
+        let mut left = vec![(id, true)];
         while let Some((next, is_in_place)) = left.pop() {
             for restore in restores.iter().filter(|restore| restore.new == next && restore.old != id) {
                 let is_in_place = is_in_place && restore.is_in_place;
@@ -294,7 +301,8 @@ impl BackupCatalog {
     /// # Errors
     /// The location has several histories that no restore connects.
     pub fn find_newest(&self, ctx: &CallContext<'_>) -> Result<Option<RecoveryRoute>> {
-        let (histories, restores) = (self.list_histories(), self.list_restores(ctx.caller_dirs()));
+        let histories = self.list_histories();
+        let restores = self.list_restores(ctx.caller_dirs());
         // A cluster that the settings still name was cloned rather than replaced.
         let settings = ctx.require_settings().ok().filter(|profile| !profile.assumed);
         let is_named =
@@ -451,7 +459,8 @@ pub(crate) struct SeveralHistories {
 impl SeveralHistories {
     pub(crate) fn new(catalog: &BackupCatalog, problem: String, routes: &[RecoveryRoute]) -> Self {
         let describe = |route: &RecoveryRoute| {
-            let (name, gap) = (quote_argument(&route.to_name().to_string_lossy()), catalog.mark_gap(route));
+            let name = quote_argument(&route.to_name().to_string_lossy());
+            let gap = catalog.mark_gap(route);
             match route.limit {
                 PastLimit::Time(_) => format!("{name} (cluster {}{gap})", route.cluster_id),
                 _ => format!(

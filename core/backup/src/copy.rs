@@ -59,7 +59,8 @@ impl BackupCopier<'_> {
     /// # Errors
     /// A snapshot was not copied.
     pub async fn copy_snapshots(&self, ctx: &CallContext<'_>, missing: &[BackupFile]) -> Result<Vec<BackupFile>> {
-        let (mut copied, mut failures) = (Vec::new(), Vec::new());
+        let mut copied = Vec::new();
+        let mut failures = Vec::new();
         for backup in missing {
             let target =
                 BackupTarget::open(ctx, self.to, backup.metadata.cluster_id, self.recipients, BackupJob::Snapshot)?;

@@ -77,8 +77,8 @@ pub async fn follow_cluster(
     let keeper = Housekeeper::new(ctx, &shared, repository, end);
     let mut run = FollowRun { ctx, shared: &shared, repository, end, keeper, history: None };
     let done = {
-        let (mut work, mut reload) =
-            (Box::pin(run.run_sessions()), Box::pin(reload_settings(ctx, &shared, options, repository)));
+        let mut work = Box::pin(run.run_sessions());
+        let mut reload = Box::pin(reload_settings(ctx, &shared, options, repository));
         loop {
             tokio::select! {
                 biased;
@@ -102,7 +102,8 @@ pub async fn plan_follow(
     repository: &BackupRepository,
     options: &FollowOptions,
 ) -> Result<(FollowOutcome, Vec<PathBuf>)> {
-    let (cluster, view) = (ctx.require_cluster()?, observe_members(ctx, ObserveDepth::Reads).await?.require_access()?);
+    let cluster = ctx.require_cluster()?;
+    let view = observe_members(ctx, ObserveDepth::Reads).await?.require_access()?;
     check_not_replaced(cluster, &view)?;
     let settings = FollowSettings::new(ctx, options, cluster.profile(), &repository.location)?;
     let catalog = repository.read_catalog_if_any().await?;
@@ -124,13 +125,15 @@ async fn reload_settings(
     options: &FollowOptions,
     repository: &BackupRepository,
 ) -> Error {
-    let (first, mut failure) = (shared.cluster.profile(), RepeatedFailure::default());
+    let first = shared.cluster.profile();
+    let mut failure = RepeatedFailure::default();
     // Settings from Nushell's configuration are in no file.
     let is_stored = reread_profile(ctx, first).is_ok_and(|it| {
         (&it.name, &it.encrypt_to, &it.maintain, &it.backups, it.compress)
             == (&first.name, &first.encrypt_to, &first.maintain, &first.backups, first.compress)
     });
-    let (mut mounted, mut stale) = (MountedFiles::list(first, options), RepeatedFailure::default());
+    let mut mounted = MountedFiles::list(first, options);
+    let mut stale = RepeatedFailure::default();
     loop {
         sleep(SETTINGS_INTERVAL).await;
         match mounted.check_current() {
@@ -138,8 +141,8 @@ async fn reload_settings(
             Err(error) => stale.report(shared, "the changed settings are not applied", &error),
             Ok(()) => {}
         }
-        let (old, profile) =
-            (shared.settings(), if is_stored { reread_profile(ctx, first) } else { Ok(first.clone()) });
+        let old = shared.settings();
+        let profile = if is_stored { reread_profile(ctx, first) } else { Ok(first.clone()) };
         let new = profile
             .and_then(|profile| FollowSettings::new(ctx, options, &profile, &repository.location))
             .and_then(|new| {
@@ -168,7 +171,8 @@ async fn reload_settings(
 
 /// Sends segments and heartbeats until the writer is replaced.
 async fn send_until_replaced(shared: &FollowShared, spool: &SegmentSpool) {
-    let (mut failure, mut pause) = (RepeatedFailure::default(), SEND_PAUSE);
+    let mut failure = RepeatedFailure::default();
+    let mut pause = SEND_PAUSE;
     loop {
         let (writer, is_progressing) = {
             let state = shared.lock_state();
@@ -265,7 +269,9 @@ impl FollowRun<'_> {
 
     /// Waits until this process may record. Returns false if the run has ended.
     async fn wait_for_log(&mut self, spool: &SegmentSpool, mut is_first: bool) -> Result<bool> {
-        let (ctx, mut failure, mut has_warned) = (self.ctx, RepeatedFailure::default(), false);
+        let ctx = self.ctx;
+        let mut failure = RepeatedFailure::default();
+        let mut has_warned = false;
         loop {
             match ctx.run_cancellable(self.take_over(spool)).await {
                 _ if ctx.cancel_token().is_cancelled() => return Ok(false),
@@ -274,8 +280,8 @@ impl FollowRun<'_> {
                 Ok(ClaimOutcome::Busy(history)) => {
                     (self.history, is_first) = (Some(history), false);
                     if !std::mem::replace(&mut has_warned, true) {
-                        let (location, timeout) =
-                            (&self.repository.location, self.repository.location.takeover_timeout() / SECOND);
+                        let location = &self.repository.location;
+                        let timeout = self.repository.location.takeover_timeout() / SECOND;
                         self.shared.warn(format!(
                             "another `backup follow` writes this cluster's change log in {location}; this one is a standby, and takes \
                              over when the other stops or records nothing for {timeout} seconds"
@@ -298,7 +304,8 @@ impl FollowRun<'_> {
     }
 
     async fn take_over(&mut self, spool: &SegmentSpool) -> Result<ClaimOutcome> {
-        let (settings, claimer) = (self.shared.settings(), &mut self.keeper.claimer);
+        let settings = self.shared.settings();
+        let claimer = &mut self.keeper.claimer;
         claimer.deliver(spool, &settings).await?;
         for path in list_spool_paths(self.ctx.caller_dirs(), &self.repository.location) {
             // The spool of a process with other endpoints. Its failure must not stop this one.
@@ -314,7 +321,8 @@ impl FollowRun<'_> {
     }
 
     async fn wait_while_busy(&mut self, history: HistoryId, id: &str) {
-        let (start, steps) = (Instant::now(), if self.repository.location.is_bucket() { 10 } else { 1 });
+        let start = Instant::now();
+        let steps = if self.repository.location.is_bucket() { 10 } else { 1 };
         while start.elapsed() < STANDBY_REVIEW {
             for _ in 0..steps {
                 sleep(Duration::from_secs(1)).await;
@@ -371,10 +379,14 @@ impl FollowRun<'_> {
         spool: &Arc<SegmentSpool>,
         mut resumed: Option<ChainPosition>,
     ) -> Result<SessionEnd> {
-        let (ctx, shared, stop, stop_sending) = (self.ctx, self.shared, CancelToken::new(), CancelToken::new());
+        let ctx = self.ctx;
+        let shared = self.shared;
+        let stop = CancelToken::new();
+        let stop_sending = CancelToken::new();
         let _stop_all = (stop.clone().drop_guard(), stop_sending.clone().drop_guard());
         let mut watching = tokio::spawn(watch::record_changes(Arc::clone(shared), Arc::clone(spool), stop.clone()));
-        let (for_sender, token) = ((Arc::clone(shared), Arc::clone(spool)), stop_sending.clone());
+        let for_sender = (Arc::clone(shared), Arc::clone(spool));
+        let token = stop_sending.clone();
         let mut sending =
             tokio::spawn(
                 async move { token.run_until_cancelled(send_until_replaced(&for_sender.0, &for_sender.1)).await },

@@ -16,7 +16,8 @@ pub fn describe_gaps<'b>(backups: impl IntoIterator<Item = &'b BackupFile>) -> O
         0 => String::new(),
         count => format!("; older backups that lack revisions: {count}"),
     };
-    let (path, member) = (path.display(), etcdsh_base::units::escape_word(&metadata.member));
+    let path = path.display();
+    let member = etcdsh_base::units::escape_word(&metadata.member);
     Some(format!("{path} lacks revisions, so {member} had probably lost writes when it sent that backup{older}"))
 }
 

@@ -88,7 +88,8 @@ pub async fn find_earlier_backups(
     for catalog in catalogs.iter_mut().flatten() {
         catalog.add_unsent(ctx, UnsentEvents::Overdue).await;
     }
-    let (mut states, mut logs) = (list_saved_snapshots(&ctx.caller_dirs().state, cluster), Vec::new());
+    let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
+    let mut logs = Vec::new();
     // Only the names of these are read, and those have no revision.
     let limit = find_time_of(ctx.caller_dirs(), cluster, Revision(last.0.saturating_add(1)));
     states.retain(|(time, _)| limit.is_none_or(|limit| *time <= limit.0));
@@ -144,7 +145,8 @@ pub async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSo
             Ok(catalog) => catalog,
             Err(error) => {
                 if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
-                    let (file, error) = (file.display(), error.to_single_line());
+                    let file = file.display();
+                    let error = error.to_single_line();
                     ctx.warn(format!("cannot find out whether there are newer backups than {file}: {error}"));
                 }
                 return None;
@@ -152,7 +154,9 @@ pub async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSo
         };
     let is_file = |path: &Path| metadata_path(path).file_name() == metadata_path(&file).file_name();
     let own = catalog.snapshots.backups.iter().find(|backup| is_file(&backup.path))?;
-    let (cluster_id, time, revision) = (own.metadata.cluster_id, own.metadata.timestamp(), own.metadata.revision);
+    let cluster_id = own.metadata.cluster_id;
+    let time = own.metadata.timestamp();
+    let revision = own.metadata.revision;
     // A cluster that was restored has another ID, and the same clients.
     let origin = own.origin();
     let of_cluster = catalog.list_histories().into_iter().filter(|it| {
@@ -196,7 +200,8 @@ pub(crate) fn describe_successor(ctx: &CallContext<'_>, catalog: &BackupCatalog,
     let has_replaced = |id: &HistoryId| catalog.list_replaced_by(ctx.caller_dirs(), *id).get(&history) == Some(&true);
     let successors = catalog.list_histories().into_iter().map(|history| history.id).filter(has_replaced);
     let route = successors.filter_map(|id| catalog.find_newest_of(id)).max_by_key(|route| route.time)?;
-    let (name, time) = (quote_argument(&route.to_name().to_string_lossy()), format_seconds(route.dated.0));
+    let name = quote_argument(&route.to_name().to_string_lossy());
+    let time = format_seconds(route.dated.0);
     Some(format!(
         "this snapshot is from before a restore. The restored cluster has later backups, of which the newest is {name}, from {time}"
     ))

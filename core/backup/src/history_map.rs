@@ -33,7 +33,9 @@ impl HistoryMap {
         (from, to): (&BackupCatalog, &BackupCatalog),
         new: Option<NewBackup<'_>>,
     ) -> Self {
-        let (mut map, mut sources, mut targets) = (HistoryMap::default(), from.list_histories(), to.list_histories());
+        let mut map = HistoryMap::default();
+        let mut sources = from.list_histories();
+        let mut targets = to.list_histories();
         let mut taken: BTreeSet<_> = targets.iter().chain(&sources).map(|history| history.id).collect();
         // A copy that is up to date comes first, so that no other history takes its place.
         let find_shared =
@@ -69,7 +71,8 @@ impl HistoryMap {
             let mut restored_from = Vec::new();
             if let Some(backup) = newest {
                 let ended: Vec<_> = targets.iter().filter(|target| target.has_ended_before(source)).collect();
-                let (cluster, state) = ((source.cluster_id, &source.find_origin()), backup.metadata.to_point());
+                let cluster = (source.cluster_id, &source.find_origin());
+                let state = backup.metadata.to_point();
                 restored_from = find_restore_sources(ctx, &ended, cluster, (find_content(backup, new), state)).await;
             }
             map.0.insert(source.id, (id, restored_from));
@@ -92,7 +95,8 @@ impl HistoryMap {
 
     /// Gives a backup of the source the history that it has in the target.
     pub fn apply_to_backup(&self, metadata: &mut BackupMetadata) {
-        let (history_id, since) = (HistoryId(metadata.cluster_id), metadata.timestamp());
+        let history_id = HistoryId(metadata.cluster_id);
+        let since = metadata.timestamp();
         if metadata.lineage.is_none() && self.get(history_id) != history_id {
             let origin = ClusterOrigin::default();
             metadata.lineage =
@@ -196,7 +200,8 @@ async fn is_one_history(
     if has_gone_back {
         return false;
     }
-    let (is_shared, mut both) = (source.has_common_past(target), [source, target]);
+    let is_shared = source.has_common_past(target);
+    let mut both = [source, target];
     both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
     let [earlier, later] = both;
     let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return is_shared };

@@ -342,7 +342,8 @@ impl HistoryFinder<'_> {
         snapshot: &Path,
         (time, revision): (UtcTimestamp, Revision),
     ) -> BackupLineage {
-        let (cluster_id, origin) = (self.live.cluster_id(), self.live.origin().clone());
+        let cluster_id = self.live.cluster_id();
+        let origin = self.live.origin().clone();
         let histories = self.catalog.list_histories();
         let mut same_id: Vec<_> = histories.iter().filter(|history| history.cluster_id == cluster_id).collect();
         same_id.sort_by_key(|history| {

@@ -87,7 +87,8 @@ pub(crate) async fn read_logs(repository: &BackupRepository) -> Result<ChangeLog
     let listing = directory.list().await?;
     let parse = |name: &String| name.parse().ok().map(HistoryId).filter(|id| id.to_string() == *name);
     let histories = listing.directories.iter().filter_map(parse);
-    let (mut entries, mut problems) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut problems = Vec::new();
     let histories: Vec<_> = histories.collect();
     for (id, newest) in
         histories.iter().zip(try_join_all(histories.iter().map(|id| manifest::read_newest(repository, *id))).await?)
@@ -155,7 +156,9 @@ impl ChangeLog {
             *modified < committed && manifest.find_chain(*chain).is_none_or(|chain| !chain.is_closed)
         };
         let stored_revision = listing.ends.iter().filter(is_due).map(|(_, revision, _)| *revision).max();
-        let (entry, lines, files) = ((number, modified), BTreeMap::new(), listing.files);
+        let entry = (number, modified);
+        let lines = BTreeMap::new();
+        let files = listing.files;
         let lost_ends = listing.lost_ends;
         let mut log = ChangeLog { manifest, entry, location, lines, files, stored_revision, lost_ends, snapshots };
         log.add_segments(listing.segments);

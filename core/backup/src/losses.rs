@@ -54,7 +54,8 @@ impl BackupCatalog {
     /// Lists the histories in whose place one runs, although no restore has replaced them.
     pub(crate) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
         let Some(own) = self.list_histories().into_iter().find(|history| history.id == id) else { return Vec::new() };
-        let (origin, replaced) = (own.find_origin(), self.list_replaced_by(dirs, id));
+        let origin = own.find_origin();
+        let replaced = self.list_replaced_by(dirs, id);
         let revision = own.backups.first().map_or(0, |newest| newest.metadata.revision.0);
         let is_earlier = |(old, end): &(BackupHistory<'_>, Revision)| {
             let is_in_place = old.find_origin().is_known_same(&origin);

@@ -11,7 +11,8 @@ pub(crate) fn list_last_elsewhere<'b>(
     current: ClusterOrigin,
     backups: impl Iterator<Item = &'b BackupFile>,
 ) -> Vec<&'b BackupFile> {
-    let (mut origins, mut found) = (vec![current], Vec::new());
+    let mut origins = vec![current];
+    let mut found = Vec::new();
     for (backup, origin) in backups.filter(|it| it.metadata.verified).map(|it| (it, it.origin())) {
         if !origins.iter().any(|later| later.shares_urls(&origin)) {
             found.push(backup);

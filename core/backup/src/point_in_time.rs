@@ -144,7 +144,8 @@ pub async fn open_points_in_time(
         "db" => Some((*name, ctx.file.as_ref()?.path.clone())),
         name => Some((name, ctx.caller_dirs().absolute_path(args.get(name)?.as_text()?))),
     };
-    let (paths, mut limit) = (entry.spec.read_at.iter().filter_map(find_path).collect::<Vec<_>>(), read_limit(args)?);
+    let paths = entry.spec.read_at.iter().filter_map(find_path).collect::<Vec<_>>();
+    let mut limit = read_limit(args)?;
     let chosen = paths.iter().position(|(_, path)| is_location(path)).unwrap_or(0);
     // Such an operation reads a revision from the history of a cluster or snapshot.
     let has_own_revision = entry.has_own_param(REVISION) && matches!(limit, Some(PastLimit::Revision(_)));
@@ -163,12 +164,11 @@ pub async fn open_points_in_time(
     }
     let mut file = None;
     for (at, (argument, path)) in paths.into_iter().enumerate() {
-        let (named, given) = (split_point_in_time(&path), limit.filter(|_| at == chosen));
+        let named = split_point_in_time(&path);
+        let given = limit.filter(|_| at == chosen);
         if named.is_some() && given.is_some() {
-            let (name, problem) = (
-                if time.is_some() { AT } else { REVISION },
-                format!("cannot be combined with the point in time in {}", path.display()),
-            );
+            let name = if time.is_some() { AT } else { REVISION };
+            let problem = format!("cannot be combined with the point in time in {}", path.display());
             return Err(BadArgument::invalid(name, problem, "specify the point in time only once").into());
         }
         let (path, limit) = match resumed.clone().filter(|_| at == chosen) {
@@ -425,7 +425,8 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
             Ok(None)
         };
     };
-    let (location, listed) = (catalog.location.clone(), std::cell::Cell::new(Some(catalog)));
+    let location = catalog.location.clone();
+    let listed = std::cell::Cell::new(Some(catalog));
     let open = async || {
         let mut catalog = match listed.take() {
             Some(catalog) => catalog,
@@ -478,7 +479,8 @@ async fn open_route(
     (route, asked): (&RecoveryRoute, PastLimit),
     name: &Path,
 ) -> Result<()> {
-    let (mut revision, mut time) = (route.revision, route.dated);
+    let mut revision = route.revision;
+    let mut time = route.dated;
     if !route.is_snapshot() {
         let file =
             DatabaseFile::create_temporary(name, &ctx.caller_dirs().state.join("unpacked"), route.is_encrypted())?;
@@ -491,10 +493,12 @@ async fn open_route(
             .find_highest_revision(route.history_id)
             .unwrap_or((revision, route.time))
             .max((revision, route.time));
-        let (pinned, cluster_id) = (route.to_name(), route.cluster_id);
+        let pinned = route.to_name();
+        let cluster_id = route.cluster_id;
         ctx.unpacked.add_point_in_time(PointInTime { file, pinned, cluster_id, time, revision, newest, losses });
     }
-    let (name, time) = (name.display(), format_with_local_time(time.0));
+    let name = name.display();
+    let time = format_with_local_time(time.0);
     ctx.inform(match asked {
         PastLimit::Time(_) => format!("reading revision {revision} from {}", catalog.location),
         PastLimit::Revision(asked) if asked < revision.0 => format!("reading revision {asked} from {name}"),
@@ -517,13 +521,15 @@ pub async fn write_route(
 ) -> Result<(PastSnapshot, Vec<String>)> {
     let segments = route.fetch_segments(ctx).await?;
     warn_of_pause(ctx, route.limit, &segments);
-    let (file, path) = (to.open_for_writing()?, to.storage_path().to_owned());
+    let file = to.open_for_writing()?;
+    let path = to.storage_path().to_owned();
     if compaction == PastCompaction::Keep {
         // The rows of the events are larger still, but a base snapshot may have free pages.
         let sizes = route.segments.iter().map(|segment| segment.file.size);
         file.check_room(&path, 0, sizes.fold(route.base.size, u64::saturating_add))?;
     }
-    let (until, base_time) = (route.limit, route.base.time);
+    let until = route.limit;
+    let base_time = route.base.time;
     let is_exact = route.is_snapshot() && route.time <= base_time;
     let write = move |base: &BoltFile| {
         let snapshot =

@@ -72,7 +72,8 @@ pub fn set_backup_age(replay: &Replay, age: ElapsedTime) -> Result<()> {
         return Err(BadArgument::invalid("age", "is over a century", "pass a time such as 3d").into());
     }
     let (directory, (mut contents, now)) = (choose_backup_dir(replay, None)?, read_backups(replay)?);
-    let (cluster, wanted) = (replay.lock().facts.view.cluster_id, now - TimeDelta::nanoseconds(age.0));
+    let cluster = replay.lock().facts.view.cluster_id;
+    let wanted = now - TimeDelta::nanoseconds(age.0);
     let newest =
         select_valid_backups(&contents.backups, cluster, to_timestamp(now)).first().map(|backup| backup.time.0);
     let shift = newest.map(|time| wanted - DateTime::from_timestamp_nanos(time));

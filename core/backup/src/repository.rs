@@ -100,7 +100,8 @@ impl BackupRepository {
     /// # Errors
     /// The location or its settings are invalid.
     pub fn open(ctx: &CallContext<'_>, location: &BackupLocation) -> Result<Self> {
-        let (files, clock) = (ctx.open_location(location.path())?, Arc::new(UtcTimestamp::now));
+        let files = ctx.open_location(location.path())?;
+        let clock = Arc::new(UtcTimestamp::now);
         Ok(BackupRepository { location: location.clone(), files, clock })
     }
 
@@ -171,7 +172,8 @@ impl BackupRepository {
     /// Searches a few levels below this location for other locations with backups.
     pub async fn find_nested_locations(&self) -> Vec<BackupLocation> {
         const MAX_LISTINGS: usize = 40;
-        let (mut found, mut queue) = (Vec::new(), std::collections::VecDeque::from([self.files.clone()]));
+        let mut found = Vec::new();
+        let mut queue = std::collections::VecDeque::from([self.files.clone()]);
         for _ in 0..MAX_LISTINGS {
             let Some(directory) = queue.pop_front() else { break };
             let Ok(listing) = directory.list().await else { continue };

@@ -124,7 +124,8 @@ pub async fn plan_rules(
     mut planned: BackupFile,
     rules: RetentionRules,
 ) -> Result<RetentionOutcome> {
-    let (last, backups) = (catalog.guess_history(&planned), &mut catalog.snapshots.backups);
+    let last = catalog.guess_history(&planned);
+    let backups = &mut catalog.snapshots.backups;
     planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
     backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
     let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());
@@ -175,7 +176,8 @@ fn select_for_deletion(
     };
     // Neither another history nor base snapshots take the place of a backup that the rules would keep.
     let is_own = |backup: &BackupFile| may_have_same_history(backup, newest);
-    let (among_all, among_own) = (select(&|_| true), select(&is_own));
+    let among_all = select(&|_| true);
+    let among_own = select(&is_own);
     let among_runs = select(&|backup| is_own(backup) && !backup.metadata.is_base);
     let mut protected = catalog.list_protected(now);
     protected.extend(catalog.list_retained_bases(now));
@@ -202,7 +204,9 @@ fn select_for_deletion(
 
 /// Returns false, with a warning, if the clocks of this host and a bucket differ too much to tell what has expired.
 pub(crate) async fn is_clock_right(ctx: &CallContext<'_>, repository: &BackupRepository) -> Result<bool> {
-    let (before, clock, after) = (UtcTimestamp::now(), repository.files.read_clock().await?, UtcTimestamp::now());
+    let before = UtcTimestamp::now();
+    let clock = repository.files.read_clock().await?;
+    let after = UtcTimestamp::now();
     let difference = Duration::from_nanos(clock.0.abs_diff(clock.0.max(before.0).min(after.0)));
     if difference > MAX_CLOCK_DIFFERENCE {
         ctx.warn(format!(
@@ -235,7 +239,8 @@ pub(crate) async fn delete_backups(
     mut report: impl FnMut(&BackupFile),
 ) -> Result<usize> {
     let unlocked = list_unlocked(target.repository, backups).await?;
-    let (mut locked, mut result) = (backups.len() - unlocked.len(), Ok(()));
+    let mut locked = backups.len() - unlocked.len();
+    let mut result = Ok(());
     for backup in unlocked.into_iter().rev() {
         let deleted = match &target.lock {
             Some(lock) => lock.delete_backup(backup),
@@ -259,7 +264,8 @@ pub(crate) async fn check_earlier_histories(
     (newest, content): (&BackupFile, &Path),
     live: &dyn LiveHistory,
 ) -> (Vec<HistoryId>, Vec<HistoryId>) {
-    let (mut lost, mut intact) = (Vec::new(), Vec::new());
+    let mut lost = Vec::new();
+    let mut intact = Vec::new();
     for old in &catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()) {
         let revision = newest.metadata.revision;
         // Without evidence it may have lost data: a compaction removes what has once shown the difference.
@@ -273,7 +279,8 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
     let mut ends: Vec<_> = lost.iter().filter_map(|id| catalog.find_newest_of(*id)).collect();
     ends.sort_by_key(|end| end.time);
     let describe = |end: &crate::log::RecoveryRoute| {
-        let (name, gap) = (quote_argument(&end.to_name().to_string_lossy()), catalog.mark_gap(end));
+        let name = quote_argument(&end.to_name().to_string_lossy());
+        let gap = catalog.mark_gap(end);
         format!("{name} (revision {}, history {}{gap})", end.revision, end.history_id)
     };
     format!(
@@ -304,7 +311,8 @@ async fn filter_continued(
     intact: &[HistoryId],
     older: Vec<BackupFile>,
 ) -> (Vec<BackupFile>, bool) {
-    let (mut continued, mut has_other) = (Vec::new(), false);
+    let mut continued = Vec::new();
+    let mut has_other = false;
     for old in older {
         let found = match () {
             // A backup that was corrupt when it was saved is not worth keeping.

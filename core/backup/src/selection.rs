@@ -146,7 +146,8 @@ impl BackupCatalog {
 
     /// Describes the recovery window in a line for each history.
     pub fn describe_windows<'l>(logs: impl ExactSizeIterator<Item = &'l ChangeLog>) -> Vec<String> {
-        let (is_single, now) = (logs.len() == 1, UtcTimestamp::now());
+        let is_single = logs.len() == 1;
+        let now = UtcTimestamp::now();
         let describe = |log: &ChangeLog| match (is_single, log.summarize(now)) {
             (true, window) => window.to_string(),
             (false, window) => {
@@ -158,13 +159,15 @@ impl BackupCatalog {
 
     /// Explains why a time or revision cannot be restored, and what can.
     fn refuse_limit(&self, logs: &[&ChangeLog], query: &StateQuery<'_>) -> Error {
-        let (limit, location) = (query.limit, self.location.clone());
+        let limit = query.limit;
+        let location = self.location.clone();
         if logs.is_empty() {
             let problem = self.logs.problems.first().map(|problem| format!(": {problem}")).unwrap_or_default();
             let argument = if matches!(limit, PastLimit::Revision(_)) { REVISION } else { AT };
             return RestoreLimitError::NotFollowed { location, argument, problem }.into();
         }
-        let (asked, now) = (describe_limit(limit), UtcTimestamp::now());
+        let asked = describe_limit(limit);
+        let now = UtcTimestamp::now();
         let PastLimit::Time(time) = limit else {
             let ranges = logs
                 .iter()
@@ -179,10 +182,8 @@ impl BackupCatalog {
             let singles =
                 if singles > 0 { format!("; backups with other revisions: {singles}") } else { String::new() };
             let restorable = format!("restorable revisions: {}{singles}", ranges.collect::<Vec<_>>().join(", "));
-            let (reason, advice) = (
-                "no base snapshot leads there",
-                "choose one of those, or pass a single backup from `backup list`".to_owned(),
-            );
+            let reason = "no base snapshot leads there";
+            let advice = "choose one of those, or pass a single backup from `backup list`".to_owned();
             return RestoreLimitError::NotRestorable { argument: REVISION, asked, reason, restorable, advice }.into();
         };
         let spans: Vec<_> = logs.iter().flat_map(|log| log.summarize(now).spans).collect();

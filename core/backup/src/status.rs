@@ -55,7 +55,8 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
         (Ok(catalog), copies) => (catalog, copies),
         (Err(error), _) => return BackupFacts::Unreadable(error.to_single_line()),
     };
-    let (now, log) = (UtcTimestamp::now(), find_own_log(ctx, &catalog, view).await);
+    let now = UtcTimestamp::now();
+    let log = find_own_log(ctx, &catalog, view).await;
     let own = list_own_backups(&catalog, view, log);
     let is_newest =
         |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
@@ -71,8 +72,8 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
     unencrypted
         .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
     let (highest, is_log_ahead) = find_fullest(ctx, &catalog, (&own, log), view);
-    let (fullest, mut abandoned) =
-        (highest.map(|it| it.history_id()), list_abandoned(ctx, &catalog, newest, view).await);
+    let fullest = highest.map(|it| it.history_id());
+    let mut abandoned = list_abandoned(ctx, &catalog, newest, view).await;
     let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
     let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
     // The history of the newest backup may have been lost as well.
@@ -147,14 +148,16 @@ fn find_fullest<'c>(
     (own, log): (&[&'c BackupFile], Option<&ChangeLog>),
     view: &ClusterView,
 ) -> (Option<&'c BackupFile>, bool) {
-    let (dirs, cluster) = (ctx.caller_dirs(), (view.cluster_id, &ClusterOrigin::of_view(view)));
+    let dirs = ctx.caller_dirs();
+    let cluster = (view.cluster_id, &ClusterOrigin::of_view(view));
     let mut ahead =
         view.newest_revision().map(|now| catalog.list_histories_ahead(dirs, cluster, now)).unwrap_or_default();
     // The end of the cluster's own change log may be newer than the view, and proves no loss.
     ahead.retain(|id| log.is_none_or(|log| log.manifest.history_id != *id));
     let is_ahead = |backup: &&BackupFile| ahead.contains(&backup.history_id());
     let has_ended = |backup: &BackupFile| log.is_none() || is_ahead(&backup);
-    let (superseded, mut seen) = (catalog.list_superseded(dirs), BTreeSet::new());
+    let superseded = catalog.list_superseded(dirs);
+    let mut seen = BTreeSet::new();
     let candidates = own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_ahead));
     let ends = candidates.filter(|it| it.metadata.verified && !superseded.contains(&it.history_id())).map(|backup| {
         let end = (seen.insert(backup.history_id()) && has_ended(backup))

@@ -95,7 +95,8 @@ pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result
 /// control groups. The host may be that of a member.
 fn fits_in_memory(size: i64) -> bool {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-    let (memory, groups) = (read("/proc/meminfo".as_ref()), read("/proc/self/cgroup".as_ref()));
+    let memory = read("/proc/meminfo".as_ref());
+    let groups = read("/proc/self/cgroup".as_ref());
     let available = memory
         .lines()
         .find_map(|line| line.strip_prefix("MemAvailable:")?.trim().strip_suffix(" kB")?.parse::<i64>().ok());
@@ -143,8 +144,8 @@ impl CheckedSnapshot {
             None => check_file(image),
         });
         let (checked, history, lineage) = join3(check, read_history(ctx, path), identify).await;
-        let (checked, size) =
-            (checked?, path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len());
+        let checked = checked?;
+        let size = path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len();
         let lacks_revisions =
             checked.describe_lost_revisions(&origin.member).map(|warning| ctx.warn(warning)).is_some();
         if let Some(product) = checked.stats.rancher {
@@ -172,7 +173,8 @@ impl CheckedSnapshot {
 
     /// Takes an existing backup, with its bytes in a local file. They are compared with the metadata while they are sent.
     pub(crate) fn from_backup(backup: &BackupFile, path: &Path) -> Self {
-        let (metadata, origin) = (backup.metadata.clone(), Some(backup.path.clone()));
+        let metadata = backup.metadata.clone();
+        let origin = Some(backup.path.clone());
         CheckedSnapshot { metadata, path: path.to_owned(), origin, _work: None }
     }
 
@@ -445,8 +447,9 @@ impl<'t> BackupTarget<'t> {
 
     /// Writes the metadata file of a stored snapshot. After an error that file may exist, so the snapshot stays.
     async fn write_metadata(&self, name: &str, metadata: BackupMetadata) -> Result<BackupFile> {
-        let (files, path, text) =
-            (&self.repository.files, self.build_path(name), metadata.to_text().map_err(Error::internal)?);
+        let files = &self.repository.files;
+        let path = self.build_path(name);
+        let text = metadata.to_text().map_err(Error::internal)?;
         if !files.create(&file_name(&metadata_path(&path)), text.into_bytes()).await? {
             return Err(BackupTargetError::NameTaken { path: metadata_path(&path) }.into());
         }

@@ -39,7 +39,9 @@ pub(crate) enum FileSum {
 impl GrowingFile {
     /// Copies the whole file, and returns its checksum.
     fn copy_to(&self, output: &mut dyn Write) -> io::Result<FileSum> {
-        let (mut chunk, mut offset, mut is_whole) = (vec![0; CHUNK_SIZE], 0, false);
+        let mut chunk = vec![0; CHUNK_SIZE];
+        let mut offset = 0;
+        let mut is_whole = false;
         let mut sum = Digest::new(&SHA256);
         let mut crc = 0;
         loop {
@@ -141,7 +143,8 @@ pub(crate) async fn send_chunks(
     let sender = ChunkSender { chunks, sum: encoding.changes_bytes().then(|| Digest::new(&SHA256)) };
     let knows_size = !encoding.compresses;
     let reader = tokio::task::spawn_blocking(move || encode_file(&source, &encoding, sender));
-    let (mut done, mut reported) = (0, Instant::now());
+    let mut done = 0;
+    let mut reported = Instant::now();
     while let Some(chunk) = received.recv().await {
         upload.write(&chunk).await?;
         done += chunk.len() as u64;

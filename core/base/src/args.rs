@@ -208,7 +208,8 @@ impl ParamList {
         positional: Vec<Value>,
         mut named: Record,
     ) -> Result<Record, BadArgument> {
-        let (takes, given) = (self.positional_params().count(), positional.len());
+        let takes = self.positional_params().count();
+        let given = positional.len();
         if given > takes {
             let option = self.find_main_option().map(|param| param.name);
             return Err(BadArgument::TooMany { operation, takes, given, option });

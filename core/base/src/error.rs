@@ -379,7 +379,8 @@ mod tests {
 
     #[test]
     fn variant_with_its_own_code_has_only_its_own_remedies() {
-        let (one, many) = (Error::from(DeclaredError::Counted(1)), Error::from(DeclaredError::Counted(3)));
+        let one = Error::from(DeclaredError::Counted(1));
+        let many = Error::from(DeclaredError::Counted(3));
         assert_eq!((one.code(), one.help(), one.argument_name()), ("one", None, None));
         assert_eq!((many.code(), many.help().as_deref()), ("many", Some("remove 2")));
         assert_eq!((many.send_state(), many.member(), many.is_retryable()), (None, None, false));

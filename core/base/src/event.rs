@@ -227,7 +227,8 @@ mod tests {
 
     /// Returns one event of each kind, some with control characters.
     fn events() -> Vec<OperationEvent> {
-        let (size, total) = (ByteSize(8_388_608), Some(ByteSize(20_971_552)));
+        let size = ByteSize(8_388_608);
+        let total = Some(ByteSize(20_971_552));
         let elapsed = std::time::Duration::from_millis(12_400).into();
         let text = |text: &str| text.to_owned();
         vec![

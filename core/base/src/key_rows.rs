@@ -133,7 +133,8 @@ impl RowInput {
             RowInput::File(path) => path,
         };
         let text = open_text(&path).map_err(|source| RowsUnreadable::File { path: path.clone(), source })?;
-        let (mut json, mut failure) = (serde_json::Deserializer::from_reader(text), None);
+        let mut json = serde_json::Deserializer::from_reader(text);
+        let mut failure = None;
         while json.end().is_err() {
             let mut keep_failure = |group: RowGroup| {
                 group.0.into_iter().try_for_each(&mut *accept).map_err(|error| failure = Some(error)).is_ok()
@@ -210,7 +211,8 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-        let (file, mut keys) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut keys = Vec::new();
         std::fs::write(file.path(), bytes).unwrap();
         let done = RowInput::File(file.path().to_owned()).read_rows(&mut |row| {
             keys.push(row.key.0);

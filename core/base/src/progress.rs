@@ -240,7 +240,8 @@ mod tests {
     use crate::units::{ByteSize, ElapsedTime};
 
     fn waiting(status: &str) -> OperationEvent {
-        let (what, status) = ("infra2 has caught up".to_owned(), status.to_owned());
+        let what = "infra2 has caught up".to_owned();
+        let status = status.to_owned();
         OperationEvent::Waiting { what, status, elapsed: ElapsedTime(3_000_000_000) }
     }
 

@@ -536,7 +536,8 @@ pub fn parse_elapsed(value: &Value) -> Option<i64> {
         // A float of more than a hundred days is a number of nanoseconds by mistake.
         Value::Float(seconds) => round_to_integer(seconds * 1e9).filter(|span| *span <= 1 << 53),
         Value::Text(text) => {
-            let (mut sum, mut rest) = (0.0, text.as_str());
+            let mut sum = 0.0;
+            let mut rest = text.as_str();
             loop {
                 let (number, unit) = split_unit(rest)?;
                 let end = unit.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(unit.len());

@@ -96,13 +96,15 @@ pub async fn poll_until<T>(
 
 /// Waits for a response, and sends a fixed status to the caller once a second.
 pub async fn await_response<T>(ctx: &impl WaitingCall, what: &str, status: &str, answer: impl Future<Output = T>) -> T {
-    let (start, mut answer) = (Instant::now(), std::pin::pin!(answer));
+    let start = Instant::now();
+    let mut answer = std::pin::pin!(answer);
     loop {
         tokio::select! {
             biased;
             answered = &mut answer => return answered,
             () = sleep(EVENT_INTERVAL) => {
-                let (what, status) = (what.to_owned(), status.to_owned());
+                let what = what.to_owned();
+                let status = status.to_owned();
                 ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
             }
         }
@@ -194,7 +196,8 @@ mod tests {
 
     #[test]
     fn timeout_names_the_condition_and_its_last_status() {
-        let (what, last) = ("infra4 has caught up".to_owned(), "it is 500 log entries behind".to_owned());
+        let what = "infra4 has caught up".to_owned();
+        let last = "it is 500 log entries behind".to_owned();
         let error = WaitTimedOut { what, timeout: Duration::from_secs(60).into(), last };
         insta::assert_snapshot!(crate::test_errors::summarize_errors([error.into()]), @"wait_timeout: 500 60s infra4");
     }

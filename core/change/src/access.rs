@@ -244,7 +244,8 @@ fn list_permissions<'a>(access: &'a AccessView, user: &str) -> Vec<&'a Permissio
 
 /// Returns whether a user has each access that API servers need: to their objects, and to the key for compactions.
 fn rate_api_server_access(access: &AccessView, user: &str, prefix: &[u8]) -> [bool; 2] {
-    let (directory, permissions) = ([prefix, b"/"].concat(), list_permissions(access, user));
+    let directory = [prefix, b"/"].concat();
+    let permissions = list_permissions(access, user);
     [(&directory[..], &prefix_end(&directory)[..]), (COMPACTION_KEY, &[])]
         .map(|(key, end)| access.has_role(user, ROOT) || covers_range(&permissions, KeyAccess::ReadWrite, key, end))
 }
@@ -269,7 +270,8 @@ pub fn refuse_api_server_lockout(view: &ClusterView, access: &AccessView) -> Opt
     let prefix =
         access.kubernetes.iter().filter(|_| !access.auth_enabled).find(|prefix| !has_tls || !has_user(prefix))?;
     let user = list_api_servers(access, prefix).first().copied().unwrap_or(KUBEADM_USER);
-    let (keys, commands) = (label_key(prefix), list_root_grants(access, user));
+    let keys = label_key(prefix);
+    let commands = list_root_grants(access, user);
     let (message, remedy) = match has_tls {
         true => (
             format!("Kubernetes API servers use this cluster and would stop working, because they have no etcd user \
@@ -296,7 +298,8 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
             users = before.users.keys().map(String::as_str).filter(has_objects).collect();
         }
         users.retain(|user| rate_api_server_access(after, user, prefix) < rate_api_server_access(before, user, prefix));
-        let (names, keys) = (escape_word(&users.join(", ")), label_key(prefix));
+        let names = escape_word(&users.join(", "));
+        let keys = label_key(prefix);
         let message = format!(
             "Kubernetes API servers may log in as {names}, who would lose access to {keys}/ or compact_rev_key"
         );

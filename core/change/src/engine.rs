@@ -331,7 +331,8 @@ impl<'r> Executor<'r> {
         if action.traits().downtime == MemberDowntime::None || self.find_earlier_completion(action).is_some() {
             return None;
         }
-        let (id, view) = (action.target_member()?, self.observe_members().await.ok()?);
+        let id = action.target_member()?;
+        let view = self.observe_members().await.ok()?;
         let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
         let next = view.choose_transferee().filter(|_| leads && find_reason_to_skip(&view, action).is_none())?;
         let action = MoveLeader { to: next.member.id, from: Some(id) }.into();
@@ -350,8 +351,10 @@ impl<'r> Executor<'r> {
         before: &ClusterView,
         journal: &RunJournal,
     ) -> (StepReport, Result<()>) {
-        let (start, word, last_endpoint, added) =
-            (Instant::now(), step.action.word(), RefCell::new(None), self.added.get());
+        let start = Instant::now();
+        let word = step.action.word();
+        let last_endpoint = RefCell::new(None);
+        let added = self.added.get();
         let span = tracing::info_span!("step", number, step = word);
         let work = Box::pin(self.run_step(step, number, journal, &last_endpoint)).instrument(span.clone());
         let ended =

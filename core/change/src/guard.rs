@@ -165,7 +165,9 @@ pub(crate) fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refus
         Some(id) if is_down => view.predict_without(id),
         _ => predict_after(view, action),
     };
-    let (healthy, voters, quorum) = (next.healthy_voters(), next.voters().count(), next.quorum_size());
+    let healthy = next.healthy_voters();
+    let voters = next.voters().count();
+    let quorum = next.quorum_size();
     // An action that does not affect the voters cannot cost the quorum.
     if healthy < quorum && next != *view {
         let message =
@@ -198,7 +200,9 @@ pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer
 
 /// Builds the refusal for a missing quorum. Healthy members may still have failed to confirm the member list in time.
 fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
-    let (healthy, voters, quorum) = (view.healthy_voters(), view.voters().count(), view.quorum_size());
+    let healthy = view.healthy_voters();
+    let voters = view.voters().count();
+    let quorum = view.quorum_size();
     if healthy >= quorum {
         let message =
             format!("{healthy} of {voters} voters are healthy, but no quorum confirmed the member list in time");
@@ -211,7 +215,8 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
     let message = format!("{healthy} of {voters} voters are healthy; a change requires a quorum of {quorum}");
     let connected = view.voters().filter(|m| m.known_status().is_some()).count();
     if let Some(new) = view.voters().find(|m| !m.member.has_started()).filter(|_| connected + 1 >= quorum) {
-        let (id, urls) = (new.member.id, new.member.peer_urls.join(","));
+        let id = new.member.id;
+        let urls = new.member.peer_urls.join(",");
         let remedy = format!(
             "start member {id}, which was added but never started: `member add NAME --peer-urls {urls}` returns its start settings"
         );

@@ -102,7 +102,8 @@ impl ClosureCall {
     /// Calls the closure. Returns nothing if its programs were only simulated: in a test, the sandbox's host driver then does the task.
     pub(crate) fn call(self, ctx: &CallContext<'_>) -> Result<Option<StepEffect>> {
         let count_simulated = || ctx.simulated_runs.map(|count| count());
-        let (before, answer) = (count_simulated(), ctx.call_closure(self.0, &self.1)?);
+        let before = count_simulated();
+        let answer = ctx.call_closure(self.0, &self.1)?;
         let effect =
             StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() };
         Ok((count_simulated() == before).then_some(effect))

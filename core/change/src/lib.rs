@@ -285,7 +285,8 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
                     && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease")) =>
             {
                 let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
-                let (name, problem) = (C::SPEC.name, error.to_single_line());
+                let name = C::SPEC.name;
+                let problem = error.to_single_line();
                 let summary = format!(
                     "{name} was not checked, because it may depend on a change that this dry run has not made: {problem}"
                 );
@@ -426,7 +427,8 @@ async fn report_without_hosts<C: ClusterChange>(
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, C::Args::read(given.clone())?)).await?;
     let plan = plan_change::<C>(&view, args, given, options, ctx.resume_state(), ctx.caller_dirs())?;
     let mut report = report_dry_run(plan, &view, &options.allow);
-    let (message, remedy) = (lack.to_string(), lack.help().unwrap_or_default());
+    let message = lack.to_string();
+    let remedy = lack.help().unwrap_or_default();
     report.refusals.insert(0, StepRefusal { code: RefusalCode::NoHost, message, remedy });
     Ok(ChangeReport { ok: false, ..report })
 }

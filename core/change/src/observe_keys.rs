@@ -94,14 +94,16 @@ pub async fn observe_list(
     ctx: &CallContext<'_>,
     listed: &[KeyBytes],
 ) -> Result<(ObservedKeys, BTreeMap<KeyBytes, Revision>)> {
-    let (cluster, keys) = (ctx.require_cluster()?, KeySelection::List(listed.to_vec()));
+    let cluster = ctx.require_cluster()?;
+    let keys = KeySelection::List(listed.to_vec());
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     check_not_locked(cluster, &node, &keys).await?;
     let revision = match listed {
         [] => Revision(0),
         _ => node.read_range(&keys.to_probe(Revision(0)), cluster.call_deadline()).await?.revision,
     };
-    let (mut existing, mut kubernetes) = (BTreeMap::new(), None);
+    let mut existing = BTreeMap::new();
+    let mut kubernetes = None;
     for part in listed.chunks(PARALLEL_READS) {
         for KeyValue { key, value, mod_revision, .. } in read_listed_keys(cluster, &node, part, revision, false).await?
         {
@@ -113,8 +115,8 @@ pub async fn observe_list(
     if !search.find_prefixes_of(existing.keys().map(|key| &key.0[..]), 1).await?.is_empty() {
         kubernetes = Some(KubernetesUse::Object);
     }
-    let (count, first) =
-        (i64::try_from(existing.len()).unwrap_or(i64::MAX), existing.keys().take(NAMED_KEYS).cloned().collect());
+    let count = i64::try_from(existing.len()).unwrap_or(i64::MAX);
+    let first = existing.keys().take(NAMED_KEYS).cloned().collect();
     Ok((ObservedKeys { revision, count, first, mod_revision: None, kubernetes }, existing))
 }
 
@@ -231,13 +233,15 @@ impl KubernetesSearch<'_> {
     /// Finds the storage prefixes in the first directories below a prefix, whose first keys are known.
     async fn find_prefixes_below(&self, prefix: &[u8], first: &RangePage) -> Result<BTreeSet<Vec<u8>>> {
         let mut query = build_first_query(&KeySelection::Prefix(KeyBytes(prefix.to_vec())));
-        let (mut items, mut directories) = (first.items.clone(), BTreeSet::new());
+        let mut items = first.items.clone();
+        let mut directories = BTreeSet::new();
         while let Some(last) = items.last().map(|item| item.key.clone()).filter(|_| first.more) {
             directories.extend(items.iter().map(|item| find_directory(prefix, &item.key).to_vec()));
             if directories.len() >= MAX_DIRECTORIES {
                 break;
             }
-            let (directory, known) = (find_directory(prefix, &last), items.len());
+            let directory = find_directory(prefix, &last);
+            let known = items.len();
             query.key = if directory.len() < last.len() { prefix_end(directory) } else { [directory, &[0]].concat() };
             // Before 3.7 a server counts the whole range of each read. So the next directory is looked for nearby
             // first: where the last byte of its name is one higher, then the first one.
@@ -400,7 +404,8 @@ pub(crate) fn refuse_kubernetes_value(keys: &KeySelection, old_state: String, al
     match keys {
         KeySelection::Key(_) if allowed.contains(&RefusalCode::KubernetesKey) => Ok(()),
         _ => {
-            let (kind, old_state) = (KubernetesUse::Object, Some(old_state));
+            let kind = KubernetesUse::Object;
+            let old_state = Some(old_state);
             Err(KubernetesKeysRefused { keys: keys.clone(), kind, old_state }.into())
         }
     }

@@ -34,7 +34,8 @@ pub async fn add_refusals(
     plan: &mut ChangePlan,
     is_dry_run: bool,
 ) -> Result<()> {
-    let (mut refusals, mut closed) = (Vec::new(), Vec::new());
+    let mut refusals = Vec::new();
+    let mut closed = Vec::new();
     let is_start =
         |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse everything except starting members.

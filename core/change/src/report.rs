@@ -87,7 +87,8 @@ impl QuorumReport {
         let (waiting, down): (Vec<_>, Vec<_>) =
             view.members.iter().filter(has_failed).partition(|m| view.is_waiting_for_quorum(m));
         let list_names = |members: &[&MemberView]| members.iter().map(|m| m.member.display_name()).collect();
-        let (healthy_voters, quorum) = (to_i64(view.working_voters()), to_i64(view.quorum_size()));
+        let healthy_voters = to_i64(view.working_voters());
+        let quorum = to_i64(view.quorum_size());
         let wrong = view
             .members
             .iter()
@@ -418,7 +419,8 @@ mod tests {
 
     fn step(outcome: &str, detail: &str) -> Value {
         let text = |text: &str| Value::from(text);
-        let (what, target) = (text("remove_member"), text("infra2 (b)"));
+        let what = text("remove_member");
+        let target = text("infra2 (b)");
         record([("step", what), ("target", target), ("outcome", text(outcome)), ("detail", text(detail))])
     }
 

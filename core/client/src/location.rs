@@ -367,7 +367,8 @@ impl Upload {
         match &mut self.target {
             UploadTarget::Bucket(upload) => upload.write(bytes).await,
             UploadTarget::Directory { file, size, .. } => {
-                let (mut open, bytes) = (file.take().ok_or_else(report_broken_upload)?, bytes.to_vec());
+                let mut open = file.take().ok_or_else(report_broken_upload)?;
+                let bytes = bytes.to_vec();
                 *size += bytes.len() as u64;
                 *file = Some(run_blocking(move || open.write(&bytes).map(|()| open)).await?);
                 Ok(())

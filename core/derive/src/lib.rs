@@ -153,7 +153,8 @@ fn list_cases(input: &DeriveInput) -> syn::Result<Vec<(TokenStream, Declaration)
 }
 
 fn implement_trait(input: &DeriveInput) -> syn::Result<TokenStream> {
-    let (name, cases) = (&input.ident, list_cases(input)?);
+    let name = &input.ident;
+    let cases = list_cases(input)?;
     let patterns: Vec<_> = cases.iter().map(|(pattern, _)| pattern).collect();
     let mut methods = Vec::new();
     for (key, method, result) in list_methods() {

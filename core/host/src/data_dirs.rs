@@ -76,7 +76,8 @@ impl MemberDirs {
             return Ok(if files.is_empty() { DataOwner::None } else { DataOwner::Unknown(unfinished.to_owned()) });
         }
         if let Some(first) = find_first_wal(files.iter().map(String::as_str)) {
-            let (path, size) = (format!("{wal}/{first}"), WAL_HEAD_BYTES.to_string());
+            let path = format!("{wal}/{first}");
+            let size = WAL_HEAD_BYTES.to_string();
             let words = ["head", "-c", &size, "--", &path];
             let done = self.machine.run_query(ctx, &words).await?;
             return Ok(match self.machine.require_success(&words, done) {
@@ -173,7 +174,8 @@ impl MemberDirs {
 
     pub(crate) async fn precheck_archive(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
         let archive = async |scratch: &str| {
-            let (old, new) = (format!("{scratch}/a"), format!("{scratch}/b"));
+            let old = format!("{scratch}/a");
+            let new = format!("{scratch}/b");
             self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
             let inode = self.machine.read_output(ctx, &["stat", "-c", "%i", "--", &old]).await?;
             let output = self.machine.run_action(&move_command(&old, inode.trim(), &new, None)).await?.stderr;
@@ -226,8 +228,8 @@ impl MemberDirs {
     /// Checks that there is space for this many more bytes of a database and of a WAL.
     pub(crate) async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
         let wal = self.wal.as_ref().map_or(&*self.data, |wal| split_path(wal).0);
-        let (data, wal) =
-            (self.machine.find_existing(ctx, &self.data).await?, self.machine.find_existing(ctx, wal).await?);
+        let data = self.machine.find_existing(ctx, &self.data).await?;
+        let wal = self.machine.find_existing(ctx, wal).await?;
         let devices = self.machine.read_output(ctx, &["stat", "-L", "-c", "%d", "--", data, wal]).await?;
         let is_one_disk = devices.lines().next() == devices.lines().last();
         let disks =
@@ -256,7 +258,8 @@ impl MemberDirs {
     /// Copies a data directory next to the member's own. A separate WAL directory is copied last, because the WAL
     /// identifies the owner of the data.
     pub(crate) async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
-        let (new_data, member) = (source.join("member"), self.member_dir());
+        let new_data = source.join("member");
+        let member = self.member_dir();
         let wanted = match &self.wal {
             None => vec![(new_data, ".", &*member)],
             Some(wal) => vec![(new_data.clone(), "./snap", &*member), (new_data.join("wal"), ".", wal)],
@@ -445,7 +448,8 @@ impl StagedData {
         });
         let from = from.to_string_lossy();
         // tar keeps WAL files sparse.
-        let (give, take) = (["tar", "-C", &from, "-cSf", "-", what], ["tar", "-C", &part, "-xof", "-"]);
+        let give = ["tar", "-C", &from, "-cSf", "-", what];
+        let take = ["tar", "-C", &part, "-xof", "-"];
         // After a failure, tar replaces the links that were made.
         let is_linked =
             self.machine.is_direct() && *what == "." && link_files(Path::new(&*from), Path::new(&part)).is_ok();
@@ -468,7 +472,8 @@ impl StagedData {
     pub async fn move_into_place(&self) -> Result<(), HostError> {
         let mut left = Vec::new();
         for (part, to) in &self.parts {
-            let (waits, path) = (self.path_exists(part).await?, to.clone());
+            let waits = self.path_exists(part).await?;
+            let path = to.clone();
             match (waits, self.path_exists(to).await?) {
                 (true, true) => return Err(HostError::TargetExists { path, place: self.machine.machine_name() }),
                 (false, true) => {}

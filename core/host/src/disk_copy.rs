@@ -51,7 +51,8 @@ impl MemberDriver {
         let machine = &dirs.machine;
         let (snap, wal, local_wal) = (format!("{}/snap", dirs.member_dir()), dirs.wal_dir(), into.join("wal"));
         let mut segments = list_numbered_files(ctx, machine, &wal, ".wal").await?;
-        let (mut database, mut snapshot) = (None, None);
+        let mut database = None;
+        let mut snapshot = None;
         if part == CopiedPart::LogEnd {
             segments.drain(..segments.len().saturating_sub(LAST_FILES));
         } else {
@@ -76,7 +77,8 @@ impl MemberDriver {
         stat.extend(files.iter().map(|(from, _)| from.as_str()));
         let before = machine.read_output(ctx, &stat).await?;
         let size: u64 = before.lines().filter_map(|line| line.split(' ').next()?.parse::<u64>().ok()).sum();
-        let (path, place) = (dirs.data.clone(), machine.machine_name());
+        let path = dirs.data.clone();
+        let place = machine.machine_name();
         if matches!(part, CopiedPart::All(limit) if size > limit) {
             return Err(HostError::TooLargeToCheck { path, place, size: ByteSize::new(size) }.into());
         }

@@ -137,7 +137,8 @@ impl MemberDriver {
             return Err(HostError::NotFound { what: format!("the WAL in {wal}"), place: machine.machine_name() }.into());
         }
         if segments.len() > MAX_SEGMENTS {
-            let (place, files) = (machine.machine_name(), segments.len());
+            let place = machine.machine_name();
+            let files = segments.len();
             return Err(HostError::WalTooLarge { wal, place, files, most: MAX_SEGMENTS }.into());
         }
         let snap = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
@@ -152,8 +153,10 @@ impl MemberDriver {
     /// Copies a file up to its trailing zeros.
     async fn copy_file(&self, ctx: &CallerContext<'_>, from: &str, to: &Path) -> Result<()> {
         let mut file = std::fs::File::create_new(to).map_err(io_error(&["write"]))?;
-        let (input, size) = (format!("if={from}"), format!("bs={PIECE}"));
-        let (mut zeros, mut done) = (0, 0);
+        let input = format!("if={from}");
+        let size = format!("bs={PIECE}");
+        let mut zeros = 0;
+        let mut done = 0;
         for piece in 0_usize.. {
             let skip = format!("skip={piece}");
             let bytes =

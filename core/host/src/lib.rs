@@ -240,7 +240,8 @@ impl MemberDriver {
 
     /// Reads the state of the member's process and the owner of its data.
     pub async fn inspect_member(&self, ctx: &CallerContext<'_>) -> Result<HostView> {
-        let (process, data) = (self.process_state(ctx).await?, self.read_owner(ctx).await?);
+        let process = self.process_state(ctx).await?;
+        let data = self.read_owner(ctx).await?;
         let has_owner = matches!(data, DataOwner::Member { .. });
         let mut configured_name = if has_owner { None } else { self.configured_name(ctx).await? };
         // In a crash loop, there is rarely a process whose name could be read.
@@ -378,7 +379,8 @@ const START_IGNORED: &str = "so it would ignore its start settings";
 impl MemberSite {
     /// Checks that etcd uses these directories, and that it has no `--force-new-cluster`.
     fn check_settings(&self, dirs: &MemberDirs, settings: &EtcdSettings) -> Result<()> {
-        let (member, by) = (self.member.clone(), self.about.clone());
+        let member = self.member.clone();
+        let by = self.about.clone();
         if settings.forces_new_cluster() {
             return Err(HostError::ForceNewCluster { member, by }.into());
         }
@@ -403,7 +405,8 @@ impl MemberSite {
     }
 
     fn ignored_error(&self, why: String, help: &str) -> Error {
-        let (member, by) = (self.member.clone(), self.about.clone());
+        let member = self.member.clone();
+        let by = self.about.clone();
         HostError::StartConfigIgnored { member, by, why, help: help.to_owned() }.into()
     }
 

@@ -114,7 +114,8 @@ impl CommandOutput {
 
     /// Returns the part that belongs to the command between the marks, if it ran to its end.
     fn find_marked(&self, mark: &str) -> Option<CommandOutput> {
-        let (begin, end) = (format!("{mark}<\n"), format!("{mark}>"));
+        let begin = format!("{mark}<\n");
+        let end = format!("{mark}>");
         let first = self.stdout.windows(begin.len()).position(|part| part == begin.as_bytes())? + begin.len();
         let last = self.stdout.windows(end.len()).rposition(|part| part == end.as_bytes())?;
         let code = String::from_utf8_lossy(self.stdout.get(last + end.len()..)?).split_once('\n')?.0.parse().ok()?;
@@ -200,7 +201,8 @@ impl HostMachine {
         self.check_writable()?;
 
         // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
-        let (act, kill) = (self.remote_timeout().as_secs().to_string(), (self.timeout / 6).as_secs().to_string());
+        let act = self.remote_timeout().as_secs().to_string();
+        let kill = (self.timeout / 6).as_secs().to_string();
         let is_limited = !matches!(self.transport, Transport::Local) && words.first() != Some(&"systemctl");
         let limit: &[&str] = if is_limited { &["timeout", "-k", &kill, &act] } else { &[] };
         let limited = [limit, words].concat();
@@ -244,8 +246,10 @@ impl HostMachine {
         let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
         let mut sink = self.build_command(words)?.spawn().map_err(io_error(words))?;
         drop(source.stdin.take());
-        let (out, into) = (source.stdout.take(), sink.stdin.take());
-        let (time_limit, moving_ended) = (Cell::new(self.timeout * FINISH_FACTOR), Notify::new());
+        let out = source.stdout.take();
+        let into = sink.stdin.take();
+        let time_limit = Cell::new(self.timeout * FINISH_FACTOR);
+        let moving_ended = Notify::new();
         let give = async {
             if copy_stream(out, into, self.timeout, moved).await.is_none() {
                 time_limit.set(self.timeout);
@@ -277,11 +281,14 @@ impl HostMachine {
         let local_error = |source| FileWriteError::from_io("write to", to, source);
         let words = ["cat", "--", path];
         let mut child = self.spawn_download(&words)?;
-        let (begin, end) = (format!("{}<\n", self.mark), format!("{}>", self.mark));
+        let begin = format!("{}<\n", self.mark);
+        let end = format!("{}>", self.mark);
         let find = |bytes: &[u8], mark: &str| bytes.windows(mark.len()).position(|part| part == mark.as_bytes());
         let mut file = SparseFile::create(to).map_err(local_error)?;
         // `head` ends with the first mark, and `held` may have the second one.
-        let (mut head, mut held, mut part) = (Vec::new(), Vec::new(), vec![0; 256 * 1024]);
+        let mut head = Vec::new();
+        let mut held = Vec::new();
+        let mut part = vec![0; 256 * 1024];
         let mut stdout = child.stdout.take();
         while let Some(stdout) = &mut stdout {
             let read = time::timeout(self.timeout, stdout.read(&mut part)).await;
@@ -754,8 +761,10 @@ async fn exchange_io(
     child: &mut Child,
     give: impl Future<Output = ()>,
 ) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (mut out, mut output) = (Vec::new(), Vec::new());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
+    let mut out = Vec::new();
+    let mut output = Vec::new();
     let status = {
         let mut take = std::pin::pin!(async {
             tokio::join!(give, read_limited(stdout, &mut out), read_limited(stderr, &mut output))
@@ -781,7 +790,8 @@ async fn copy_stream(
     moved: &dyn Fn(u64),
 ) -> Option<()> {
     let (Some(mut from), Some(mut into)) = (from, into) else { return Some(()) };
-    let (mut part, mut total) = (vec![0; 256 * 1024], 0);
+    let mut part = vec![0; 256 * 1024];
+    let mut total = 0;
     loop {
         let Ok(length) = time::timeout(timeout, from.read(&mut part)).await.ok()? else { return Some(()) };
         let Some(read) = part.get(..length).filter(|read| !read.is_empty()) else { return Some(()) };

@@ -34,7 +34,8 @@ impl ProcessTree {
 
     /// Sends a signal, if one is given, to all processes that still run. Returns whether there is one.
     pub fn signal_running(&self, signal: Option<Signal>) -> bool {
-        let (mut children, mut found) = (list_children(), self.found.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut children = list_children();
+        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next: Vec<_> = children.values().flatten().filter(|it| found.contains(it)).copied().collect();
         next.extend(children.remove(&self.root).into_iter().flatten().filter(|it| !self.earlier.contains(it)));
         let mut running = BTreeSet::new();
@@ -55,11 +56,14 @@ impl ProcessTree {
 /// Returns the running processes by their parent.
 fn list_children() -> BTreeMap<i32, Vec<Process>> {
     let read = |entry: std::fs::DirEntry| {
-        let (pid, stat) = (entry.file_name().to_str()?.parse().ok()?, std::fs::read(entry.path().join("stat")).ok()?);
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
         // After the name come the state, the parent and, as the 20th field, the start time.
         let stat = String::from_utf8_lossy(&stat);
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-        let (state, parent, started) = (fields.next()?, fields.next()?.parse().ok()?, fields.nth(17)?.parse().ok()?);
+        let state = fields.next()?;
+        let parent = fields.next()?.parse().ok()?;
+        let started = fields.nth(17)?.parse().ok()?;
         (state != "Z").then_some((parent, (pid, started)))
     };
     let mut children = BTreeMap::<_, Vec<_>>::new();

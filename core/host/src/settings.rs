@@ -380,7 +380,9 @@ fn parse_assignments(text: &str) -> Vec<EnvAssignment> {
 
 /// Reads a value up to the end of its line. Quotes are special only before the first unquoted character.
 fn parse_value(left: &mut Peekable<CharIndices<'_>>) -> String {
-    let (mut value, mut kept, mut is_bare) = (String::new(), 0, false);
+    let mut value = String::new();
+    let mut kept = 0;
+    let mut is_bare = false;
     while let Some((_, next)) = left.next() {
         match next {
             next if LINE_ENDS.contains(&next) => break,

@@ -126,7 +126,8 @@ impl MemberDriver {
 
 /// Reads the state from a database.
 fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
-    let (mut records, mut last) = (ClusterRecords::default(), None);
+    let mut records = ClusterRecords::default();
+    let mut last = None;
     let mut visited_pages = PageSet::new(image.active_meta().pages);
     for bucket in image.read_buckets()? {
         match &*bucket.name {
@@ -224,10 +225,12 @@ impl<'m> PartialCopy<'m> {
     async fn load_blocks(&mut self, ctx: &CallerContext<'_>, range: Range<u64>) -> Result<()> {
         let blocks = range.start / BLOCK_SIZE..range.end.min(self.length).div_ceil(BLOCK_SIZE);
         let missing: Vec<u64> = blocks.filter(|block| !self.copied.contains(block)).collect();
-        let (from, size) = (format!("if={}", self.from), format!("bs={BLOCK_SIZE}"));
+        let from = format!("if={}", self.from);
+        let size = format!("bs={BLOCK_SIZE}");
         for run in missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(MAX_BLOCKS)) {
             let Some(first) = run.first() else { continue };
-            let (skip, count) = (format!("skip={first}"), format!("count={}", run.len()));
+            let skip = format!("skip={first}");
+            let count = format!("count={}", run.len());
             let part = self.machine.read_bytes(ctx, &["dd", &from, &size, &skip, &count]).await?;
             self.file.write_all_at(&part, first * BLOCK_SIZE).map_err(|source| self.io_error(source))?;
             self.copied.extend(run);
@@ -271,7 +274,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let cancel = CancellationToken::new();
-        let (ctx, machine) = (CallerContext::new(&dirs, &|_| {}, &cancel), HostMachine::for_test(&dirs, None));
+        let ctx = CallerContext::new(&dirs, &|_| {}, &cancel);
+        let machine = HostMachine::for_test(&dirs, None);
         let from = path.to_str().unwrap().to_owned();
         let mut copy = PartialCopy::new(&ctx, &machine, from, home.path().join("db")).await?;
         let state = copy.read_database(&ctx, read_state).await?;

@@ -87,7 +87,8 @@ impl MemberDriver {
         ctx.check_cancelled()?;
         let found: Vec<_> = first.into_iter().chain(here).collect();
         if found.is_empty() {
-            let (member, version) = (self.member_name().to_owned(), minor.unwrap_or_else(|| "3".to_owned()));
+            let member = self.member_name().to_owned();
+            let version = minor.unwrap_or_else(|| "3".to_owned());
             return Err(HostError::NoProgram { member, version }.into());
         }
         Ok(found)
@@ -204,13 +205,15 @@ impl EtcdProgram {
     /// # Errors
     /// The host failed, or etcd did not become ready.
     pub async fn apply_log(&self, ctx: &CallerContext<'_>, directory: &Path, timeout: Duration) -> Result<()> {
-        let (machine, from) = (&self.machine, directory.to_string_lossy());
+        let machine = &self.machine;
+        let from = directory.to_string_lossy();
         if machine.is_direct() {
             return self.run_in(ctx, &from, timeout).await;
         }
         let result = directory.join("db");
         let apply = async |scratch: &str| {
-            let (give, take) = (["tar", "-C", &from, "-cSf", "-", "data"], ["tar", "-C", scratch, "-xof", "-"]);
+            let give = ["tar", "-C", &from, "-cSf", "-", "data"];
+            let take = ["tar", "-C", scratch, "-xof", "-"];
             machine.run_action(&["chmod", "700", "--", scratch]).await?;
             ctx.run_cancellable(async { Ok(machine.pipe(&give, &take, &|_| {}).await?) }).await?;
             self.run_in(ctx, scratch, timeout).await?;

@@ -132,7 +132,8 @@ impl AccessView {
             AccessChange::GrantPermission { role, access, key, range_end } => {
                 if let Some(all) = self.roles.get_mut(role) {
                     all.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
-                    let (key, range_end) = (key.0.clone(), range_end.0.clone());
+                    let key = key.0.clone();
+                    let range_end = range_end.0.clone();
                     all.push(PermissionRecord { access: *access, key, range_end });
                 }
             }

@@ -83,7 +83,8 @@ impl EditFile {
 
     /// Starts to read the edits. Readers share their position, so there can be only one at a time.
     pub fn read_edits(&self) -> Result<EditReader<'_>> {
-        let (mut file, mut header) = (BufReader::new(&*self.file), [0; HEADER.len()]);
+        let mut file = BufReader::new(&*self.file);
+        let mut header = [0; HEADER.len()];
         let read = file.rewind().and_then(|()| file.read_exact(&mut header));
         let read =
             read.and_then(|()| if header == HEADER { Ok(()) } else { Err(io::Error::other("its format is unknown")) });
@@ -93,7 +94,9 @@ impl EditFile {
 
     /// Returns the edits sorted by key. It holds the keys in memory, but not the values.
     pub fn sort_edits(&self, mut sorted: EditWriter) -> Result<EditFile> {
-        let (mut reader, mut index, mut offset) = (self.read_edits()?, Vec::new(), HEADER.len());
+        let mut reader = self.read_edits()?;
+        let mut index = Vec::new();
+        let mut offset = HEADER.len();
         while let Some(edit) = reader.read_edit()? {
             let length = 32 + edit.key.len() + edit.value.map_or(0, |value| value.len());
             index.push((edit.key, offset as u64));
@@ -131,7 +134,8 @@ impl EditReader<'_> {
                 let is_whole = file.by_ref().take(length).read_to_end(&mut bytes)? as u64 == length;
                 if is_whole { Ok(bytes) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
             };
-            let (key, value) = (read_bytes(key)?, (value != DELETION).then(|| read_bytes(value)).transpose()?);
+            let key = read_bytes(key)?;
+            let value = (value != DELETION).then(|| read_bytes(value)).transpose()?;
             Ok(Some(KeyEdit {
                 key,
                 value,

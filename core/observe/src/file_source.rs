@@ -243,7 +243,9 @@ async fn open_and_run<T: Send + 'static>(
 ) -> Result<T> {
     let file = locate_database(ctx, argument, named_path).await?;
     let stopping = StopOnDrop::new(ctx);
-    let (control, shown, named_path) = (stopping.read_control(), file.clone(), named_path.to_owned());
+    let control = stopping.read_control();
+    let shown = file.clone();
+    let named_path = named_path.to_owned();
     let open_file = move || open(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
     let task = tokio::task::spawn_blocking(move || work(&open_file()?));
     let result = report_progress(ctx, &shown, &stopping.0, task).await.map_err(Error::internal)?;
@@ -264,8 +266,10 @@ pub async fn locate_database(ctx: &CallContext<'_>, argument: &'static str, name
     let mut file = Box::pin(fetch_file(ctx, &path)).await.map_err(name_argument)?;
     if file.is_wrapped() {
         let identities = if file.needs_key() { ctx.load_identities()? } else { Identities::default() };
-        let (directory, stopping) = (ctx.caller_dirs().state.join("unpacked"), StopOnDrop::default());
-        let (wrapped, control) = (file.clone(), stopping.read_control());
+        let directory = ctx.caller_dirs().state.join("unpacked");
+        let stopping = StopOnDrop::default();
+        let wrapped = file.clone();
+        let control = stopping.read_control();
         let unpacking = tokio::task::spawn_blocking(move || wrapped.unwrap_content(&identities, &directory, &control));
         let unpacked = report_progress(ctx, &file, &stopping.0, unpacking).await.map_err(Error::internal)?;
         file = unpacked.map_err(name_argument)?;
@@ -319,8 +323,8 @@ async fn report_progress<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let path = file.path();
-    let (what, total) =
-        (format!("reading {}", file_name(path)), file.data_path().metadata().map_or(0, |meta| meta.len()));
+    let what = format!("reading {}", file_name(path));
+    let total = file.data_path().metadata().map_or(0, |meta| meta.len());
     let mut work = pin!(work);
     loop {
         tokio::select! {
@@ -371,7 +375,9 @@ pub async fn stream_rows<T: Row + Send + 'static>(
 ) -> Result<RowStream<T>> {
     let file = locate_database(ctx, argument, named_path).await?;
     let stopping = StopOnDrop::new(ctx);
-    let (control, shown, named_path) = (stopping.read_control(), file.clone(), named_path.to_owned());
+    let control = stopping.read_control();
+    let shown = file.clone();
+    let named_path = named_path.to_owned();
     let rows = ctx.stream_rows(move |pages| async move {
         let control = stopping.read_control();
         let open_file =

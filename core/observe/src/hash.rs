@@ -97,7 +97,8 @@ pub async fn compare_members(
 ) -> Result<HashReport> {
     let deadline = Instant::now() + timeout;
     let mut view = view.clone();
-    let (mut tries, mut pause) = (1, FIRST_PAUSE);
+    let mut tries = 1;
+    let mut pause = FIRST_PAUSE;
     loop {
         let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, timeout).await else {
             return Ok(compare_hashes(&view, None, &[]));

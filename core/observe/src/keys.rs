@@ -217,7 +217,8 @@ pub async fn read_stored_keys(
     let produce = async move {
         match (source, keys) {
             (ValueSource::Revision(revision), KeySelection::List(listed)) => {
-                let (cluster, mut queue) = (ctx.require_cluster()?, PageQueue(sender));
+                let cluster = ctx.require_cluster()?;
+                let mut queue = PageQueue(sender);
                 let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
                 for part in listed.chunks(PARALLEL_READS) {
                     queue.accept_keys(read_listed_keys(cluster, &node, part, *revision, keys_only).await?).await?;
@@ -293,7 +294,8 @@ pub async fn count_missing_keys(
 ) -> Result<MissingKeys> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    let (mut missing, mut batch) = (MissingKeys::default(), Vec::new());
+    let mut missing = MissingKeys::default();
+    let mut batch = Vec::new();
     read_stored_keys(ctx, keys, source, true, async |page| {
         for item in page {
             check(&item.key);

@@ -178,8 +178,9 @@ async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointRes
     let given: Vec<_> = given.filter_map(|it| Some((it.status.as_ref().ok()?.member_id, &it.endpoint))).collect();
     let shared = given.iter().filter(|(id, _)| given.iter().filter(|(other, _)| id == other).count() > 1);
     let identify = shared.map(async |(id, endpoint)| {
-        let (node, pages, deadline) =
-            (cluster.node(endpoint).ok()?, cluster.page_node(endpoint).ok()?, cluster.call_deadline());
+        let node = cluster.node(endpoint).ok()?;
+        let pages = cluster.page_node(endpoint).ok()?;
+        let deadline = cluster.call_deadline();
         let (list, page) = join(
             node.list_members(ReadConsistency::Serializable, deadline),
             pages.read_http_page("/metrics", deadline),
@@ -502,7 +503,8 @@ pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, R
 fn list_offsets(view: &ClusterView) -> Vec<(MemberId, i64)> {
     let group = find_different_data(view).unwrap_or_default();
     let compare = |(id, revision): &(MemberId, Revision)| {
-        let (id, revision) = (*id, revision.0);
+        let id = *id;
+        let revision = revision.0;
         group.iter().map(move |(_, other)| (id, revision - other.0)).filter(|(_, offset)| *offset != 0)
     };
     group.iter().flat_map(compare).collect()
@@ -517,7 +519,8 @@ pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) 
         let is_minority = |(_, revision): &&(MemberId, Revision)| count(*revision) * 2 <= group.len();
         group.iter().filter(is_minority).map(|(id, _)| *id).collect()
     };
-    let (before, offsets) = (list_minority(first), list_offsets(first));
+    let before = list_minority(first);
+    let offsets = list_offsets(first);
     let is_lasting = |id: &MemberId| {
         before.contains(id) && list_offsets(later).iter().any(|now| now.0 == *id && offsets.contains(now))
     };

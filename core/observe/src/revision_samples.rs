@@ -178,7 +178,8 @@ fn find_revision_at(
     let found = later.checked_sub(1).and_then(|last| known.get(last));
     let found = found.ok_or_else(|| known.first().map(|oldest| UtcTimestamp(oldest.time)))?;
     let next = known.get(later).unwrap_or(&now);
-    let (revision, time) = (Revision(found.revision), UtcTimestamp(found.time));
+    let revision = Revision(found.revision);
+    let time = UtcTimestamp(found.time);
     Ok(RecordedRevision { revision, time, is_exact: next.revision == found.revision })
 }
 
@@ -217,7 +218,8 @@ pub fn find_first_revision(dirs: &CallerDirs, of: Vec<String>, cluster: ClusterI
 
 /// Returns these sources and the IDs of all clusters restored from them, directly or indirectly.
 pub fn descendants(dirs: &CallerDirs, of: Vec<String>) -> Vec<String> {
-    let (mut left, mut visited) = (of, Vec::new());
+    let mut left = of;
+    let mut visited = Vec::new();
     while let Some(of) = left.pop() {
         if !visited.contains(&of) {
             left.extend(restored_clusters(dirs, &of).into_iter().map(|(id, ..)| id));

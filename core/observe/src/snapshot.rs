@@ -84,7 +84,8 @@ pub async fn save_from_member(
     file: NewFile,
     wanted: Option<&MemberRef>,
 ) -> Result<(SavedSnapshot, SavedFileInfo)> {
-    let (start, path) = (Instant::now(), file.path().to_owned());
+    let start = Instant::now();
+    let path = file.path().to_owned();
     let chosen = choose_member(view, wanted, None)?;
     save_to_file(ctx, file, &path, chosen, ctx.limits().at_least(DEFAULT_IDLE).into(), start).await
 }
@@ -204,7 +205,8 @@ async fn copy_stream(
         Ok::<_, Error>(file)
     });
     let mut version = String::new();
-    let (mut done, mut reported) = (0_u64, 0_u64);
+    let mut done = 0_u64;
+    let mut reported = 0_u64;
     while let Some(chunk) = next {
         done = done.saturating_add(chunk.blob.len() as u64);
         version.clone_from(&chunk.version);
@@ -213,7 +215,8 @@ async fn copy_stream(
         }
         if done - reported >= PROGRESS_INTERVAL {
             reported = done;
-            let (done, total) = (ByteSize::new(done), Some(ByteSize::new(total)));
+            let done = ByteSize::new(done);
+            let total = Some(ByteSize::new(total));
             ctx.send_event(&OperationEvent::Progress { what: "snapshot".to_owned(), done, total });
         }
         next = stream.next().await.map_err(|source| SnapshotInterrupted::add_progress(done, total, source))?;

@@ -241,7 +241,9 @@ impl ClusterView {
     /// Returns the view of members without hosts, whose list no quorum has confirmed.
     pub fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
         members.sort_by(|a, b| a.member.compare_by_name(&b.member));
-        let (alarms, hosting, inputs) = (collect_alarms(&members), HostAccess::None, PlanInputs::default());
+        let alarms = collect_alarms(&members);
+        let hosting = HostAccess::None;
+        let inputs = PlanInputs::default();
         ClusterView {
             cluster_id,
             confirmed: false,
@@ -552,7 +554,8 @@ impl ClusterView {
     /// Returns the cluster after all responding members have caught up.
     #[must_use]
     pub fn predict_caught_up(&self) -> ClusterView {
-        let (mut next, newest) = (self.clone(), self.statuses().map(|status| status.raft_index).max());
+        let mut next = self.clone();
+        let newest = self.statuses().map(|status| status.raft_index).max();
         next.statuses_mut().for_each(|status| status.raft_applied_index = newest.unwrap_or_default());
         next
     }

@@ -203,7 +203,8 @@ fn split_words(
             OUTPUT_OPTIONS.contains(&option) || known.any(|known| known.strip_suffix('=') == Some(option))
         }
     };
-    let (mut options, mut operands) = (Vec::new(), Vec::new());
+    let mut options = Vec::new();
+    let mut operands = Vec::new();
     let mut words = words.iter().peekable();
     let is_option = |word: &str| word.len() > 1 && word.starts_with('-');
     while let Some(word) = words.next() {
@@ -288,7 +289,8 @@ impl TypedLine {
 
     /// Turns operands into the options that take them here.
     fn place_operands(&mut self, is_renamed: bool) -> Result<(), &'static str> {
-        let (name, is_read) = (self.entry.spec.name, self.entry.spec.effect == OperationEffect::Reads);
+        let name = self.entry.spec.name;
+        let is_read = self.entry.spec.effect == OperationEffect::Reads;
         let is_access = |word: &String| ["read", "write", "readwrite"].contains(&word.as_str());
         if name == "role grant" && self.operands.get(1).is_some_and(is_access) {
             self.options.push(format!("--access={}", self.operands.remove(1)));

@@ -96,7 +96,8 @@ impl PipedCall {
         input: PipedData,
         dirs: &CallerDirs,
     ) -> Result<Self> {
-        let (streams, backups) = (StandardStreams::default(), Vec::new());
+        let streams = StandardStreams::default();
+        let backups = Vec::new();
         let mut call = PipedCall {
             entry,
             args,
@@ -337,7 +338,8 @@ impl PipedCall {
     }
 
     fn refuse_input(&self, what: &'static str) -> Error {
-        let (operation, accepted) = (self.entry.spec.name, self.entry.spec.input.map(PipedInput::describe));
+        let operation = self.entry.spec.name;
+        let accepted = self.entry.spec.input.map(PipedInput::describe);
         match self.find_given_target().or_else(|| self.find_given_source().filter(|_| what == "bytes")) {
             Some(argument) => InputRefused::Conflict { operation, what, argument }.into(),
             None => InputRefused::Unusable { operation, what, accepted }.into(),

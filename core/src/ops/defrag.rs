@@ -118,7 +118,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the restart that defragments a member.
 fn plan_restart(view: &ClusterView, member: &MemberView) -> Result<ChangeAction> {
-    let (id, name) = (member.member.id, member.member.name.clone());
+    let id = member.member.id;
+    let name = member.member.name.clone();
     if !view.hosting.can_control(&name) {
         return Err(NoHostDriver { member: member.member.display_name() }.into());
     }
@@ -142,7 +143,8 @@ async fn refresh_sizes(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<
     if let Some(replay) = ctx.replay() {
         return Ok(replay.lock().facts.newest_view().newest_revision() > view.newest_revision());
     }
-    let (start, mut writes) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut writes = 0;
     let mut revision = view.newest_revision();
     while start.elapsed() < SIZES_WAIT {
         sleep_cancellable(ctx, SIZES_CHECK_INTERVAL).await?;
@@ -200,7 +202,8 @@ pub(crate) fn find_copy_speed(ctx: &CallContext<'_>, view: &ClusterView) -> Opti
     let runs = list_runs(&ctx.caller_dirs().state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     runs.flat_map(|run| run.steps.into_iter().rev()).find_map(|step| {
         let read_field = |name: &str| step.result.get(name).and_then(serde_json::Value::as_i64);
-        let (copied, stalled) = (read_field("db_size_after")?, read_field("stalled")?);
+        let copied = read_field("db_size_after")?;
+        let stalled = read_field("stalled")?;
         // Small or quick copies measure the network instead of the disk.
         (stalled > 1_000_000 && copied >= MIN_MEASURED_SIZE)
             .then(|| copied.saturating_mul(1000) / (stalled / 1_000_000))

@@ -125,7 +125,8 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
             .try_for_each(|(key, expected)| check_mod_revision(key, Some(*expected), found.get(key).copied()))?;
         let existing: Vec<_> = found.into_keys().collect();
         if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
-            let (missing, first) = (listed.len() - existing.len(), label_key(&first.0));
+            let missing = listed.len() - existing.len();
+            let first = label_key(&first.0);
             let message = format!(
                 "the cluster does not contain {missing} of the {} listed keys, for example \"{first}\"",
                 listed.len()
@@ -150,7 +151,8 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
 
 /// Returns the mod_revision of each row.
 fn read_revisions(args: &Args) -> Result<BTreeMap<KeyBytes, i64>> {
-    let (mut revisions, file) = (BTreeMap::new(), args.rows_file.clone().map(RowInput::File));
+    let mut revisions = BTreeMap::new();
+    let file = args.rows_file.clone().map(RowInput::File);
     let Some(input) = args.rows.clone().map(RowInput::Rows).or(file) else { return Ok(revisions) };
     input.read_rows(&mut |KeyRow { key, mod_revision, .. }| {
         let problem = || format!("has no mod_revision for {}", label_key(&key.0));

@@ -86,7 +86,8 @@ impl Operation for DoctorOperation {
         if let Some(times) = facts.as_ref().and_then(|facts| facts.backups.find_recovery_window()) {
             ctx.send_event(&OperationEvent::Summary { message: times.to_string() });
         }
-        let (name, members) = (escape_word(&reading.cluster), facts.map_or(0, |facts| facts.members.len()));
+        let name = escape_word(&reading.cluster);
+        let members = facts.map_or(0, |facts| facts.members.len());
         reading.findings = findings.iter().filter_map(convert_finding).collect();
         if reading.findings.is_empty() && members > 0 {
             let message = match members {
@@ -213,7 +214,8 @@ fn list_gauges(facts: &ClusterFacts) -> Vec<ReadingGauge> {
 }
 
 fn describe_certificate(kind: &str, member: &str, certificate: &CertificateFacts) -> [ReadingGauge; 2] {
-    let (start, end) = (Some(certificate.not_before), Some(certificate.not_after));
+    let start = Some(certificate.not_before);
+    let end = Some(certificate.not_after);
     let times = [
         ReadingGauge::from_time("certificate_start_timestamp_seconds", "Start of a certificate's validity.", start),
         ReadingGauge::from_time("certificate_expiry_timestamp_seconds", "End of a certificate's validity.", end),
@@ -239,7 +241,8 @@ pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
 
 fn describe_backups(backups: &BackupFacts) -> Vec<ReadingGauge> {
     let BackupFacts::Listed { valid, restorable, status, .. } = backups else { return Vec::new() };
-    let (newest, failure) = (valid.first().map(|backup| backup.time), status.last_failure);
+    let newest = valid.first().map(|backup| backup.time);
+    let failure = status.last_failure;
     // Another host may have saved a backup since the failure.
     let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
     if let Some(times) = restorable {
@@ -268,7 +271,8 @@ pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration, BadArgument>
 
 /// Returns all findings in a recording that was just made.
 pub(super) async fn assess_recording(ctx: &CallContext<'_>, recording: Recording) -> Result<Vec<DoctorRow>> {
-    let (facts, replay) = (recording.facts.clone(), Replay::new(recording));
+    let facts = recording.facts.clone();
+    let replay = Replay::new(recording);
     assess_and_record(&ctx.with_replay(&replay), facts)
         .await
         .map(|(findings, facts)| build_rows(findings, facts.members.len()))

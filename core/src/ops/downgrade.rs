@@ -94,7 +94,8 @@ impl Operation for DowngradeValidate {
             return Ok(build_refusal(to, message, Some(remedy)));
         }
         let voters: Vec<_> = view.voters().filter_map(|m| m.known_status().and(m.endpoint.clone())).collect();
-        let (deadline, target) = (cluster.call_deadline(), to.to_string());
+        let deadline = cluster.call_deadline();
+        let target = to.to_string();
         let ask = |node: Arc<Node>| {
             let target = target.clone();
             async move { split_refusal(node.validate_downgrade(&target, deadline).await) }

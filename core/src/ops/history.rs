@@ -147,7 +147,8 @@ impl HistoryRow {
     }
 
     fn from_deletion(key: Vec<u8>, revision: Revision) -> Self {
-        let (change, key) = (KeyChangeKind::Delete, KeyBytes(key));
+        let change = KeyChangeKind::Delete;
+        let key = KeyBytes(key);
         HistoryRow {
             revision,
             key,
@@ -361,7 +362,8 @@ async fn read_history(
         ReadSource::File(path) => {
             warn_of_compacted_file(ctx, path).await?;
             file_source::stream_rows(ctx, "db", path, move |image, send_page| {
-                let (mut wanted, mut live) = (true, None);
+                let mut wanted = true;
+                let mut live = None;
                 let mut send_page = |mut page: Vec<HistoryRow>| {
                     for row in &mut page {
                         let Some(lease) = row.previous_lease else { continue };
@@ -387,7 +389,9 @@ async fn read_history(
         }
         ReadSource::Cluster(cluster) => {
             let compacted = Arc::new(OnceLock::new());
-            let (source, dirs, found) = (Arc::clone(cluster), ctx.caller_dirs().clone(), Arc::clone(&compacted));
+            let source = Arc::clone(cluster);
+            let dirs = ctx.caller_dirs().clone();
+            let found = Arc::clone(&compacted);
             let read = move |pages| async move {
                 HistoryReader::open(source, &dirs, key, newest, pages).await?.read_all(&found).await
             };
@@ -586,7 +590,8 @@ async fn stream_events(
     // A single key has few puts, and they reveal the causes of its deletions.
     let skips_puts = filter.deletions_only && matches!(filter.keys, KeySelection::Prefix(_));
     let scan = if skips_puts { scan.with_deletions_only() } else { scan };
-    let (cluster, dirs) = (Arc::clone(cluster), ctx.caller_dirs().clone());
+    let cluster = Arc::clone(cluster);
+    let dirs = ctx.caller_dirs().clone();
     ctx.stream_rows(move |pages| async move {
         let mut rows = HistoryPages { newest, pages: HistorySender::new(&cluster, &dirs, now, pages) };
         scan.read_changes(&mut rows).await?;
@@ -629,7 +634,8 @@ fn describe_compacted(
     let from_log = backups.log.as_ref().map(|location| {
         format!(" `history {} --db {}` reads the change log.", keys.to_arguments(), location.to_argument())
     });
-    let (file, from_log) = (backups.quote_state(), from_log.unwrap_or_default());
+    let file = backups.quote_state();
+    let from_log = from_log.unwrap_or_default();
     let prefix = match keys {
         KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
         _ => keys.clone(),
@@ -702,7 +708,8 @@ impl HistoryReader {
     ) -> Result<Self> {
         let node = find_reader(&cluster, ReadConsistency::Linearizable).await?;
         let now = node.read_range(&build_version_query(&key, 0), cluster.call_deadline()).await?;
-        let (revision, last) = (now.revision, (Revision(0), false));
+        let revision = now.revision;
+        let last = (Revision(0), false);
         let end =
             now.items.first().map_or(HistoryEnd::Progress(revision), |item| HistoryEnd::Change(item.mod_revision));
         let pages = HistorySender::new(&cluster, dirs, revision, pages);
@@ -726,7 +733,8 @@ impl HistoryReader {
         let (HistoryEnd::Change(_), Some(most @ 1..=MAX_SINGLE_READS)) = (self.end, self.newest.limit) else {
             return Ok(false);
         };
-        let (mut at, mut rows) = (self.revision, VecDeque::new());
+        let mut at = self.revision;
+        let mut rows = VecDeque::new();
         while rows.len() < most {
             let item =
                 match self.node.read_range(&build_version_query(&self.key, at.0), self.cluster.call_deadline()).await {
@@ -753,7 +761,8 @@ impl HistoryReader {
         if self.read_single_versions().await? {
             return self.pages.send_page(self.newest.into_rows()).await;
         }
-        let (mut from, mut failed_at) = (FIRST_REVISION, None);
+        let mut from = FIRST_REVISION;
+        let mut failed_at = None;
         loop {
             match self.read_changes(&mut from).await {
                 Ok(None) => return self.pages.send_page(self.newest.into_rows()).await,
@@ -877,7 +886,8 @@ mod tests {
     #[test]
     fn deletions_are_explained_after_any_number_of_keys() {
         let put = |key: u32, lease| {
-            let (key, revision) = (key.to_be_bytes().into(), Revision(2));
+            let key = key.to_be_bytes().into();
+            let revision = Revision(2);
             let item = KeyValue {
                 key,
                 value: Vec::new(),
@@ -888,7 +898,8 @@ mod tests {
             };
             HistoryRow::from_put(item)
         };
-        let (mut rows, lease) = (RowBuffer { hides_puts: true, ..RowBuffer::new(None, false) }, Some(LeaseId(7)));
+        let mut rows = RowBuffer { hides_puts: true, ..RowBuffer::new(None, false) };
+        let lease = Some(LeaseId(7));
         (3..110_000).for_each(|key| rows.push(put(key, None)));
         [(0, lease), (0, None), (1, None), (1, lease)].into_iter().for_each(|(key, lease)| rows.push(put(key, lease)));
         for key in [0, 1, 2, 0] {

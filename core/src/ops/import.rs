@@ -112,7 +112,8 @@ impl ClusterChange for ImportOperation {
         }
         let difference = comparison.builder.finish(!comparison.has_met_keys)?;
         let (first, kubernetes) = comparison.kubernetes.map(|(key, kind)| (vec![KeyBytes(key)], kind)).unzip();
-        let (revision, first) = (comparison.revision, first.unwrap_or_default());
+        let revision = comparison.revision;
+        let first = first.unwrap_or_default();
         view.inputs.keys =
             Some(ObservedKeys { revision, count: difference.count(), first, mod_revision: None, kubernetes });
         view.inputs.diff = comparison.diff.finish();
@@ -201,7 +202,9 @@ fn check_row(row: KeyRow, args: &Args) -> Result<KeyEdit> {
 
 /// Checks all rows, and returns them sorted, with the first key if there is one.
 fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(EditFile, Vec<KeyBytes>)> {
-    let (mut writer, mut last, mut is_sorted) = (EditWriter::create_temporary(ctx)?, Vec::new(), true);
+    let mut writer = EditWriter::create_temporary(ctx)?;
+    let mut last = Vec::new();
+    let mut is_sorted = true;
     input.read_rows(&mut |row| {
         ctx.check_cancelled()?;
         let edit = check_row(row, args)?;
@@ -212,7 +215,8 @@ fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(Ed
     let mut wanted = writer.finish(false)?;
     if !is_sorted {
         wanted = wanted.sort_edits(EditWriter::create_temporary(ctx)?)?;
-        let (mut reader, mut last) = (wanted.read_edits()?, Vec::new());
+        let mut reader = wanted.read_edits()?;
+        let mut last = Vec::new();
         while let Some(KeyEdit { key, .. }) = reader.read_edit()? {
             if key == last {
                 return Err(RowRefused {
@@ -252,8 +256,8 @@ impl Comparison {
         let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
         let revision =
             if keys.first_key().is_empty() { Revision(0) } else { read_revision(cluster, &node, keys).await? };
-        let (storage_prefixes, builder) =
-            (find_storage_prefixes(cluster).await?, DifferenceBuilder::new(ctx, revision)?);
+        let storage_prefixes = find_storage_prefixes(cluster).await?;
+        let builder = DifferenceBuilder::new(ctx, revision)?;
         Ok(Comparison {
             node,
             revision,
@@ -298,7 +302,8 @@ impl Comparison {
 
     /// Merges the input with all keys that have a prefix.
     async fn compare_prefix(&mut self, ctx: &CallContext<'_>, wanted: &EditFile, prefix: &KeySelection) -> Result<()> {
-        let (mut reader, source) = (wanted.read_edits()?, ValueSource::Revision(self.revision));
+        let mut reader = wanted.read_edits()?;
+        let source = ValueSource::Revision(self.revision);
         let mut next = reader.read_edit()?;
         let merge = async |page: Vec<KeyValue>| {
             for old in page {
@@ -325,13 +330,15 @@ impl Comparison {
 
     /// Looks up the keys of the input: by their range, unless that has many others, or the user may not read it.
     async fn compare_rows(&mut self, ctx: &CallContext<'_>, wanted: &EditFile) -> Result<()> {
-        let (cluster, mut reader) = (ctx.require_cluster()?, wanted.read_edits()?);
+        let cluster = ctx.require_cluster()?;
+        let mut reader = wanted.read_edits()?;
         loop {
             let rows = reader.read_batch(COMPARED.0, COMPARED.1)?;
             if rows.is_empty() {
                 return Ok(());
             }
-            let (keys, mut found) = (list_keys(&rows), FoundKeys(Vec::new()));
+            let keys = list_keys(&rows);
+            let mut found = FoundKeys(Vec::new());
             let range = KeySelection::List(keys.clone()).to_query(self.revision, false);
             let count = self
                 .node

@@ -227,7 +227,8 @@ pub(crate) fn check_revision(revision: Option<i64>) -> Result<i64> {
 
 /// Returns the query for all keys with a prefix, at a revision, or at the newest if it is 0.
 pub(crate) fn build_prefix_query(prefix: &[u8], revision: i64) -> RangeQuery {
-    let (key, consistency) = (if prefix.is_empty() { vec![0] } else { prefix.to_vec() }, ReadConsistency::Linearizable);
+    let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
+    let consistency = ReadConsistency::Linearizable;
     RangeQuery { key, end: prefix_end(prefix), revision, limit: 0, keys_only: false, count_only: false, consistency }
 }
 

@@ -120,7 +120,8 @@ impl ScopeRequest {
     /// Returns the known storage prefixes that have objects, and those of which the user may not read everything.
     async fn find_prefixes(&self, cluster: &Arc<Cluster>) -> Result<(Vec<String>, Vec<&'static str>)> {
         let node = find_reader(cluster, self.consistency).await?;
-        let (mut found, mut denied) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut denied = Vec::new();
         for resource in [None].into_iter().chain(self.list_separate_resources().into_iter().map(Some)) {
             for prefix in KNOWN_PREFIXES {
                 let query = match resource {
@@ -186,7 +187,8 @@ impl ScopeRequest {
             }
         }
         if prefixes.is_empty() {
-            let (resources, mut found) = (self.list_separate_resources(), BTreeSet::new());
+            let resources = self.list_separate_resources();
+            let mut found = BTreeSet::new();
             select_keys(image, self.file_revision(), |pair| {
                 let has_key = |prefix: &&str| {
                     ObjectKey::parse_below(prefix, pair.key).is_some_and(|key| resources.contains(&key.resource))
@@ -233,7 +235,8 @@ impl ScopeRequest {
     }
 
     fn build_key_query(&self, key: Vec<u8>) -> RangeQuery {
-        let (revision, consistency) = (self.revision, self.consistency);
+        let revision = self.revision;
+        let consistency = self.consistency;
         RangeQuery { key, end: Vec::new(), revision, limit: 1, keys_only: false, count_only: false, consistency }
     }
 }

@@ -33,8 +33,9 @@ fn seconds_to_elapsed(count: i64) -> ElapsedTime {
 
 impl From<LiveLease> for LeaseRow {
     fn from(lease: LiveLease) -> Self {
-        let (lease_id, ttl, keys) =
-            (lease.id, seconds_to_elapsed(lease.granted), lease.keys.try_into().unwrap_or(i64::MAX));
+        let lease_id = lease.id;
+        let ttl = seconds_to_elapsed(lease.granted);
+        let keys = lease.keys.try_into().unwrap_or(i64::MAX);
         LeaseRow { lease_id, ttl, remaining: Some(seconds_to_elapsed(lease.remaining)), keys }
     }
 }
@@ -86,7 +87,8 @@ impl Operation for LeaseList {
             let (node, mut ids) = node.await?;
             ids.sort();
             let ask = |id| {
-                let (node, deadline) = (Arc::clone(&node), cluster.call_deadline());
+                let node = Arc::clone(&node);
+                let deadline = cluster.call_deadline();
                 async move { node.lease_status(id, deadline).await }
             };
             let mut responses =

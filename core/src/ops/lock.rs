@@ -80,7 +80,8 @@ impl Operation for LockOperation {
         if name.is_empty() {
             return Err(BadArgument::invalid("name", "is empty", "pass a name such as /locks/nightly").into());
         }
-        let (ttl, start) = (Duration::from_secs(ttl.to_duration().as_secs()), Instant::now());
+        let ttl = Duration::from_secs(ttl.to_duration().as_secs());
+        let start = Instant::now();
         if ttl < Duration::from_secs(2) {
             return Err(BadArgument::invalid("ttl", "is less than two seconds", "pass a duration such as 60s").into());
         }

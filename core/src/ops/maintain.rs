@@ -198,7 +198,8 @@ impl Operation for MaintainOperation {
         if args.install {
             return Box::pin(install::install_schedule(ctx, &args, profile, &rules)).await;
         }
-        let (name, dirs) = (profile.display_name(), ctx.caller_dirs());
+        let name = profile.display_name();
+        let dirs = ctx.caller_dirs();
         let file = StateFile::new(dirs, &name);
         let machine_lock = if args.dry_run { None } else { LocalLock::for_maintenance(&dirs.state, &file.lock_name()) };
         if machine_lock.is_none() && !args.dry_run {

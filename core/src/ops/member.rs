@@ -348,7 +348,8 @@ mod tests {
         let meta = vec![row("confState", r#"{"voters":[1],"learners":[2]}"#)];
         let buckets = [("key", vec![]), ("members", members), ("meta", meta)];
         let file = write_temp_database(&fixture::with_hash(fixture::database_file(&buckets)));
-        let (dirs, cancel) = (CallerDirs::from_env("/".into(), |_| None), CancelToken::new());
+        let dirs = CallerDirs::from_env("/".into(), |_| None);
+        let cancel = CancelToken::new();
         let mut ctx = CallContext::without_cluster(&dirs, &|_| {}, &cancel);
         ctx.file = Some(DbFile { path: file.path.clone(), skip_hash_check: false });
         let rows = OperationRunner::new().unwrap().block_on(MemberList::run(&ctx, NoArgs {})).unwrap();

@@ -251,7 +251,8 @@ mod tests {
     use super::*;
 
     fn build_args(key: &str) -> Args {
-        let (key, value) = (KeyBytes(key.as_bytes().to_vec()), Some(KeyBytes(b"secret".to_vec())));
+        let key = KeyBytes(key.as_bytes().to_vec());
+        let value = Some(KeyBytes(b"secret".to_vec()));
         Args { key, value, file: None, stdin: false, lease: None, ttl: None, mod_revision: None, snapshot_first: true }
     }
 

@@ -85,7 +85,8 @@ impl Operation for RecordOperation {
     type Report = RecordReport;
 
     async fn run(ctx: &CallContext<'_>, Args { path, sample, backups }: Args) -> Result<RecordReport> {
-        let (profile, sample) = (ctx.require_cluster()?.profile(), check_sample(sample)?);
+        let profile = ctx.require_cluster()?.profile();
+        let sample = check_sample(sample)?;
         if path.is_file() && path.metadata().is_ok_and(|file| file.len() > 0) && Recording::read(&path).is_err() {
             let help = "pass another path, or delete the file first";
             return Err(BadArgument::invalid(
@@ -115,7 +116,8 @@ impl Operation for RecordOperation {
         let text = serde_json::to_string_pretty(&recording).map_err(Error::internal)? + "\n";
         file.write(text.as_bytes())?;
         file.finish()?;
-        let (path, members) = (path.to_string_lossy().into_owned(), recording.facts.members.len());
+        let path = path.to_string_lossy().into_owned();
+        let members = recording.facts.members.len();
         let responding = recording.facts.view.statuses().count();
         Ok(RecordReport {
             summary: format!("recorded to {path}; {responding} of {members} members responded"),

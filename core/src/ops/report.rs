@@ -169,7 +169,8 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
         None => Err("the cluster ID is unknown".to_owned()),
     };
     let is_own = |backup: &BackupRow| backup.cluster_id.zip(cluster_id).is_none_or(|(its, own)| its == own);
-    let (name, backups) = (profile.display_name(), backups.map(|backups| keep_rows(backups, is_own)));
+    let name = profile.display_name();
+    let backups = backups.map(|backups| keep_rows(backups, is_own));
     Ok(PageContent {
         name,
         cluster_id,

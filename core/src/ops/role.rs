@@ -316,7 +316,8 @@ impl ClusterChange for RoleRevoke {
         };
         let reason = describe_permission(permission);
         // etcd compares the stored bytes.
-        let (key, range_end) = (KeyBytes(permission.key.clone()), KeyBytes(permission.range_end.clone()));
+        let key = KeyBytes(permission.key.clone());
+        let range_end = KeyBytes(permission.range_end.clone());
         let action = AccessChange::RevokePermission { role, key, range_end };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(access))
     }
@@ -433,7 +434,10 @@ mod tests {
     fn plan_names_the_keys_and_the_replaced_access() {
         let view = view_with_users(true, "root");
         let grant = |access, prefix: &str| {
-            let (key, from, range_end, all) = (None, None, None, false);
+            let key = None;
+            let from = None;
+            let range_end = None;
+            let all = false;
             let prefix = Some(KeyBytes(prefix.into()));
             let args = RoleGrantArgs { role: "reader".to_owned(), key, access, prefix, from, range_end, all };
             approve(&view, RoleGrant::plan(&view, args)).unwrap()
@@ -446,7 +450,10 @@ mod tests {
     fn only_an_existing_permission_is_revoked() {
         let view = view_with_users(true, "root");
         let revoke = |prefix: &str| {
-            let (key, from, range_end, all) = (None, None, None, false);
+            let key = None;
+            let from = None;
+            let range_end = None;
+            let all = false;
             let prefix = Some(KeyBytes(prefix.into()));
             approve(
                 &view,

@@ -106,7 +106,8 @@ impl ClusterChange for RollingRestart {
             plan = plan.with_resume_argument(EXPECTED_VERSION, version.to_string());
         }
         for member in members {
-            let (id, name) = (member.member.id, member.member.name.clone());
+            let id = member.member.id;
+            let name = member.member.name.clone();
             if !view.hosting.can_control(&name) {
                 return Err(NoHostDriver { member: member.member.display_name() }.into());
             }

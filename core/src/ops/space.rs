@@ -263,7 +263,9 @@ fn describe_space(read: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBr
 }
 
 async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<SpaceScan> {
-    let (mut read, mut from, mut limit) = (SpaceScan::default(), vec![0], FIRST_LIMIT);
+    let mut read = SpaceScan::default();
+    let mut from = vec![0];
+    let mut limit = FIRST_LIMIT;
     let end = Instant::now() + ctx.limits().at_least(MAX_READ_TIME);
     while read.live < MAX_READ_BYTES && Instant::now() < end {
         let query = RangeQuery {
@@ -381,10 +383,8 @@ mod tests {
     #[test]
     fn row_overhead_counts_as_used_space() {
         let read = |whole| SpaceScan { live: 4_700_000, keys: 290_306, whole, ..SpaceScan::default() };
-        let (all, part) = (
-            describe_space(read(true), 20_000_000, 19_500_000, "infra1"),
-            describe_space(read(false), 20_000_000, 19_500_000, "infra1"),
-        );
+        let all = describe_space(read(true), 20_000_000, 19_500_000, "infra1");
+        let part = describe_space(read(false), 20_000_000, 19_500_000, "infra1");
         assert_eq!((all.current_size, part.current_size), (Some(4_700_000 + 48 * 290_306), None));
         assert_ne!(all.description, part.description);
         for text in [all.description, part.description] {

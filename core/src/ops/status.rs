@@ -472,7 +472,8 @@ mod tests {
                 .collect();
             (members, QuorumReport::from_view(view).verdict)
         };
-        let (healthy, full) = ((MemberVerdict::Healthy, None), (MemberVerdict::Degraded, Some([true, false])));
+        let healthy = (MemberVerdict::Healthy, None);
+        let full = (MemberVerdict::Degraded, Some([true, false]));
         assert_eq!(verdicts(&view(2)), (vec![healthy, full, healthy], QuorumVerdict::Degraded));
         let blocked = (MemberVerdict::Degraded, Some([true, true]));
         assert_eq!(verdicts(&view(0xd)), (vec![blocked; 3], QuorumVerdict::Degraded));

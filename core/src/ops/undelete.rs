@@ -118,7 +118,8 @@ impl ClusterChange for UndeleteOperation {
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not counted"))?;
-        let (source, without_lease) = (choose_source(&args)?, args.without_lease);
+        let source = choose_source(&args)?;
+        let without_lease = args.without_lease;
         let keys = select_keys(args.key, args.prefix)?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", args.revision.map_or(Value::Null, Value::Int))
@@ -132,7 +133,8 @@ impl ClusterChange for UndeleteOperation {
             ValueSource::Snapshot(path) => describe_point_in_time(path).unwrap_or_else(|| path.display().to_string()),
         };
         let reason = format!("{}; from {origin}", observed.describe());
-        let (since, count) = (observed.revision, observed.count);
+        let since = observed.revision;
+        let count = observed.count;
         Ok(plan.with_step(RestoreKeys { keys, source, since, count, without_lease }, reason))
     }
 }
@@ -167,10 +169,13 @@ async fn find_last_deletion(
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
-    let (mut deletions, oldest) = (DeletionSummary::default(), compacted.unwrap_or(Revision(1)));
-    let (mut upto, mut length) = (newest, FIRST_SEARCH);
+    let mut deletions = DeletionSummary::default();
+    let oldest = compacted.unwrap_or(Revision(1));
+    let mut upto = newest;
+    let mut length = FIRST_SEARCH;
     while upto >= oldest {
-        let (known, from) = (deletions.revisions, oldest.max(Revision(upto.0.saturating_sub(length) + 1)));
+        let known = deletions.revisions;
+        let from = oldest.max(Revision(upto.0.saturating_sub(length) + 1));
         KeyScan::new(cluster, keys, from, upto).with_deletions_only().read_changes(&mut deletions).await?;
         if deletions.revisions.is_some_and(|(first, last)| first == last || known == Some((first, last))) {
             break;
@@ -223,7 +228,8 @@ impl NoDeletionFound {
 
 /// Returns the command that restores keys from a backup.
 fn suggest_snapshot(keys: &KeySelection, backups: &EarlierBackups) -> String {
-    let (keys, file) = (keys.to_arguments(), backups.quote_state());
+    let keys = keys.to_arguments();
+    let file = backups.quote_state();
     let from_snapshot = format!(
         "try a backup: `undelete {keys} --snapshot {file}`. That has the values of \
          its own time; if the keys were deleted earlier, choose an older one from `backup list`"
@@ -264,7 +270,8 @@ mod tests {
     fn plan_restores_the_missing_keys_only() {
         let mut view = build_view(build_voters(3));
         let plan = |view: &ClusterView| {
-            let (key, revision) = (Some(KeyBytes(b"/a".to_vec())), Some(7));
+            let key = Some(KeyBytes(b"/a".to_vec()));
+            let revision = Some(7);
             let args = Args { key, prefix: None, revision, at: None, snapshot: None, without_lease: false };
             UndeleteOperation::plan(view, args).unwrap()
         };

@@ -171,7 +171,8 @@ impl KeySink for UsageSum {
     async fn accept_keys(&mut self, items: Vec<KeyValue>) -> Result<()> {
         for item in items {
             let lease = item.lease.map_or(0, |lease| lease.0.cast_signed());
-            let (created, modified) = (item.create_revision.0, item.mod_revision.0);
+            let created = item.create_revision.0;
+            let modified = item.mod_revision.0;
             let pair = etcdsh_storage::format::mvcc::StoredKeyValue {
                 key: &item.key,
                 created,

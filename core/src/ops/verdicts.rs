@@ -75,7 +75,8 @@ fn describe_lost_quorum(name: &str, view: &ClusterView) -> String {
     let runs =
         |member: &&MemberView| member.known_status().is_some() || view.member_state(member) == MemberState::Waiting;
     let running = view.voters().filter(runs).count();
-    let (voters, needed) = (view.voters().count(), view.quorum_size());
+    let voters = view.voters().count();
+    let needed = view.quorum_size();
     let is_down = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
     let responds = view.statuses().next().is_some();
     if view.voters().all(|member| member.known_status().is_some()) || is_down && running >= needed {
@@ -198,7 +199,9 @@ pub(super) fn explain_findings(
     let failing = describe_failing_processes(name, findings);
     let is_urgent = outage.is_some() || failing.is_some();
     let lacks_quorum = findings.iter().any(|found| found.code == FindingCode::NO_QUORUM);
-    let (mut shown, mut minor, mut unchecked) = (Vec::new(), Vec::new(), Vec::new());
+    let mut shown = Vec::new();
+    let mut minor = Vec::new();
+    let mut unchecked = Vec::new();
     for found in findings.iter().filter(|found| !explained.contains(found)) {
         let is_minor = match found.severity {
             _ if is_urgent && CAN_WAIT.contains(&found.code) => true,

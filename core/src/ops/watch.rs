@@ -62,9 +62,10 @@ record! {
 impl From<KeyChange> for WatchRow {
     fn from(KeyChange { revision, key, put, previous }: KeyChange) -> Self {
         let change = if put.is_some() { KeyChangeKind::Put } else { KeyChangeKind::Delete };
-        let (key, previous) = (KeyBytes(key), previous.map(|previous| ValueBytes(previous.value)));
-        let (version, create_revision) =
-            (put.as_ref().map(|put| put.version), put.as_ref().map(|put| put.create_revision));
+        let key = KeyBytes(key);
+        let previous = previous.map(|previous| ValueBytes(previous.value));
+        let version = put.as_ref().map(|put| put.version);
+        let create_revision = put.as_ref().map(|put| put.create_revision);
         let lease = put.as_ref().and_then(|put| put.lease);
         let value = put.map(|put| ValueBytes(put.value));
         WatchRow { revision, change, key, value, version, create_revision, lease, previous }
@@ -100,7 +101,8 @@ impl Operation for WatchOperation {
             duration: args.duration.map(|duration| duration.to_duration()),
             outage: args.wait.to_duration(),
         };
-        let (query, given) = (build_query(&args)?, check_first_revision(args.revision)?);
+        let query = build_query(&args)?;
+        let given = check_first_revision(args.revision)?;
         let revision = resolve_revision(ctx, args.revision, args.at).await?;
         let revision = given.or(revision.map(|reached| Revision(reached + 1)));
         let cluster = Arc::clone(ctx.require_cluster()?);

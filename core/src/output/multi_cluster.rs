@@ -118,7 +118,8 @@ fn build_columns(own: &[Column]) -> Vec<Column> {
 
 /// Joins the results to one table. Every cluster has at least one row.
 pub(crate) fn join_clusters(entry: &CatalogueEntry, results: &[ClusterResult]) -> Value {
-    let (columns, empty) = (choose_shape(entry, true).columns(), Record::new());
+    let columns = choose_shape(entry, true).columns();
+    let empty = Record::new();
     let mut rows = Vec::new();
     for ClusterResult { name, state, value, failure } in results {
         for own in list_rows(value).chain(list_rows(value).next().is_none().then_some(&empty)) {

@@ -14,7 +14,8 @@ use etcdsh_client::profile::{SettingLayers, resolve_profile};
 
 #[test]
 fn invalid_arguments() {
-    let (name, near) = (Some("wait".to_owned()), Some("member".to_owned()));
+    let name = Some("wait".to_owned());
+    let near = Some("member".to_owned());
     let unknown = |suggestion, known| BadArgument::Unknown { name: "membr".to_owned(), suggestion, known };
     let choice = |found: &str| BadArgument::Choice {
         name: Some("action".to_owned()),

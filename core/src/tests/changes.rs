@@ -49,14 +49,10 @@ fn guards_refuse_dangerous_actions() {
     let three = || voters(&[Healthy, Healthy, Healthy]);
     let two = || voters(&[Healthy, Healthy, Down]);
     let learner = |state, lag| add_member_view(three(), build_member(9, state, true, Some(1), lag));
-    let (remove, promote) = (
-        |id| ChangeAction::from(RemoveMember { id: MemberId(id) }),
-        ChangeAction::from(PromoteMember { who: MemberId(9).into() }),
-    );
-    let (to, stop) = (
-        |id| ChangeAction::from(MoveLeader { to: MemberId(id), from: None }),
-        |id| ChangeAction::from(StopMember { id: MemberId(id), name: String::new() }),
-    );
+    let remove = |id| ChangeAction::from(RemoveMember { id: MemberId(id) });
+    let promote = ChangeAction::from(PromoteMember { who: MemberId(9).into() });
+    let to = |id| ChangeAction::from(MoveLeader { to: MemberId(id), from: None });
+    let stop = |id| ChangeAction::from(StopMember { id: MemberId(id), name: String::new() });
     let mut behind = three();
     behind.members[1] = build_member(2, Healthy, false, Some(1), 500);
     let mut old = learner(Healthy, 0);

@@ -83,8 +83,9 @@ impl ModelRun {
         let approved = approve_after_catch_up(plan, &view, &allow)?;
         let mut run = ModelRun { current: start, crash_points: Vec::new() };
         run.current.journals.push(String::new());
-        let (plan, allow, resumes) =
-            (approved.plan(), approved.allowed_codes(), resumed.map(|state| state.run.as_str()));
+        let plan = approved.plan();
+        let allow = approved.allowed_codes();
+        let resumes = resumed.map(|state| state.run.as_str());
         run.write_entry(JournalEntry::Plan { plan, allow, resumes });
         for (number, step) in (1..).zip(&plan.steps) {
             let outcome = run.execute_step(&approved, number, step, resumed);
@@ -105,7 +106,8 @@ impl ModelRun {
         step: &PlanStep,
         resumed: Option<&ResumeState>,
     ) -> StepOutcome {
-        let (view, action) = (self.current.cluster.observe(), &step.action);
+        let view = self.current.cluster.observe();
+        let action = &step.action;
         let is_done = resumed.is_some_and(|state| find_completion(state, action).is_some());
         if is_done || find_reason_to_skip(&view, action).is_some() {
             return StepOutcome::Already;
@@ -184,7 +186,8 @@ fn complete_change(
     if case.operation == MOVE_LEADER.operation {
         assert_eq!(end.find_leader(), expected.find_leader(), "after {context}");
     }
-    let (done, all) = (end.list_effects_without_trace(), expected.list_effects_without_trace());
+    let done = end.list_effects_without_trace();
+    let all = expected.list_effects_without_trace();
     assert!(done.is_superset(&all), "only {done:?} of {all:?} after {context}");
     if journal == JournalState::Kept {
         let later = end.list_effects().iter().skip(point.cluster.list_effects().len());

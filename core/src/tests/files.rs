@@ -42,7 +42,8 @@ fn progress_is_reported_before_the_first_rows() {
 
 #[test]
 fn unapplied_wal_entries_cause_one_warning() {
-    let (killed, stopped) = (member_data_dir(2), member_data_dir(3));
+    let killed = member_data_dir(2);
+    let stopped = member_data_dir(3);
     let run_and_collect_warnings = |name: &str, db: Option<&Path>, args: &[(&'static str, &Path)]| {
         let warnings = std::sync::Mutex::new(Vec::new());
         let events = |event: &OperationEvent| {
@@ -58,7 +59,8 @@ fn unapplied_wal_entries_cause_one_warning() {
         drop(ctx);
         warnings.into_inner().unwrap()
     };
-    let (killed, stopped) = (killed.path(), stopped.path());
+    let killed = killed.path();
+    let stopped = stopped.path();
     let warnings = run_and_collect_warnings("alarm list", Some(killed), &[]);
     assert_eq!(warnings.len(), 1);
     // The directory, the number of missing requests, and the command that applies them.
@@ -88,8 +90,8 @@ fn run_operation(name: &str, db: Option<(&Path, bool)>, args: &[(&'static str, V
 #[test]
 fn database_without_key_bucket_is_refused_by_each_command() {
     let meta = vec![(b"consistent_index".to_vec(), vec![0, 0, 0, 0, 0, 0, 0, 2])];
-    let (foreign, good) =
-        (fixture::database_file(&[("meta", meta)]), fixture::database_file(&[("key", vec![]), ("meta", vec![])]));
+    let foreign = fixture::database_file(&[("meta", meta)]);
+    let good = fixture::database_file(&[("key", vec![]), ("meta", vec![])]);
     let [foreign, good] = [foreign, good].map(|bytes| write_temp_database(&fixture::with_hash(bytes)));
     let path = |path: &Path| Value::from(path.to_str().unwrap());
     let code = |answer: Result<Value>| answer.map_or_else(|error| error.code(), |_| "read");
@@ -162,7 +164,8 @@ fn file_replaces_the_cluster() {
 #[test]
 fn usable_snapshot_in_directory_is_suggested() {
     let directory = tempfile::tempdir().unwrap();
-    let (snap, backup) = (directory.path().join("member/snap"), directory.path().join("snapshot.db"));
+    let snap = directory.path().join("member/snap");
+    let backup = directory.path().join("snapshot.db");
     std::fs::create_dir_all(&snap).unwrap();
     let good = fixture::database_file(&[("key", vec![]), ("meta", vec![])]);
     std::fs::write(&backup, fixture::with_hash(good.clone())).unwrap();

@@ -49,7 +49,8 @@ fn hosts_apply_only_to_the_endpoints_of_the_same_profile() {
     let beside = "endpoints = 'prod:1'\n[hosts]\ndriver = 'sandbox'\nsandbox = 'a'\n";
     let default =
         "profile = 'prod'\n[profiles.prod]\nendpoints = 'prod:1'\n[profiles.prod.hosts]\ndriver = 'sandbox'\n";
-    let (env, flag) = ([("ETCDCTL_ENDPOINTS", "other:1")], ("endpoints", "other:1"));
+    let env = [("ETCDCTL_ENDPOINTS", "other:1")];
+    let flag = ("endpoints", "other:1");
     let has = |config: &str, flags: &[(&'static str, &str)], env: &[(&str, &str)]| {
         let profile = resolve_config(config, flags, env).unwrap();
         assert!(config == beside || profile.name.is_some() == profile.hosts.is_some(), "{profile:?}");
@@ -220,8 +221,10 @@ fn invalid_commands() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn errors_of_hosts_have_codes() {
-    let (place, command) = ("root@10.0.0.1".to_owned(), "systemctl stop etcd.service".to_owned());
-    let (member, by) = ("infra1".to_owned(), "the systemd unit etcd.service on 10.0.0.1".to_owned());
+    let place = "root@10.0.0.1".to_owned();
+    let command = "systemctl stop etcd.service".to_owned();
+    let member = "infra1".to_owned();
+    let by = "the systemd unit etcd.service on 10.0.0.1".to_owned();
     let late = etcdsh_observe::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 6s until the unit has ended".to_owned(),

@@ -167,7 +167,8 @@ fn replace_without_quorum_suggests_recovery() {
 fn stopped_member_is_started_without_quorum() {
     let down = |id, process| (build_member(id, TestMemberState::Down, false, None, 0), host(id, process, data_of(id)));
     let restart = |[second, third]: [HostProcessState; 2], members: &[&str]| {
-        let (one, two) = (down(2, second), down(3, third));
+        let one = down(2, second);
+        let two = down(3, third);
         let mut view = with_second_member(Some(one.0), one.1);
         let etcdsh_observe::view::HostAccess::Drivers(hosts) = &mut view.hosting else { unreachable!() };
         hosts[2] = two.1;
@@ -191,7 +192,9 @@ fn stopped_member_is_started_without_quorum() {
             (*code, remedy.split('`').nth(1).unwrap_or_default().to_owned())
         })
     };
-    let (stopped, running, unknown) = (HostProcessState::Stopped, HostProcessState::Running, HostProcessState::Unknown);
+    let stopped = HostProcessState::Stopped;
+    let running = HostProcessState::Running;
+    let unknown = HostProcessState::Unknown;
     let refused = || Err((RefusalCode::NoQuorum, "cluster recover --dry-run".to_owned()));
     let reason = "the member is stopped, so it only needs to be started".to_owned();
     assert_eq!(restart([stopped, stopped], &["infra2", "infra3"]), Ok(reason.clone()));

@@ -130,7 +130,8 @@ fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<Step
         other => panic!("add {other} to this list"),
     };
     let given = command.arguments.into_iter().map(|argument| (argument.param.name, argument.value)).collect();
-    let (mut view, dirs) = (before.clone(), CallerDirs::from_env("/nonexistent".into(), |_| None));
+    let mut view = before.clone();
+    let dirs = CallerDirs::from_env("/nonexistent".into(), |_| None);
     let (plan, allow) = plan(&mut view, given, None, &dirs).unwrap_or_else(|error| panic!("{line}: {error:?}"));
     for step in &approve_after_catch_up(plan, &view, &allow).map_err(|refused| refused.refusals)?.plan().steps {
         // A restart is predicted to bring back only the member that an interrupted run took down.
@@ -164,7 +165,9 @@ fn count_faults(view: &ClusterView) -> usize {
 
 #[test]
 fn remedy_of_a_refusal_is_approved_and_helps() {
-    let (mut carried_out, mut by_recovery, mut wrong) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut carried_out = BTreeSet::new();
+    let mut by_recovery = BTreeSet::new();
+    let mut wrong = BTreeSet::new();
     let pairs = FAULTS.iter().flat_map(|first| FAULTS.iter().map(move |second| (first, second)));
     for (voters, (first, second)) in pairs.flat_map(|pair| [(3, pair), (5, pair)]) {
         let hosts = (1..=voters).map(|id| host(id, HostProcessState::Running, data_of(id))).collect();

@@ -14,7 +14,9 @@ fn permission_denied() -> io::Error {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn errors_of_sandboxes_have_codes() {
-    let (name, member, path) = ("dev".to_owned(), "infra2".to_owned(), PathBuf::from("/s/dev"));
+    let name = "dev".to_owned();
+    let member = "infra2".to_owned();
+    let path = PathBuf::from("/s/dev");
     let unknown = |known: &str| SandboxError::NotFound { name: "dve".to_owned(), known: known.to_owned() };
     let no_member = |suggestion: Option<&str>| SandboxError::MemberNotFound {
         sandbox: "dev".to_owned(),
@@ -97,7 +99,8 @@ fn errors_of_files_have_codes() {
     let path = PathBuf::from("/b/backup.db");
     let io =
         |kind: io::ErrorKind| FileWriteError::Io { doing: "write", path: "/b/backup.db".into(), source: kind.into() };
-    let (announced, found) = ("aa11".to_owned(), "bb22".to_owned());
+    let announced = "aa11".to_owned();
+    let found = "bb22".to_owned();
     let errors = [
         FileWriteError::NotAFile { path: path.clone() },
         FileWriteError::Exists { path: path.clone() },

@@ -135,7 +135,8 @@ pub fn two_wal_files() -> (Vec<u8>, Vec<u8>, Vec<usize>) {
         .push_record(5, b"\x08\x00\x10\x00")
         .push_record(2, &added.concat());
     log.push_record(2, b"\x08\x00\x10\x02\x18\x02").push_record(3, b"\x08\x02\x10\x07\x18\x02");
-    let (first, kinds) = (log.take_file(), log.type_offsets.clone());
+    let first = log.take_file();
+    let kinds = log.type_offsets.clone();
     log.push_record(4, b"")
         .push_record(1, METADATA)
         .push_record(3, b"\x08\x02\x10\x07\x18\x02")
@@ -346,7 +347,8 @@ pub fn for_each_corrupt_copy(bytes: &[u8], seed: u64, mut inspect: impl FnMut(&c
 /// Creates the data directory of a member whose WAL has three entries, of which the database has applied some.
 pub fn member_data_dir(applied: u8) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let (snap, wal) = (directory.path().join("member/snap"), directory.path().join("member/wal"));
+    let snap = directory.path().join("member/snap");
+    let wal = directory.path().join("member/wal");
     std::fs::create_dir_all(&snap).unwrap();
     std::fs::create_dir(&wal).unwrap();
     std::fs::write(snap.join("db"), database_applied_to(applied)).unwrap();

@@ -243,7 +243,8 @@ fn write_database(
     file: &File,
     path: &Path,
 ) -> Result<[u8; 32]> {
-    let (changes, skip) = (&difference.changes, spec.skip_hash_check);
+    let changes = &difference.changes;
+    let skip = spec.skip_hash_check;
     let to = || BufWriter::with_capacity(BUFFER_SIZE, file);
     let rewrite_all = |gate: &ReadGate| -> FileResult<()> {
         if skip {
@@ -356,7 +357,8 @@ fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> R
         KeptAlarms::None => false,
     };
     let (kept, dropped): (BucketRows, BucketRows) = alarms.into_iter().partition(|(key, _)| is_kept(key));
-    let (alarms_kept, alarms_dropped) = (kept.len(), dropped.len());
+    let alarms_kept = kept.len();
+    let alarms_dropped = dropped.len();
     if alarms_dropped > 0 {
         changes.buckets.insert(b"alarm".to_vec(), kept);
     }
@@ -397,7 +399,8 @@ pub(crate) fn read_rows(
     let Some(bucket) = image.find_bucket(name)? else { return Ok(BucketRows::new()) };
     let mut seen = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut seen, None);
-    let (mut rows, mut bytes) = (BucketRows::new(), 0_usize);
+    let mut rows = BucketRows::new();
+    let mut bytes = 0_usize;
     while let Some(row) = walk.next_row()? {
         bytes = bytes.saturating_add(row.key.len()).saturating_add(row.value.len());
         if bytes > MAX_RECORD_BYTES {

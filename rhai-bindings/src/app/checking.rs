@@ -57,7 +57,10 @@ impl CommandRunner {
         allow: &AllowFlag,
         format: Option<OutputFormat>,
     ) -> Result<i32, String> {
-        let (mut files, mut seen, mut rows, mut worst) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut seen = Vec::new();
+        let mut rows = Vec::new();
+        let mut worst = 0;
         for path in paths {
             list_scripts(path, &mut files).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         }
@@ -92,7 +95,8 @@ impl CommandRunner {
                 seen.push(finding.clone());
                 let text = match is_of_shebang {
                     true => {
-                        let (line, help) = (row.line.unwrap_or_default(), row.hint.as_deref().unwrap_or_default());
+                        let line = row.line.unwrap_or_default();
+                        let help = row.hint.as_deref().unwrap_or_default();
                         escape_text(&format!(
                             "warning: {}:{line}: according to the #! line, {}; {help}",
                             row.source, row.message
@@ -112,7 +116,8 @@ impl CommandRunner {
             let _ = self.output.write_message(&format!("No mistakes found in {scripts}"));
         }
         let Some(format) = format else { return Ok(worst) };
-        let (layout, columns) = (self.output.text_layout(usize::MAX), Some(FindingRow::COLUMNS));
+        let layout = self.output.text_layout(usize::MAX);
+        let columns = Some(FindingRow::COLUMNS);
         let data = ResultData::<()>::Value(to_value(&rows).map_err(|error| error.to_string())?);
         match (ResultWriter { format, layout, columns, language: CommandLanguage::Rhai })
             .write(&mut io::stdout().lock(), data)

@@ -43,7 +43,9 @@ pub(super) struct ScriptJob {
 
 impl ScriptJob {
     pub(super) fn new(source: &str, text: String, capabilities: GrantedCapabilities) -> Self {
-        let (source, args, opts) = (source.to_owned(), Vec::new(), Vec::new());
+        let source = source.to_owned();
+        let args = Vec::new();
+        let opts = Vec::new();
         ScriptJob {
             source,
             text,
@@ -113,7 +115,8 @@ impl CommandRunner {
             Some(rows) => ResultData::Rows(Box::new(rows.into_values())),
             None => ResultData::Value(from_dynamic(&value)),
         };
-        let (layout, language) = (self.output.text_layout(usize::MAX), CommandLanguage::Rhai);
+        let layout = self.output.text_layout(usize::MAX);
+        let language = CommandLanguage::Rhai;
         let mut out = io::BufWriter::new(io::stdout().lock());
         let has_effect = interpreter.session.has_effect.load(Ordering::Relaxed);
         let writer = ResultWriter { format, layout, columns: None, language };

@@ -97,7 +97,8 @@ impl CommandRunner {
             let mut functions: Vec<_> =
                 script.iter_fn_def().filter(|function| function.name.starts_with("test_")).collect();
             if let Some(function) = functions.iter().find(|function| !function.params.is_empty()) {
-                let (name, line) = (&function.name, function.body.start_position().line().unwrap_or_default());
+                let name = &function.name;
+                let line = function.body.start_position().line().unwrap_or_default();
                 return Err(format!(
                     "{source}:{line}: the test {name} has parameters; remove them, or rename the function"
                 ));
@@ -113,7 +114,10 @@ impl CommandRunner {
 
     /// Runs the tests, and returns the exit code.
     fn report_tests(&self, setting: &TestSetting<'_>, tests: &[ScriptTest], filtered_out: usize) -> io::Result<i32> {
-        let (start, mut out, mut shown, mut failed) = (Instant::now(), io::stdout(), String::new(), 0);
+        let start = Instant::now();
+        let mut out = io::stdout();
+        let mut shown = String::new();
+        let mut failed = 0;
         let is_coloured = self.output.text_layout(0).colour;
         let name_outcome = |is_ok: bool| {
             let (word, colour) = if is_ok { ("ok", Color::Green) } else { ("FAILED", Color::Red) };
@@ -121,7 +125,8 @@ impl CommandRunner {
         };
         writeln!(out, "running {} test{}", tests.len(), if tests.len() == 1 { "" } else { "s" })?;
         for test in tests {
-            let (title, printed) = (escape_text(&format!("{}::{}", test.source, test.name)), Arc::default());
+            let title = escape_text(&format!("{}::{}", test.source, test.name));
+            let printed = Arc::default();
             write!(out, "test {title} ... ").and_then(|()| out.flush())?;
             let failure = self.run_test(setting, test, &printed).err();
             if self.interrupt.is_cancelled() {
@@ -136,7 +141,9 @@ impl CommandRunner {
                     &format!("\n---- {title} ----\n{printed}{}", failure.map(|text| text + "\n").unwrap_or_default());
             }
         }
-        let (outcome, passed, took) = (name_outcome(failed == 0), tests.len() - failed, start.elapsed().as_secs_f64());
+        let outcome = name_outcome(failed == 0);
+        let passed = tests.len() - failed;
+        let took = start.elapsed().as_secs_f64();
         writeln!(
             out,
             "{shown}\ntest result: {outcome}. {passed} passed; {failed} failed; {filtered_out} filtered out; finished in {took:.2}s"

@@ -316,7 +316,8 @@ impl AllowFlag {
 
     /// Returns the granted capabilities.
     pub fn to_capabilities(&self) -> GrantedCapabilities {
-        let (mut granted, mut webhooks) = (Vec::new(), Vec::new());
+        let mut granted = Vec::new();
+        let mut webhooks = Vec::new();
         for value in &self.allow {
             match value {
                 AllowValue::All => granted.extend(Capability::ALL),

@@ -39,7 +39,8 @@ pub fn handle_request(
 ) -> Result<bool, clap::Error> {
     let typed = words.clone();
     let grammar = move || {
-        let (session, typed) = (session(), typed_settings(&typed));
+        let session = session();
+        let typed = typed_settings(&typed);
         let values: ValueSource = Arc::new(move |wanted, begun| match wanted.kind {
             Kind::KeyBytes => {
                 list_keys(&session, session.resolve_with_environment(typed.clone()).ok(), begun).unwrap_or_default()

@@ -67,8 +67,8 @@ impl CliRunner<'_> {
     /// # Errors
     /// An argument cannot be a stream, or standard input cannot be read.
     pub fn resolve_streams(&self, call: &mut CliCall) -> Result<()> {
-        let (given, mut input) =
-            ((&mut call.args, &mut call.connection), InterruptibleInput::new(&self.session.interrupt));
+        let given = (&mut call.args, &mut call.connection);
+        let mut input = InterruptibleInput::new(&self.session.interrupt);
         call.streams = StandardStreams::resolve(call.entry, given, &self.session.setup.dirs, &mut input)
             .map_err(|error| if self.session.interrupt.is_cancelled() { CallInterrupted.into() } else { error })?;
         if call.streams.writes_output && io::stdout().is_terminal() {
@@ -86,7 +86,8 @@ impl CliRunner<'_> {
             let (Some((before, after)), [template]) = (text.split_once(SAME_CLOSURE), call.templates.as_slice()) else {
                 return translate_text(&text);
             };
-            let (before, line) = (translate_text(before), shell_words::quote(&template.text));
+            let before = translate_text(before);
+            let line = shell_words::quote(&template.text);
             format!("{} --host {line}`{}", before.trim_end_matches('`'), translate_text(after))
         });
     }
@@ -193,7 +194,8 @@ impl CliRunner<'_> {
         mut layout: TextLayout,
         out: &mut dyn Write,
     ) -> std::result::Result<i32, CliFailure> {
-        let (chosen, is_table) = (call.columns, matches!(format, OutputFormat::Table | OutputFormat::Wide));
+        let chosen = call.columns;
+        let is_table = matches!(format, OutputFormat::Table | OutputFormat::Wide);
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
         let mut columns = call.list_columns(format);
         layout.has_chosen_columns = chosen.is_some() || call.no_header;
@@ -450,7 +452,8 @@ fn is_nothing(value: &Value) -> bool {
 /// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing was
 /// found. With multiple clusters, a failure on one of them ranks above a warning and below an error.
 fn choose_exit_code(call: &CliCall, value: &Value) -> i32 {
-    let (shape, fail_on) = (call.result_shape(), call.fail_on);
+    let shape = call.result_shape();
+    let fail_on = call.fail_on;
     match (shape, ResultLevel::of_result(shape.columns(), value)) {
         (ReportShape::Maybe(_), _) if *value == Value::Null => 1,
         (_, Some(ResultLevel::Error)) if fail_on != FailLevel::Never => EXIT_ERROR,

@@ -295,7 +295,8 @@ mod tests {
             names.extend(shared.filter_map(Arg::get_long).map(str::to_owned));
             command.get_subcommands().for_each(|command| collect_shared(command, names));
         }
-        let (mut names, page) = (BTreeSet::new(), render_help("etcdsh options"));
+        let mut names = BTreeSet::new();
+        let page = render_help("etcdsh options");
         collect_shared(&build_grammar(&GrammarOptions::default()), &mut names);
         assert!(names.contains("profiles") && names.contains("fail-on"));
         names.retain(|name| !page.contains(&format!(" --{name}")));

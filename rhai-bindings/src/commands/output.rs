@@ -269,7 +269,8 @@ impl OutputStreams {
             }
         };
         std::thread::scope(|threads| {
-            let (_running, _watcher) = (running, std::thread::Builder::new().spawn_scoped(threads, watch));
+            let _running = running;
+            let _watcher = std::thread::Builder::new().spawn_scoped(threads, watch);
             work()
         })
     }

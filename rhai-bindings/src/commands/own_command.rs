@@ -55,7 +55,8 @@ impl OwnCommand {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).current_dir(&session.setup.dirs.cwd).kill_on_drop(true);
         command.envs(COMMAND_VARIABLES.iter().filter_map(|(name, column)| Some((name, field(column)?))));
-        let (stop, kill) = (session.interrupt.stop_token(), session.interrupt.kill_token());
+        let stop = session.interrupt.stop_token();
+        let kill = session.interrupt.kill_token();
         let processes = ProcessTree::watch(getpid());
         let driver = session.driver()?;
         adopt_orphans(true);

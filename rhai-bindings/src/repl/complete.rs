@@ -301,7 +301,8 @@ impl CompletionState {
         let (Some(wanted), Some(begun)) = (argument.and_then(find_wanted), begun) else {
             return Some(Completion::default());
         };
-        let (receiver, begun) = (argument.and_then(|argument| argument.receiver), begun.as_bytes());
+        let receiver = argument.and_then(|argument| argument.receiver);
+        let begun = begun.as_bytes();
         let found = self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun })?;
         Some(Completion { length: typed.len(), items: CompletionItem::from_found(found, begun, typed, escape_string) })
     }

@@ -42,7 +42,8 @@ impl CompletionState {
             Vec::new()
         });
         let mut grammar = build_grammar(&GrammarOptions { documented: true, values: Some(values) });
-        let (options, at) = (typed_settings(&words), words.len() - 1);
+        let options = typed_settings(&words);
+        let at = words.len() - 1;
         let lossy_length = words.last().map_or(0, |word| word.len());
         let found =
             clap_complete::engine::complete(&mut grammar, words, at, Some(&self.interpreter.session.setup.dirs.cwd));

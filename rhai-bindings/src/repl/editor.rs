@@ -65,7 +65,8 @@ pub(super) fn apply_settings(
     output: &OutputStreams,
 ) -> Reedline {
     let mode: Box<dyn EditMode> = if keys.is_vi {
-        let (insert, normal) = (default_vi_insert_keybindings(), default_vi_normal_keybindings());
+        let insert = default_vi_insert_keybindings();
+        let normal = default_vi_normal_keybindings();
         Box::new(Vi::new(add_bindings(insert, keys), add_bindings(normal, keys), default_vi_visual_keybindings()))
     } else {
         Box::new(Emacs::new(add_bindings(default_emacs_keybindings(), keys)))
@@ -160,7 +161,8 @@ impl EditMode for ShellKeys {
         const LINE_FEED: BoundKey = (KeyModifiers::CONTROL, KeyCode::Char('j'));
         let event = Event::from(event);
         let Event::Key(KeyEvent { modifiers, code, .. }) = event else { return self.parse_plain(event) };
-        let (key, previous) = ((modifiers, code), self.previous.replace((modifiers, code)));
+        let key = (modifiers, code);
+        let previous = self.previous.replace((modifiers, code));
         if key == LINE_FEED && previous == Some((KeyModifiers::NONE, KeyCode::Enter)) {
             return ReedlineEvent::None;
         }

@@ -33,7 +33,9 @@ impl InteractiveShell<'_> {
                 ".every cannot repeat a line that makes changes\n  = help: to repeat a change, write a loop in Rhai",
             );
         }
-        let (signals, mut before, mut drawn) = (self.received.count(), None::<String>, RedrawnText::default());
+        let signals = self.received.count();
+        let mut before = None::<String>;
+        let mut drawn = RedrawnText::default();
         loop {
             let start = Instant::now();
             self.renew_connections();

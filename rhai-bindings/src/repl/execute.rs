@@ -250,7 +250,8 @@ impl InteractiveShell<'_> {
             && self.find_cluster().is_ok_and(|it| it.is_multi_cluster(&call.connection));
         // A change is not made if its result has nowhere to go.
         let mut target = self.open_target(destination)?;
-        let (session, output) = (self.interpreter.session.clone(), self.output.clone());
+        let session = self.interpreter.session.clone();
+        let output = self.output.clone();
         let runner = CliRunner { session: &session, output: &output, has_input: false };
         let running = session.interrupt.begin_evaluation();
         output.take_summary();

@@ -59,7 +59,8 @@ impl InputParser<'_> {
     /// Splits the first input from a text: a line, and further ones while it is unfinished or they continue it.
     pub(super) fn split_first(self, text: &str) -> (&str, &str) {
         for (end, _) in text.match_indices('\n') {
-            let (first, rest) = (text.get(..end).unwrap_or_default(), text.get(end + 1..).unwrap_or_default());
+            let first = text.get(..end).unwrap_or_default();
+            let rest = text.get(end + 1..).unwrap_or_default();
             // Counting brackets spares a long block one compilation for each of its lines.
             let continues = match self.parse(first) {
                 ShellInput::Rhai(code, Destination::Screen) if count_open_brackets(code) > 0 => true,
@@ -191,7 +192,8 @@ impl InputParser<'_> {
     fn find_other_command(self, text: &str) -> Option<&str> {
         let line = text.trim_start();
         let (word, rest) = line.split_once([' ', '\t'])?;
-        let (name, argument) = (split_name(word).0, rest.split_whitespace().next()?);
+        let name = split_name(word).0;
+        let argument = rest.split_whitespace().next()?;
         let is_argument = argument != "in"
             && (argument.starts_with(|c: char| c.is_alphanumeric() || "\"'".contains(c))
                 || argument.starts_with('/')
@@ -289,7 +291,8 @@ impl InputParser<'_> {
             return self.insert_calls(&format!("{before}etcd.{}(){rest}", entry.spec.to_identifier()));
         }
         let Ok(script) = self.engine.compile(code) else { return code.to_owned() };
-        let (mut unknown, mut declared) = (Vec::new(), Vec::new());
+        let mut unknown = Vec::new();
+        let mut declared = Vec::new();
         script.walk(&mut |path: &[ASTNode<'_>]| {
             match path.last() {
                 Some(ASTNode::Expr(Expr::Variable(variable, _, pos))) if variable.2.is_empty() => match variable.0 {

@@ -147,7 +147,8 @@ fn list_rows(
 
 fn describe_member(row: &Record) -> Option<(String, String)> {
     let text = |column| row.get(column).and_then(Value::as_text).map(str::to_owned);
-    let (id, status) = (text("member_id")?, text("status").unwrap_or_default());
+    let id = text("member_id")?;
+    let status = text("status").unwrap_or_default();
     Some(match text("name") {
         Some(name) => (name, format!("{id} {status}")),
         None => (id, status),

@@ -286,7 +286,8 @@ impl InteractiveShell<'_> {
         let Ok(words) = shell_words::split(&self.find_program(&["PAGER"], DEFAULT_PAGER)) else { return false };
         let Some((program, options)) = words.split_first() else { return false };
         self.output.erase_progress();
-        let (mut command, start) = (Command::new(program), Instant::now());
+        let mut command = Command::new(program);
+        let start = Instant::now();
         command.args(options).env("LESSCHARSET", "utf-8").stdin(Stdio::piped());
         let Ok(mut pager) = RunningProgram::start(&mut command, false) else { return false };
         if let Some(mut input) = pager.child.stdin.take() {

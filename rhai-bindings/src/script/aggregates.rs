@@ -85,7 +85,8 @@ fn fold_items(
     (rows, key): (Dynamic, Dynamic),
 ) -> EngineResult<Dynamic> {
     let fail = |bad: BadArgument| to_engine_error(bad.into(), session, Some(ctx));
-    let (closure, column) = (key.clone().try_cast::<FnPtr>(), key.into_immutable_string().ok());
+    let closure = key.clone().try_cast::<FnPtr>();
+    let column = key.into_immutable_string().ok();
     let check = |rows: &[Dynamic]| column.iter().try_for_each(|column| check_column(rows, column)).map_err(fail);
     let items: Box<dyn Iterator<Item = EngineResult<Dynamic>>> = match rows.try_cast_result::<Rows>() {
         Ok(stream) => {

@@ -41,7 +41,8 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
         problem.map_or(Ok(()), |problem| Err(to_engine_error(TestError::Assertion(problem).into(), &shared, Some(ctx))))
     };
     let about = "Fails with `assertion_failed` unless the condition is true.";
-    let (short, long) = (check.clone(), check.clone());
+    let short = check.clone();
+    let long = check.clone();
     describe("assert", &["condition: bool", "()"], about)
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, holds: bool| {
             short(&ctx, (!holds).then(String::new))
@@ -53,7 +54,8 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
         },
     );
     let about = "Fails with `assertion_failed`, and shows both values, unless they are equal.";
-    let (short, long) = (check.clone(), check.clone());
+    let short = check.clone();
+    let long = check.clone();
     describe("assert_eq", &["actual: any", "expected: any", "()"], about).register_into_engine(
         engine,
         move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic| {
@@ -82,7 +84,8 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     );
     let about = "In a test, runs a whole script on the test's cluster. The path is relative to the test file. Returns a map with \
                  `exit_code`, `output` (what the script printed) and `error` (the error report, or `()`).";
-    let (short, long) = (Arc::clone(session), Arc::clone(session));
+    let short = Arc::clone(session);
+    let long = Arc::clone(session);
     describe("run_script", &["path: string", "map"], about)
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, path: &str| {
             run_script(&ctx, &short, path, &[])
@@ -133,7 +136,9 @@ fn run_script(
         let help = "pass the path of a script, relative to the directory of the test file";
         fail(BadArgument::invalid("path", format!("cannot be read as {source}: {error}"), help).into())
     })?;
-    let (output, printed, debugged) = (Arc::<Mutex<String>>::default(), Arc::clone(test), Arc::clone(test));
+    let output = Arc::<Mutex<String>>::default();
+    let printed = Arc::clone(test);
+    let debugged = Arc::clone(test);
     let collect = collect_lines(&output);
     let setup = SessionSetup {
         dirs: test.setup.dirs.clone(),

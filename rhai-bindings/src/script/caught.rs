@@ -45,8 +45,8 @@ impl CaughtValues {
             }
             return;
         }
-        let (text, mut kept) =
-            (format!("{:?}", value.flatten_clone()), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let text = format!("{:?}", value.flatten_clone());
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !kept.contains(&text) {
             kept.truncate(KEPT_VALUES - 1);
             kept.push_front(text);

@@ -15,7 +15,8 @@ pub(super) struct DeferredCalls(Mutex<Vec<DeferredCall>>);
 
 impl DeferredCalls {
     pub(super) fn register(self: &Arc<Self>, engine: &mut Engine, finished: &FinishedEngine) {
-        let (calls, finished) = (Arc::clone(self), Arc::clone(finished));
+        let calls = Arc::clone(self);
+        let finished = Arc::clone(finished);
         FuncRegistration::new("defer")
             .with_params_info(["cleanup: closure", "()"])
             .with_comments([

@@ -115,7 +115,8 @@ impl Interpreter {
         encoding::register_base64(&mut engine, &session);
         aggregates::register_aggregates(&mut engine, &session);
         patterns::register_patterns(&mut engine, &session);
-        let (deferred, caught) = (Arc::<DeferredCalls>::default(), Arc::<CaughtValues>::default());
+        let deferred = Arc::<DeferredCalls>::default();
+        let caught = Arc::<CaughtValues>::default();
         deferred.register(&mut engine, &finished);
         caught.register_fields(&mut engine);
         engine.set_module_resolver(ScriptModuleResolver::new(&session.setup, Arc::clone(&sources)));
@@ -156,7 +157,8 @@ impl Interpreter {
     /// The script or one of those closures threw an error or was stopped.
     pub fn evaluate(&self, scope: &mut Scope<'_>, ast: &AST) -> Result<Dynamic, ScriptFailure> {
         self.predefined.begin_evaluation(scope, ast);
-        let (source, _running) = (ast.source().unwrap_or_default(), self.session.interrupt.begin_evaluation());
+        let source = ast.source().unwrap_or_default();
+        let _running = self.session.interrupt.begin_evaluation();
         let mut result = self.run_guarded(source, || self.engine.eval_ast_with_scope::<Dynamic>(scope, ast));
         if let Err(ScriptFailure::Thrown { error, maps, .. }) = &mut result
             && matches!(error.unwrap_inner(), EvalAltResult::ErrorPropertyNotFound(..))
@@ -178,7 +180,8 @@ impl Interpreter {
 
     /// Calls the deferred closures. The first failure is returned, and later ones are reported.
     fn run_deferred(&self, source: &str, mut result: Result<Dynamic, ScriptFailure>) -> Result<Dynamic, ScriptFailure> {
-        let (mut cleanup, mut skipped) = (None, 0);
+        let mut cleanup = None;
+        let mut skipped = 0;
         while let Some(call) = self.deferred.pop() {
             cleanup.get_or_insert_with(|| self.session.interrupt.begin_cleanup());
             if self.session.interrupt.is_cancelled() {

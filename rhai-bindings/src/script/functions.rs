@@ -127,7 +127,8 @@ pub fn connect_settings(which: Value) -> Result<Record, BadArgument> {
         Value::Record(settings) => Ok(settings),
         name @ Value::Text(_) => Ok([("profile", name)].into_iter().collect()),
         other => {
-            let (name, found) = (Some("profile".to_owned()), other.type_name().to_owned());
+            let name = Some("profile".to_owned());
+            let found = other.type_name().to_owned();
             let expected = "the name of a profile, or a map of settings".to_owned();
             Err(BadArgument::Type { name, expected, found })
         }

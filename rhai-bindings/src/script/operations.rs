@@ -89,7 +89,8 @@ fn run_operation(
     if selects_multiple_clusters(&args) {
         return Err(refuse_selection(entry).into());
     }
-    let (function, is_dry_run) = (entry.spec.to_identifier(), session.is_dry_run() && !session.ignores_dry_run());
+    let function = entry.spec.to_identifier();
+    let is_dry_run = session.is_dry_run() && !session.ignores_dry_run();
     let is_held_back = is_dry_run && entry.has_dry_run() && args.get(DRY_RUN).is_none_or(|given| *given == Value::Null);
     if is_held_back {
         args.insert(DRY_RUN, true);

@@ -197,7 +197,8 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
         declared.find_option(name)?.set_value(value)?;
     }
     let mut positional: Vec<&str> = Vec::new();
-    let (mut words, mut ended) = (setup.args.iter().map(String::as_str), false);
+    let mut words = setup.args.iter().map(String::as_str);
+    let mut ended = false;
     while let Some(word) = words.next() {
         let in_rest = declared.rest.is_some() && positional.len() > declared.words.len();
         let name = match word.strip_prefix("--") {
@@ -366,8 +367,10 @@ impl ScriptOption {
         } else if value.is_string() || value.is_unit() {
             OptionType::Text
         } else {
-            let (expected, found) = ("true, false, a number, a string or ()", value.type_name());
-            let (expected, found) = (expected.to_owned(), format!("a value of type {found}"));
+            let expected = "true, false, a number, a string or ()";
+            let found = value.type_name();
+            let expected = expected.to_owned();
+            let found = format!("a value of type {found}");
             return Err(BadArgument::Type { name: Some(name.to_owned()), expected, found });
         };
         Ok(ScriptOption { name: name.to_owned(), takes, value, is_set: false })

@@ -90,7 +90,8 @@ pub(super) struct ScriptTokens {
 
 impl ScriptTokens {
     fn new(tokens: Tokens) -> Self {
-        let (mut open, mut ends) = (Vec::new(), BTreeMap::new());
+        let mut open = Vec::new();
+        let mut ends = BTreeMap::new();
         for (at, (token, _)) in tokens.iter().enumerate() {
             match token {
                 Token::LeftParen | Token::LeftBracket | Token::QuestionBracket | Token::LeftBrace | Token::MapStart => {
@@ -137,7 +138,8 @@ impl ScriptTokens {
     /// method. Rhai locks the variable for the whole chain.
     fn list_captured_receivers(&self, methods: &str) -> Vec<(usize, &str)> {
         let find_method = |root: usize| {
-            let (name, mut at) = (self.find_variable(root)?, root + 1);
+            let name = self.find_variable(root)?;
+            let mut at = root + 1;
             loop {
                 at = match self.get(at) {
                     Token::Period | Token::Elvis => at + 2,

@@ -29,7 +29,8 @@ pub(crate) fn compile_pattern(pattern: &str) -> Result<Regex, BadArgument> {
 
 /// Registers the functions.
 pub fn register_patterns(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let (session, kept) = (Arc::clone(session), Arc::new(Mutex::new(Vec::<Arc<Regex>>::new())));
+    let session = Arc::clone(session);
+    let kept = Arc::new(Mutex::new(Vec::<Arc<Regex>>::new()));
     let compile = move |ctx: &NativeCallContext<'_>, pattern: &str| -> EngineResult<Arc<Regex>> {
         let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = kept.iter().find(|known| known.as_str() == pattern) {

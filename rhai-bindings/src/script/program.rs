@@ -117,7 +117,8 @@ pub(crate) async fn run_program(
     let child = started?;
     let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     let limit = options.timeout.map(ElapsedTime::to_duration);
-    let (stop, abandon) = (session.interrupt.stop_token(), session.interrupt.kill_token());
+    let stop = session.interrupt.stop_token();
+    let abandon = session.interrupt.kill_token();
     let mut work = std::pin::pin!(wait_for_exit(child, options.stdin, options.live.then_some(session)));
     let ended = tokio::select! {
         done = &mut work => {

@@ -141,7 +141,8 @@ fn order_numbers(left: &Dynamic, right: &Dynamic) -> Option<Ordering> {
         (Ok(left), Ok(right)) => Some(left.cmp(&right)),
         _ => {
             // Rhai takes floats that differ only by their rounding as equal.
-            let (a, b) = (to_float(left), to_float(right));
+            let a = to_float(left);
+            let b = to_float(right);
             let scale = if a * b == 0.0 { 1.0 } else { a.abs().max(b.abs()) };
             if (a - b).abs() / scale <= FLOAT::EPSILON { Some(Ordering::Equal) } else { a.partial_cmp(&b) }
         }
@@ -213,7 +214,8 @@ impl From<QuantityError> for OperatorError {
 
 /// Calculates with two integers, with Rhai's own errors. The result keeps the unit if it is still the same quantity.
 fn calculate(operator: &str, left: &Dynamic, right: &Dynamic) -> Result<Dynamic, OperatorError> {
-    let (a, b) = (left.as_int().unwrap_or_default(), right.as_int().unwrap_or_default());
+    let a = left.as_int().unwrap_or_default();
+    let b = right.as_int().unwrap_or_default();
     let units = || (NumberUnit::of(left), NumberUnit::of(right));
     let (result, problem, unit) = match operator {
         "+" => (a.checked_add(b), "Addition overflow", merge_units(left, right)?),
@@ -257,7 +259,8 @@ fn has_number_and_word(text: &str) -> bool {
 
 /// Adds or subtracts two values of which at least one is a string. Returns `None` for ordinary strings.
 fn combine_quantities(operator: &str, left: &Dynamic, right: &Dynamic) -> Result<Option<Dynamic>, OperatorError> {
-    let (left_text, right_text) = (left.read_lock::<ImmutableString>(), right.read_lock::<ImmutableString>());
+    let left_text = left.read_lock::<ImmutableString>();
+    let right_text = right.read_lock::<ImmutableString>();
     let time = |text: Option<&ImmutableString>| text.and_then(|text| Some((read_time(text)?, !text.contains(':'))));
     let quantity = |text: &str, number: &Dynamic| match (read_quantity(text, NumberUnit::of(number)), operator) {
         // A number without a unit plus a string is a concatenation.
@@ -304,7 +307,9 @@ fn into_text(value: Dynamic) -> ImmutableString {
 pub fn register_quantities(engine: &mut Engine, session: &Arc<ScriptSession>) {
     // With fast operators, Rhai does not ask for a replacement of its own operators.
     engine.set_fast_operators(false);
-    let (int, float, text) = (TypeId::of::<INT>(), TypeId::of::<FLOAT>(), TypeId::of::<ImmutableString>());
+    let int = TypeId::of::<INT>();
+    let float = TypeId::of::<FLOAT>();
+    let text = TypeId::of::<ImmutableString>();
     let mut operators = OperatorModule { module: Module::new(), session };
     let comparisons = [
         ("<", Ordering::is_lt as fn(Ordering) -> bool),

@@ -145,7 +145,8 @@ impl Interpreter {
 
     /// Suggests what to write in place of the syntax of other languages.
     pub(super) fn suggest_syntax(&self, source: &str, error: &ParseError) -> Option<String> {
-        let (line, column) = (error.position().line(), error.position().position().unwrap_or(1));
+        let line = error.position().line();
+        let column = error.position().position().unwrap_or(1);
         let text = line.and_then(|line| self.sources.find_line(source, line)).unwrap_or_default();
         let (before, rest) =
             text.split_at(text.char_indices().nth(column.saturating_sub(1)).map_or(text.len(), |(at, _)| at));
@@ -177,7 +178,8 @@ impl Interpreter {
 
     /// Describes a mistake found by `check`.
     pub fn describe_finding(&self, finding: ScriptFinding) -> FailureReport {
-        let (is_warning, mut notes) = (finding.is_warning(), vec![("code", finding.code.to_owned())]);
+        let is_warning = finding.is_warning();
+        let mut notes = vec![("code", finding.code.to_owned())];
         notes.extend(finding.help.map(|help| ("help", help)));
         let place = SourcePosition::new(&finding.source, finding.pos);
         FailureReport { headline: finding.problem, is_warning, place, notes, ..FailureReport::default() }
@@ -194,7 +196,8 @@ pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool
     let paint = |style: Style, text: &str| if colour { style.paint(text).to_string() } else { text.to_owned() };
     let (role, label) =
         if report.is_warning { (ColourRole::Warning, "warning:") } else { (ColourRole::Error, "error:") };
-    let (red, dim) = (role.style(), ColourRole::Comment.style());
+    let red = role.style();
+    let dim = ColourRole::Comment.style();
     let mut text = format!("{} {}", paint(red, label), escape_text(&report.headline));
     let width = report.place.as_ref().map_or(0, |place| place.line.to_string().len());
     let margin = " ".repeat(width);
@@ -244,7 +247,8 @@ fn underline_word(line: &str, column: usize) -> String {
 }
 
 fn describe_thrown_error(interpreter: &Interpreter, mut source: String, mut error: EvalAltResult) -> FailureReport {
-    let (mut frames, mut caller) = (Vec::new(), None);
+    let mut frames = Vec::new();
+    let mut caller = None;
     let mut inner = loop {
         match error {
             EvalAltResult::ErrorInFunctionCall(name, inside, next, position) => {

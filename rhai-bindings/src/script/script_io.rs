@@ -312,7 +312,8 @@ impl IoCall<'_> {
 }
 
 fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
-    let (program, env) = (ProgramArgs::read(args.clone())?, list_variables(args.get("env"))?);
+    let program = ProgramArgs::read(args.clone())?;
+    let env = list_variables(args.get("env"))?;
     if program.dry_run && call.skip_effect(&format!("run {}", shell_words::join(&program.words))) {
         let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
         return to_value(&skipped).map_err(Error::internal);
@@ -419,14 +420,16 @@ fn write_content(path: &Path, content: &[u8], append: bool, mode: Option<u32>) -
 fn wait_until(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let WaitUntilArgs { timeout, interval, .. } = WaitUntilArgs::read(args)?;
     let condition = call.closures.first().ok_or_else(|| Error::internal("the call has no closure"))?;
-    let (session, start) = (call.session, call.session.read_stopwatch());
+    let session = call.session;
+    let start = call.session.read_stopwatch();
     loop {
         let last_error = match condition.call_within_context::<Dynamic>(call.ctx, ()) {
             Ok(answer) => match answer.as_bool() {
                 Ok(true) => return Ok(Value::Bool(true)),
                 Ok(false) => None,
                 Err(found) => {
-                    let (problem, help) = (format!("returns {found}"), "return true or false, as a comparison does");
+                    let problem = format!("returns {found}");
+                    let help = "return true or false, as a comparison does";
                     return Err(BadArgument::invalid("condition", problem, help).into());
                 }
             },

@@ -323,8 +323,8 @@ const FUNCTIONS: &[SimulationFunction] = &[
         "Sets the result of the next call of `run`, `webhook`, `env`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
          `run` and `webhook`, pass a map with the fields that differ from a successful result.",
         |call| {
-            let (function, answer) =
-                (call.read_text("function")?, call.args.get("answer").cloned().unwrap_or(Value::Null));
+            let function = call.read_text("function")?;
+            let answer = call.args.get("answer").cloned().unwrap_or(Value::Null);
             if !ASSUMABLE_FUNCTIONS.contains(&function) {
                 return Err(BadArgument::invalid(
                     "function",
@@ -357,7 +357,8 @@ const ASSUME_CLUSTER: &str = "Adds a cluster for `connect(name)`: another sandbo
                               test file; by default the cluster is a copy of the replayed one.";
 
 fn add_cluster(call: &SimulatedCall<'_>) -> Result<Value> {
-    let (name, setup) = (call.read_text("name")?, &call.session.setup);
+    let name = call.read_text("name")?;
+    let setup = &call.session.setup;
     match (&call.simulation.cluster, call.args.get("recording")) {
         (SimulatedCluster::Sandbox(args), None) => {
             let args =
@@ -365,7 +366,8 @@ fn add_cluster(call: &SimulatedCall<'_>) -> Result<Value> {
             run_on_sandbox(call.session, "sandbox start", args, call.session.interrupt.stop_token())?;
         }
         (_, recording) => {
-            let (replay, script) = (call.require_replay()?, PathBuf::from(setup.script_path.as_deref().unwrap_or("-")));
+            let replay = call.require_replay()?;
+            let script = PathBuf::from(setup.script_path.as_deref().unwrap_or("-"));
             let other = match recording {
                 Some(_) => Replay::load(&setup.dirs.cwd.join(script.with_file_name(call.read_text("recording")?)))?,
                 None => replay.fork(),
@@ -391,7 +393,9 @@ impl SimulatedCall<'_> {
 
     fn read_text(&self, name: &str) -> Result<&str> {
         let value = self.args.get(name).unwrap_or(&Value::Null);
-        let (name, expected, found) = (Some(name.to_owned()), "a string".to_owned(), value.type_name().to_owned());
+        let name = Some(name.to_owned());
+        let expected = "a string".to_owned();
+        let found = value.type_name().to_owned();
         Ok(value.as_text().ok_or(BadArgument::Type { name, expected, found })?)
     }
 

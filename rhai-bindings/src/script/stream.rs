@@ -74,7 +74,8 @@ impl RowSource {
 impl Rows {
     /// Creates the handle of a stream.
     pub fn new(session: &Arc<ScriptSession>, operation: &'static str, stream: ValueStream) -> Self {
-        let (session, is_live) = (Arc::clone(session), stream.is_live());
+        let session = Arc::clone(session);
+        let is_live = stream.is_live();
         let unread = Mutex::new(Some(UnreadRows { seen: VecDeque::new(), stream }));
         Rows { source: Arc::new(RowSource { session, operation, is_live, unread }), steps: Vec::new() }
     }
@@ -194,7 +195,8 @@ pub(super) fn keep_closure(
     ctx: &NativeCallContext<'_>,
     closure: FnPtr,
 ) -> impl Fn(Array) -> EngineResult<Dynamic> + Send + Sync + use<> {
-    let (engine, context) = (engine.get().cloned().unwrap_or_default(), ctx.store_data());
+    let engine = engine.get().cloned().unwrap_or_default();
+    let context = ctx.store_data();
     move |args| {
         let engine = engine.upgrade().ok_or("the script that defined this closure has ended")?;
         closure.call_within_context(&context.create_context(&engine), args)
@@ -243,7 +245,8 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
     let shared = Arc::clone(finished);
     describe("filter", &["keep: closure", "Rows"], "Returns a stream of the rows for which the closure returns true.")
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, rows: &mut Rows, keep: FnPtr| {
-            let (keep, session) = (keep_closure(&shared, &ctx, keep), Arc::clone(&rows.source.session));
+            let keep = keep_closure(&shared, &ctx, keep);
+            let session = Arc::clone(&rows.source.session);
             rows.with_step(Arc::new(move |row| {
                 let fail = |found| to_engine_error(RowsError::NoBoolean(found).into(), &session, None);
                 Ok(keep(vec![row.clone()])?.as_bool().map_err(fail)?.then_some(row))

@@ -172,9 +172,11 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
         let select = |rows: &[Dynamic]| ColumnChoice::from_argument(columns.clone())?.select(rows);
         Ok(format_table(if columns.is_unit() { rows } else { select(&rows).map_err(fail)? }).into())
     };
-    let (array, stream, map) =
-        (("array", TypeId::of::<Array>()), ("Rows", TypeId::of::<Rows>()), ("map", TypeId::of::<Map>()));
-    let (names, name) = (("columns: array", array.1), ("column: string", TypeId::of::<ImmutableString>()));
+    let array = ("array", TypeId::of::<Array>());
+    let stream = ("Rows", TypeId::of::<Rows>());
+    let map = ("map", TypeId::of::<Map>());
+    let names = ("columns: array", array.1);
+    let name = ("column: string", TypeId::of::<ImmutableString>());
     let mut module = Module::new();
     let mut add = |function: &str,
                    help: &str,

@@ -129,7 +129,8 @@ impl ArgumentClosures {
         } else if value.is_map() {
             self.read_named_arguments(value.cast::<Map>()).map(Value::Record)
         } else {
-            let (name, expected) = (Some(argument.to_owned()), "a data value or a closure".to_owned());
+            let name = Some(argument.to_owned());
+            let expected = "a data value or a closure".to_owned();
             Err(BadArgument::Type { name, expected, found: format!("a value of type {kind}") }.into())
         }
     }

@@ -165,7 +165,9 @@ impl fmt::Debug for WebhookUrl {
 /// masked.
 pub(crate) fn hide_secrets(line: String) -> String {
     let Some(call) = line.find("webhook(") else { return line };
-    let (mut shown, mut is_quoted, mut is_hidden) = (String::new(), false, false);
+    let mut shown = String::new();
+    let mut is_quoted = false;
+    let mut is_hidden = false;
     for (at, character) in line.char_indices() {
         if matches!(character, '"' | '`') && !line.get(..at).is_some_and(|before| before.ends_with('\\')) {
             // A string in the call may be a header, or a part of the URL. Before the call, only URLs are hidden.
@@ -190,7 +192,8 @@ pub(crate) async fn send_webhook(
     limit: ElapsedTime,
 ) -> Result<WebhookResult> {
     let deadline = Instant::now() + limit.to_duration();
-    let (origin, too_late) = (url.to_string(), format!("the time limit of {} was exceeded", limit.to_words()));
+    let origin = url.to_string();
+    let too_late = format!("the time limit of {} was exceeded", limit.to_words());
     let work = async {
         let socket = timeout_at(deadline, connect(url)).await.unwrap_or_else(|_| Err(too_late.clone()));
         let socket = socket

@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn forwarded_signals_do_not_count() {
         let count = |signals: &[(i32, bool, u64)]| {
-            let (start, mut previous) = (Instant::now(), None);
+            let start = Instant::now();
+            let mut previous = None;
             let counts = |&&(signal, is_from_kernel, millis): &&(i32, bool, u64)| {
                 SignalArrival { signal, is_from_kernel, at: start + Duration::from_millis(millis) }
                     .counts_after(&mut previous)

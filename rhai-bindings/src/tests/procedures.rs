@@ -187,7 +187,8 @@ fn serve_once(answer: String) -> (String, std::thread::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
     let server = std::thread::spawn(move || {
-        let (mut client, mut request) = (BufReader::new(listener.accept().unwrap().0), String::new());
+        let mut client = BufReader::new(listener.accept().unwrap().0);
+        let mut request = String::new();
         while !request.ends_with("\r\n\r\n") && client.read_line(&mut request).unwrap() > 0 {}
         let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
         let length = length.parse().unwrap();

@@ -100,7 +100,8 @@ fn other_operands_have_the_results_of_plain_rhai() {
     let texts = [r#""""#, r#""abcab""#, r#""ab""#, r#""10s""#, r#""9s""#];
     let others = ["()", "true", "'a'", "[1]", "#{ a: 1 }", "blob(1, 97)", "1..3"];
     let operators = ["<", "<=", ">", ">=", "==", "!=", "+", "-", "*", "/", "%", "&", "+=", "-=", "*=", "/="];
-    let (ours, plain) = (interpreter(GrantedCapabilities::all()).0.engine, Engine::new());
+    let ours = interpreter(GrantedCapabilities::all()).0.engine;
+    let plain = Engine::new();
     let all = [&numbers[..], &texts, &others]
         .concat()
         .into_iter()

@@ -72,7 +72,8 @@ pub fn check_writes(cluster: &TestCluster, log: &WriteLog) -> Result<WriteCheckS
             members: members.len(),
         });
     }
-    let (count, rest) = (errors.len(), errors.len().saturating_sub(20));
+    let count = errors.len();
+    let rest = errors.len().saturating_sub(20);
     errors.truncate(20);
     let mut text = format!("{count} errors:\n{}\n", errors.join("\n"));
     if rest > 0 {
@@ -102,7 +103,8 @@ fn find_out_of_order(writes: &[WriteRecord]) -> Vec<String> {
     let mut ended = by_start.clone();
     by_start.sort_by_key(|write| write.invoked);
     ended.sort_by_key(|write| write.returned);
-    let (mut ended, mut newest) = (ended.into_iter().peekable(), None::<&WriteRecord>);
+    let mut ended = ended.into_iter().peekable();
+    let mut newest = None::<&WriteRecord>;
     let mut errors = Vec::new();
     for write in by_start {
         while let Some(before) = ended.next_if(|before| before.returned < write.invoked) {
@@ -156,7 +158,8 @@ fn find_lost_writes(log: &WriteLog, now: &HashMap<String, CurrentKey>) -> Vec<St
         }
         // The version of a key also counts compacted writes.
         let maybe = writes.iter().filter(|write| matches!(write.outcome, WriteOutcome::Maybe(_))).count();
-        let (least, count) = (acknowledged.count(), usize::try_from(current.version).unwrap_or_default());
+        let least = acknowledged.count();
+        let count = usize::try_from(current.version).unwrap_or_default();
         if !(least..=least + maybe).contains(&count) {
             errors.push(format!(
                 "{key} was written {count} times; {least} writes were acknowledged, {maybe} have an unknown outcome"

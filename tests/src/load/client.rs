@@ -74,7 +74,8 @@ impl TestCluster {
         let id = get_row(&list, member)["member_id"].as_str().and_then(|id| u64::from_str_radix(id, 16).ok());
         let mut about = AlarmOptions::new();
         about.with_member(id.expect("a member has an ID"));
-        let (dial, url) = (EtcdConnector::from_profile(&self.profile()), self.member(member).client_url().to_owned());
+        let dial = EtcdConnector::from_profile(&self.profile());
+        let url = self.member(member).client_url().to_owned();
         shared_runner().block_on(async {
             let mut client = dial.create_client(&url).await.expect("the member can be reached");
             client.alarm(AlarmAction::Activate, alarm, Some(about)).await.expect("an alarm is taken");
@@ -94,7 +95,8 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_each(&self, pairs: impl IntoIterator<Item = (String, String)>) {
-        let (dial, url) = (EtcdConnector::from_profile(&self.profile()), self.member("infra1").client_url().to_owned());
+        let dial = EtcdConnector::from_profile(&self.profile());
+        let url = self.member("infra1").client_url().to_owned();
         shared_runner().block_on(async {
             let mut client = dial.create_client(&url).await.expect("the member can be reached");
             for (key, value) in pairs {
@@ -108,7 +110,8 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_together(&self, keys: impl Fn(usize) -> Vec<(String, String)>, written: impl Fn(usize) -> bool) {
-        let (dial, url) = (EtcdConnector::from_profile(&self.profile()), self.member("infra1").client_url().to_owned());
+        let dial = EtcdConnector::from_profile(&self.profile());
+        let url = self.member("infra1").client_url().to_owned();
         shared_runner().block_on(async {
             let mut client = dial.create_client(&url).await.expect("the member can be reached");
             for number in 1.. {
@@ -126,7 +129,8 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_and_delete(&self, key: &str) {
-        let (dial, url) = (EtcdConnector::from_profile(&self.profile()), self.member("infra1").client_url().to_owned());
+        let dial = EtcdConnector::from_profile(&self.profile());
+        let url = self.member("infra1").client_url().to_owned();
         let part = |operation| TxnOp::txn(Txn::new().and_then([operation]));
         let both = Txn::new().and_then([part(TxnOp::put(key, "short", None)), part(TxnOp::delete(key, None))]);
         shared_runner().block_on(async {

@@ -91,7 +91,8 @@ impl AvailabilitySampler {
         let work = BackgroundTask::spawn(follow_members(Arc::clone(&shared), sender));
         let sampler = AvailabilitySampler { shared, ended, _work: work };
         wait_until("every member has answered", || {
-            let (members, probes) = (lock(&sampler.shared.members), lock(&sampler.shared.probes));
+            let members = lock(&sampler.shared.members);
+            let probes = lock(&sampler.shared.probes);
             let has_answered = |id: &u64| {
                 probes.iter().any(|probe| probe.member == *id && matches!(probe.result, ProbeResult::Serves { .. }))
             };
@@ -185,7 +186,8 @@ impl ProbeTask {
             if matches!(result, ProbeResult::NotReported) {
                 return;
             }
-            let (member, name) = (self.id, self.member_name());
+            let member = self.id;
+            let name = self.member_name();
             lock(&self.shared.probes).push(MemberProbe { member, name, voter, started, ended, result });
         }
     }

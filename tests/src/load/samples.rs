@@ -80,9 +80,12 @@ impl AvailabilityReport {
         for probe in probes {
             of_members.entry(probe.member).or_default().push(probe);
         }
-        let (mut looks, mut longest_pause) = (BTreeMap::new(), Duration::ZERO);
-        let (mut outages, mut defragmentations) = (Vec::new(), Vec::new());
-        let (mut confirmed, mut leaders) = (vec![Duration::ZERO, span], BTreeSet::new());
+        let mut looks = BTreeMap::new();
+        let mut longest_pause = Duration::ZERO;
+        let mut outages = Vec::new();
+        let mut defragmentations = Vec::new();
+        let mut confirmed = vec![Duration::ZERO, span];
+        let mut leaders = BTreeSet::new();
         for probes in of_members.values_mut() {
             probes.sort_by_key(|probe| probe.ended);
             let health =
@@ -210,7 +213,8 @@ mod tests {
     use super::*;
 
     fn probe(member: u64, started: u64, ended: u64, result: ProbeResult) -> MemberProbe {
-        let (started, ended) = (Duration::from_millis(started), Duration::from_millis(ended));
+        let started = Duration::from_millis(started);
+        let ended = Duration::from_millis(ended);
         MemberProbe { member, name: format!("infra{member}"), voter: true, started, ended, result }
     }
 

@@ -154,11 +154,14 @@ impl LoadWriter {
         });
         let (sender, logs) = mpsc::channel();
         let worker = |number: u32| {
-            let (prefix, shared, sender) = (format!("{prefix}{number}/"), Arc::clone(&shared), sender.clone());
+            let prefix = format!("{prefix}{number}/");
+            let shared = Arc::clone(&shared);
+            let sender = sender.clone();
             let every = Duration::from_secs(1) * WORKERS / per_second.max(1);
             BackgroundTask::spawn(async move {
                 let number = usize::try_from(number).expect("a few workers");
-                let (at, connection) = (number / CONNECTIONS, number % CONNECTIONS);
+                let at = number / CONNECTIONS;
+                let connection = number % CONNECTIONS;
                 let mut worker = WriteWorker { prefix, at, connection, shared, writes: Vec::new() };
                 worker.write_until_stopped(every).await;
                 // This fails if the writer was dropped.
@@ -225,7 +228,8 @@ impl WriteWorker {
         let mut ticks = tokio::time::interval(every);
         // Writes that were delayed by a fault are sent at once afterwards, as users do.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let (mut sequence, mut failed) = (0_u64, 0);
+        let mut sequence = 0_u64;
+        let mut failed = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
             // After an error, try the other endpoints without a delay.
             if failed % self.shared.urls.len() == 0 {

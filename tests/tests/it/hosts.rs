@@ -156,8 +156,8 @@ fn check_sandbox_host(cluster: &TestCluster) {
         cluster,
     );
     // A new name with a new peer URL.
-    let (host, url) =
-        (BlockingHost::new(&cluster.profile(), &cluster.dirs, "infra4").unwrap(), cluster.find_free_peer_url());
+    let host = BlockingHost::new(&cluster.profile(), &cluster.dirs, "infra4").unwrap();
+    let url = cluster.find_free_peer_url();
     assert_eq!(host.peer_urls(), None);
     check_member_lifecycle(cluster, &host, "infra4", &url);
     assert_eq!(host.peer_urls().unwrap(), [url]);
@@ -300,8 +300,10 @@ fn special_characters_in_paths_reach_another_machine() {
 fn a_parked_manifest_is_found() {
     let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
-    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
-    let (placed, parked) = (home.join("manifests/etcd.yaml"), home.join("etcdsh-parked/etcd.yaml"));
+    let host = kubelet.blocking_host("");
+    let home = kubelet.machine_dir();
+    let placed = home.join("manifests/etcd.yaml");
+    let parked = home.join("etcdsh-parked/etcd.yaml");
     assert_eq!(host.inspect_member().unwrap().process, HostProcessState::Stopped);
     let (_, start) = add_learner(&cluster, "infra4", &kubelet.peer_url);
     host.start(Some(&start)).unwrap();
@@ -325,8 +327,10 @@ fn a_parked_manifest_is_found() {
 fn a_static_pod_with_a_configuration_file_is_replaced() {
     let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
-    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
-    let (parked, file) = (home.join("etcdsh-parked/etcd.yaml"), home.join("etcd.yml"));
+    let host = kubelet.blocking_host("");
+    let home = kubelet.machine_dir();
+    let parked = home.join("etcdsh-parked/etcd.yaml");
+    let file = home.join("etcd.yml");
     let flags = std::fs::read_to_string(&parked).unwrap();
     let flags = flags.lines().filter_map(|line| line.trim().strip_prefix("- --")?.split_once('='));
     let set = flags.chain([("initial-advertise-peer-urls", kubelet.peer_url.as_str())]);

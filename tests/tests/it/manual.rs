@@ -68,10 +68,12 @@ fn machine_runs_the_readme() {
 /// Each command must succeed, unless its comment names an exit code, and the output must have each line of the text blocks.
 #[test]
 fn tutorial_runs_with_one_etcd_binary() {
-    let (home, page) = (TestHome::new(), read_page("docs/getting-started/tutorial.md"));
+    let home = TestHome::new();
+    let page = read_page("docs/getting-started/tutorial.md");
     add_etcdsh_to_path(&home);
     symlink(find_etcd("3.6").program("etcd"), home.bin().join("etcd")).unwrap();
-    let (mut script, mut expected) = (read_page("tests/manual/tutorial.sh"), Vec::new());
+    let mut script = read_page("tests/manual/tutorial.sh");
+    let mut expected = Vec::new();
     for (language, text) in list_blocks(&page) {
         match language {
             "sh" => script.extend(text.lines().map(|line| match line.split_once("# exit code ") {

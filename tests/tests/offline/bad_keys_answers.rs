@@ -102,7 +102,8 @@ fn a_broken_page_continues_after_its_last_key() {
 
 #[test]
 fn a_page_that_breaks_twice_ends_the_read() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     let key = KeyValueMessage { key: "a".into(), mod_revision: 3, ..Default::default() };
     let page = |kvs| send_step(&RangeMessage { header: Some(server.correct_header()), kvs, more: true, count: 3 });
     let broken = |kvs| vec![page(kvs), AnswerStep::Fail(14, "transport is closing".into())];

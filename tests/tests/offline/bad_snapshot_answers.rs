@@ -25,7 +25,8 @@ fn two_pieces_and(step: AnswerStep) -> Vec<AnswerStep> {
 
 #[test]
 fn a_valid_snapshot_is_saved() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     let path = caller.home().join("backup.db");
     let saved =
         caller.call(&test_profile(&caller, &server_url(&server), &[]), "snapshot save", json!({"path": path.to_str()}));

@@ -66,7 +66,9 @@ fn only_one_front_end_depends_on_each_language() {
     let count = |directory: &str, crates: &[&str]| {
         dependencies(directory).into_iter().filter(|name| crates.contains(&name.as_str())).count()
     };
-    let (nu, rhai, grpc) = (["nu-plugin", "nu-protocol"], ["rhai", "reedline"], ["etcd-client", "tonic", "prost"]);
+    let nu = ["nu-plugin", "nu-protocol"];
+    let rhai = ["rhai", "reedline"];
+    let grpc = ["etcd-client", "tonic", "prost"];
     assert_eq!((count("nu-plugin", &nu), count("rhai-bindings", &rhai), count("core/client", &grpc)), (2, 2, 3));
     for directory in
         ["core", "core/base", "core/storage", "core/client", "core/host", "core/observe", "core/change", "core/backup"]

@@ -82,7 +82,8 @@ fn no_code_is_compared_with_a_literal() {
 #[test]
 fn each_constant_is_a_declared_code() {
     let read = |name| std::fs::read_to_string(work_tree_root().join(name)).unwrap();
-    let (constants, page) = (read(CONSTANTS_FILE), read("docs/reference/errors.md"));
+    let constants = read(CONSTANTS_FILE);
+    let page = read("docs/reference/errors.md");
     let constants: Vec<_> = constants.lines().filter_map(|line| line.strip_prefix("pub const ")).collect();
     assert!(!constants.is_empty());
     for constant in constants {

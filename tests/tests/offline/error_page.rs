@@ -80,7 +80,8 @@ fn list_overridable() -> BTreeSet<&'static str> {
 
 #[test]
 fn errors_page_is_current() {
-    let (rows, overridable) = (list_rows(&CodeScan::of_files(&read_product_sources())), list_overridable());
+    let rows = list_rows(&CodeScan::of_files(&read_product_sources()));
+    let overridable = list_overridable();
     let mut page = HEAD.to_owned();
     for section in rows.chunk_by(|a, b| a.code == b.code) {
         let code = &section[0].code;

@@ -104,7 +104,8 @@ fn health_reports_invalid_status_answers() {
 
 #[test]
 fn a_closed_connection_is_opened_again() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     let profile = test_profile(&caller, &server_url(&server), &[]);
     server.set_answer("Range", [AnswerStep::GoAway(Reason::NO_ERROR)]);
     expect_error(&caller, &profile, "get", json!({"key": "a"}));
@@ -117,7 +118,8 @@ fn a_closed_connection_is_opened_again() {
 
 #[test]
 fn an_invalid_answer_to_a_change_leaves_its_outcome_unknown() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     server.set_answer("MemberAdd", [AnswerStep::Send(vec![0xff; 20].into())]);
     // A user without write permission takes no lock.
     server.set_answer("LeaseGrant", [AnswerStep::Fail(7, "etcdserver: permission denied".into())]);
@@ -143,7 +145,8 @@ fn collect_texts(value: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn control_characters_of_a_server_are_escaped() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     let nasty = |text: &str| format!("{text}{NASTY}");
     let mut members = server.correct_members();
     members.members[0].name = nasty("infra1");

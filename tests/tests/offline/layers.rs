@@ -65,7 +65,8 @@ fn read_imports(sources: &str) -> Imports {
 
 /// Returns whether a module imports another one, directly or through others.
 fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut next = vec![from];
     while let Some(module) = next.pop() {
         if module == to {
             return true;
@@ -98,7 +99,8 @@ fn lowest_modules_of_a_crate_import_no_others(
     #[case] lowest: &[&str],
     #[case] exceptions: &[&str],
 ) {
-    let (imports, mut found) = (read_imports(sources), Vec::new());
+    let imports = read_imports(sources);
+    let mut found = Vec::new();
     assert!(
         imports.values().flat_map(BTreeMap::keys).any(|name| lowest.contains(&name.as_str())),
         "the imports were not found"

@@ -23,7 +23,8 @@ fn list_written_pages() -> impl Iterator<Item = String> {
 
 #[test]
 fn readme_links_to_the_whole_manual() {
-    let (readme, mut missing) = (read_page("README.md"), list_pages());
+    let readme = read_page("README.md");
+    let mut missing = list_pages();
     missing.retain(|name| !readme.contains(&format!("]({name})")));
     assert_eq!(missing, [""; 0]);
 }

@@ -33,7 +33,9 @@ const MESSAGE_VARIABLES: [&str; 4] = ["help", "problem", "message", "remedy"];
 impl MessageScan {
     fn read(&mut self, stream: TokenStream, place: TextContext) {
         let mut tokens = stream.into_iter().peekable();
-        let (mut next_is_test, mut word, mut function) = (false, String::new(), String::new());
+        let mut next_is_test = false;
+        let mut word = String::new();
+        let mut function = String::new();
         let outer = place;
         // The value of a variable that contains a message is a message, up to the semicolon.
         let mut place = place;

@@ -41,7 +41,8 @@ fn build_draft() -> ProfileDraft {
 #[case::heading_in_string("password = '''\n[profiles.a]\n'''\n", format!("password = '''\n[profiles.a]\n'''\n\n{NEW}{HOSTS}"))]
 fn rest_of_the_file_stays(#[case] old: &str, #[case] expected: String) {
     let directory = tempfile::tempdir().unwrap();
-    let (file, link) = (directory.path().join("file"), directory.path().join("link"));
+    let file = directory.path().join("file");
+    let link = directory.path().join("link");
     std::fs::write(&file, old).unwrap();
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o640)).unwrap();
     symlink(&file, &link).unwrap();

@@ -10,7 +10,8 @@ pub(super) const REMOVE_OBJECTS: &str =
     "rm -rf objects/bucket/run attributes/bucket/run objects/bucket/copy attributes/bucket/copy";
 
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
-    let (keys, runs) = (bench.size.keys, bench.size.runs);
+    let keys = bench.size.keys;
+    let runs = bench.size.runs;
     let mut cluster = BenchCluster::start(bench, "3.6", 1)?;
     cluster.write_with_change_log(keys, "-size 300")?;
     cluster.run("etcdsh backup run local")?;

@@ -57,7 +57,8 @@ impl SlicedCommand {
             Some(run) => run.send_signal("CONT").map(|()| run)?,
             None => prepare(&self.command).and_then(|()| PausedRun::start(&mut self.command))?,
         };
-        let (started, cpu_before) = (Instant::now(), read_cpu_time("self")?.children);
+        let started = Instant::now();
+        let cpu_before = read_cpu_time("self")?.children;
         loop {
             self.memory = self.memory.max(read_peak_memory(run.child.id()).unwrap_or_default());
             let status =
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn failure_of_either_command_ends_both() {
-        let (failing, endless) = ("sleep 0.3; echo why >&2; exit 3", "exec sleep 3600");
+        let failing = "sleep 0.3; echo why >&2; exit 3";
+        let endless = "exec sleep 3600";
         for scripts in [[failing, endless], [endless, failing]] {
             assert!(run_scripts(scripts).unwrap_err().message.ends_with("\nwhy\n"));
         }

@@ -90,7 +90,8 @@ impl SchemaTable {
 
     /// Replaces the names of merged types: by that in the newer table, or else by that in the older one.
     fn with_short_names(mut self) -> Self {
-        let (mut used, mut renamed) = (BTreeSet::new(), BTreeMap::new());
+        let mut used = BTreeSet::new();
+        let mut renamed = BTreeMap::new();
         // Current types keep their names, also if an older type has the same one.
         let mut types: Vec<_> = self.types.keys().collect();
         types.sort_by_key(|name| name.starts_with('+'));
@@ -146,7 +147,8 @@ impl TableMerge<'_> {
             return Some(name);
         }
         self.merged.types.insert(name.clone(), Vec::new());
-        let (newer_table, older_table) = (self.newer, self.older);
+        let newer_table = self.newer;
+        let older_table = self.older;
         let new_fields = newer.and_then(|name| newer_table.types.get(name)).map_or(&[][..], Vec::as_slice);
         let old_fields = older.and_then(|name| older_table.types.get(name)).map_or(&[][..], Vec::as_slice);
         let mut fields = Vec::new();

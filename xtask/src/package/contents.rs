@@ -58,7 +58,8 @@ fn uncomment_settings(config: &str) -> String {
 
 /// Checks that a package has the files of the list with their bytes and modes, and the right description.
 pub(super) fn check_package(job: &PackageJob<'_>, format: PackageFormat) -> Result<()> {
-    let (root, name) = (unpack_package(job, format)?, format.name_file(job));
+    let root = unpack_package(job, format)?;
+    let name = format.name_file(job);
     let mut others = list_files(&root)?;
     for file in &job.files {
         let packed_path = format.place_file(&file.path);
@@ -89,8 +90,10 @@ fn is_part_of_format(format: PackageFormat, path: &str) -> bool {
 }
 
 fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -> Result<()> {
-    let (package, name) = (job.locate_package(format), format.name_file(job));
-    let (config, glibc) = (format!("/{CONFIG_FILE}"), format!("{}.{}", job.glibc.major, job.glibc.minor));
+    let package = job.locate_package(format);
+    let name = format.name_file(job);
+    let config = format!("/{CONFIG_FILE}");
+    let glibc = format!("{}.{}", job.glibc.major, job.glibc.minor);
     match format {
         // `wheel` has checked the hashes, and made the file name from the description.
         PackageFormat::Archive | PackageFormat::Wheel => Ok(()),
@@ -139,7 +142,8 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
 
 /// Unpacks a package, and returns the directory with its files.
 pub(super) fn unpack_package(job: &PackageJob<'_>, format: PackageFormat) -> Result<PathBuf> {
-    let (package, directory) = (job.locate_package(format), job.create_scratch_dir("unpacked")?);
+    let package = job.locate_package(format);
+    let directory = job.create_scratch_dir("unpacked")?;
     let extract = |archive: &Path, directory: &Path| {
         process::read_output(Command::new("tar").arg("-xpf").arg(archive).current_dir(directory)).map(drop)
     };

@@ -122,7 +122,8 @@ fn write_archive(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()
 fn write_deb(job: &PackageJob<'_>, tree: &Path, package: &Path) -> Result<()> {
     write_deb_changelog(job, tree)?;
     write_file(&tree.join(LINTIAN_OVERRIDES), job.fill_template("deb/lintian-overrides")?)?;
-    let (meta, names) = (tree.join("DEBIAN"), list_files(tree)?);
+    let meta = tree.join("DEBIAN");
+    let names = list_files(tree)?;
     let size = names.iter().map(|name| Ok(read_size(&tree.join(name))?.div_ceil(1024))).sum::<Result<u64>>()?;
     write_file(&meta.join("control"), job.fill_template("deb/control")?.replace("@KILOBYTES@", &size.to_string()))?;
     write_file(&meta.join("conffiles"), format!("/{CONFIG_FILE}\n"))?;

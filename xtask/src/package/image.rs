@@ -117,7 +117,8 @@ fn write_indexes(image: &Path, config: &ImageBlob, layer: &ImageBlob) -> Result<
 
 /// Renames a file of the image to its hash.
 fn store_blob(image: &Path, name: &str) -> Result<ImageBlob> {
-    let (file, blobs) = (image.join(name), image.join("blobs/sha256"));
+    let file = image.join(name);
+    let blobs = image.join("blobs/sha256");
     let blob = ImageBlob { hash: compute_hash(&file)?, size: read_size(&file)? };
     create_dir(&blobs)?;
     fs::rename(&file, blobs.join(&blob.hash)).map_err(Error::io_error("move", &file))?;

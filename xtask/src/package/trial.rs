@@ -208,13 +208,15 @@ impl TrialRoot {
     }
 
     fn run_program(&self, words: &[&str]) -> Result<String> {
-        let (user, mode) = (self.user, if self.user == 0 { "rw" } else { "ro" });
+        let user = self.user;
+        let mode = if self.user == 0 { "rw" } else { "ro" };
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", ENTER_ROOT, "sh"]).arg(&self.directory).args([mode, "env", "-i"]);
         command.args(&self.variables).args(["/usr/sbin/chroot", &format!("--userspec={user}:{user}")]);
         let output = command.arg(&self.directory).args(words).output();
         let output = output.map_err(|error| process::start_error(&command, &error))?;
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             return Err(Error::new(format!("`{}` failed with {}:\n{stdout}{stderr}", words.join(" "), output.status)));
         }

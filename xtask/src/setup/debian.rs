@@ -13,7 +13,8 @@ use crate::version::ProgramVersion;
 pub(super) fn unpack_etcd(settings: &TaskSettings, version: ProgramVersion, stage: &Path) -> Result<PathBuf> {
     // Any Debian revision of the version will do.
     let names = ["etcd-server", "etcd-client"].map(|name| format!("{name}={version}-*"));
-    let (root, made) = (unpack_packages(settings, &names, stage)?, stage.join("made"));
+    let root = unpack_packages(settings, &names, stage)?;
+    let made = stage.join("made");
     fs::create_dir(&made).map_err(Error::io_error("create", &made))?;
     for name in ["etcd", "etcdctl"] {
         let program = root.join("usr/bin").join(name);
@@ -48,7 +49,8 @@ fn unpack_chosen(
         let missing = || Error::unavailable(format!("{name} is not on PATH; it is needed to get Debian packages"));
         settings.find_on_path(name).ok_or_else(missing)
     };
-    let (apt, dpkg) = (tool("apt-get")?, tool("dpkg")?);
+    let apt = tool("apt-get")?;
+    let dpkg = tool("dpkg")?;
     let [packages, root] = ["packages", "root"].map(|name| stage.join(name));
     for directory in [&packages, &root] {
         fs::create_dir(directory).map_err(Error::io_error("create", directory))?;

@@ -18,7 +18,8 @@ const VERSION: ProgramVersion = ProgramVersion::new(1, 26, 8);
 
 /// Returns a Go that can build etcd, and installs one if the host has none.
 pub(crate) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
-    let (wrapper, on_path) = (cache::wrapper_dir(&cache.root).join("go"), settings.find_on_path("go"));
+    let wrapper = cache::wrapper_dir(&cache.root).join("go");
+    let on_path = settings.find_on_path("go");
     let is_usable =
         |go: &&PathBuf| process::read_output(Command::new(go).arg("version")).is_ok_and(|text| is_new_enough(&text));
     if let Some(go) = [&wrapper].into_iter().chain(&on_path).find(is_usable) {

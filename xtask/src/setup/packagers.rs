@@ -79,7 +79,8 @@ pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<Pa
     if let Some(reason) = find_missing_prerequisite(settings) {
         return Err(Error::unavailable(reason));
     }
-    let (debian, image_base) = (cache.root.join("packagers"), cache.root.join("image-base"));
+    let debian = cache.root.join("packagers");
+    let image_base = cache.root.join("image-base");
     if !debian.exists() {
         print_progress("packages", "unpacking rpm and umoci from Debian packages");
         let stage = cache.create_staging_dir("packagers")?;

@@ -13,7 +13,8 @@ pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration, log: &mu
     let mut child = cargo.stdout(Stdio::piped()).spawn().map_err(|error| start_error(cargo, &error))?;
     let ((sender, chunks), pipe) = (mpsc::channel(), child.stdout.take());
     std::thread::spawn(move || {
-        let (mut pipe, mut buffer) = (pipe?, [0; 8192]);
+        let mut pipe = pipe?;
+        let mut buffer = [0; 8192];
         while let Ok(length @ 1..) = pipe.read(&mut buffer) {
             sender.send(buffer.get(..length)?.to_vec()).ok()?;
         }
@@ -45,7 +46,8 @@ pub(crate) fn run_tests(cargo: &mut Command, longest_silence: Duration, log: &mu
     let _ = Command::new("pkill").args(["-KILL", "-P", &id]).status();
     let _ = child.kill().and_then(|()| child.wait());
     let failed = output.lines().filter_map(|line| Some(line.strip_prefix("test ")?.split_once(" ... FAILED")?.0));
-    let (unfinished, failed) = (list_unfinished(&output).join(", "), failed.collect::<Vec<_>>().join(", "));
+    let unfinished = list_unfinished(&output).join(", ");
+    let failed = failed.collect::<Vec<_>>().join(", ");
     Err(Error::new(format!(
         "no test has ended for {longest_silence:?}\nstill running: {unfinished}\nfailed before: {failed}"
     )))
@@ -67,7 +69,8 @@ fn list_unfinished(output: &str) -> Vec<&str> {
 fn list_descendants(id: &str) -> String {
     let table = crate::process::read_output(Command::new("ps").args(["-e", "-o", "pid=,ppid=,stat=,etime=,args="]))
         .unwrap_or_default();
-    let (mut parents, mut text) = (vec![id], String::new());
+    let mut parents = vec![id];
+    let mut text = String::new();
     while let Some(parent) = parents.pop() {
         for line in table.lines().filter(|line| line.split_whitespace().nth(1) == Some(parent)) {
             parents.extend(line.split_whitespace().next());

@@ -40,7 +40,8 @@ fn backups_are_added_and_deleted_completely() {
     let backup = save_backup_at(&directory, 1);
     assert_eq!(names(&directory), ["abc-20261127T123001Z.db", "abc-20261127T123001Z.json"]);
     // Several backups in one second.
-    let (second, third) = (save_backup_at(&directory, 1), save_backup_at(&directory, 1));
+    let second = save_backup_at(&directory, 1);
+    let third = save_backup_at(&directory, 1);
     assert_eq!(second.path.file_name().unwrap(), "abc-20261127T123001Z_2.db");
     let found = read_directory(&directory).unwrap();
     assert_eq!((found.backups, found.invalid), (vec![third.clone(), second.clone(), backup.clone()], vec![]));
@@ -108,7 +109,8 @@ fn later_backup_in_a_second_is_newer_after_deletions() {
 
 #[test]
 fn next_run_removes_leftovers_of_a_killed_one() {
-    let (directory, stem) = (tempfile::tempdir().unwrap(), "abc-20261127T123001Z");
+    let directory = tempfile::tempdir().unwrap();
+    let stem = "abc-20261127T123001Z";
     let whole = save_backup_at(directory.path(), 0);
     let whole = [whole.path.clone(), metadata_path(&whole.path)]
         .map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
@@ -146,8 +148,8 @@ fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
     let plain = save_backup_at(directory.path(), 1);
     // A user's own encrypted copy is no backup.
     std::fs::write(plain.path.with_added_extension("age"), b"x").unwrap();
-    let (lock, before) =
-        (BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap(), names(directory.path()));
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
+    let before = names(directory.path());
     let start = || {
         let pending = lock.start_named_backup(&choose_tagged_name(CLUSTER, time(2), "db.age")).unwrap();
         std::fs::write(pending.snapshot_path(), b"secret").unwrap();
@@ -155,7 +157,8 @@ fn encrypted_backups_are_added_listed_and_cleared_like_plain_ones() {
     };
     let metadata =
         BackupMetadata { size: 6, time: time(2), plain_sha256: Some("00".to_owned()), ..plain.metadata.clone() };
-    let (encrypted, killed) = (start().commit(&lock, metadata.clone()).unwrap(), start());
+    let encrypted = start().commit(&lock, metadata.clone()).unwrap();
+    let killed = start();
     write_metadata(&killed.path, &metadata).unwrap();
     std::fs::write(killed.snapshot_path().with_added_extension("0123456789abcdef.part"), b"s").unwrap();
     std::mem::forget(killed);
@@ -175,7 +178,8 @@ fn unfinished_backups_of_other_machines_are_kept() {
         lock._file.0.unlock().unwrap();
         BackupDirLock { scope: machine.to_owned(), ..lock }
     };
-    let (one, other) = (lock("one"), lock("other"));
+    let one = lock("one");
+    let other = lock("other");
     let pending = one.start_backup(time(1)).unwrap();
     let part = pending.snapshot_path().with_extension("unfinished.0123456789abcdef.part");
     std::fs::write(&part, b"snap").unwrap();

@@ -37,7 +37,8 @@ fn select_expired_bases(
     (settings, protected): (&FollowSettings, &BTreeSet<String>),
     now: UtcTimestamp,
 ) -> Vec<BackupFile> {
-    let (bases, moved) = (catalog.list_bases(history), catalog.list_before_moves(history));
+    let bases = catalog.list_bases(history);
+    let moved = catalog.list_before_moves(history);
     let is_free = |base: &&BackupFile| {
         now.0 - base.metadata.timestamp().0 > keep.0
             && !protected.contains(&file_name(&base.path))
@@ -70,14 +71,17 @@ pub(super) async fn clean_location(
     claimer: &mut LogClaimer,
     settings: &FollowSettings,
 ) -> Result<()> {
-    let (repository, own) = (&writer.repository, writer.history_id);
+    let repository = &writer.repository;
+    let own = writer.history_id;
     writer.clear_uploads().await;
     let mut catalog = repository.read_catalog().await?;
     let Some(cluster_id) = catalog.find_log(own).map(|log| log.manifest.cluster_id) else { return Ok(()) };
     if !is_clock_right(ctx, repository).await? {
         return Ok(());
     }
-    let (managed, now, mut is_changed) = (list_managed_logs(ctx, &catalog, own, settings), repository.now(), false);
+    let managed = list_managed_logs(ctx, &catalog, own, settings);
+    let now = repository.now();
+    let mut is_changed = false;
     for &(log, keep, _) in managed.iter().filter(|(log, ..)| log.manifest.history_id != own) {
         let expiry = log.plan_final_expiry(keep, now);
         if !expiry.is_empty() && claimer.is_free(&log.to_entry(), &spool.id).await? {
@@ -93,7 +97,8 @@ pub(super) async fn clean_location(
     if is_changed {
         catalog = repository.read_catalog().await?;
     }
-    let (protected, mut expired) = (catalog.list_protected(now), Vec::new());
+    let protected = catalog.list_protected(now);
+    let mut expired = Vec::new();
     for (log, keep, _) in list_managed_logs(ctx, &catalog, own, settings).into_iter().filter(|(.., is_own)| *is_own) {
         expired.extend(select_expired_bases(&catalog, (log.manifest.history_id, keep), (settings, &protected), now));
     }
@@ -115,7 +120,8 @@ pub(super) fn list_expired(
     own: HistoryId,
     settings: &FollowSettings,
 ) -> Vec<PathBuf> {
-    let (now, mut paths) = (UtcTimestamp::now(), Vec::new());
+    let now = UtcTimestamp::now();
+    let mut paths = Vec::new();
     for (log, keep, is_own) in list_managed_logs(ctx, catalog, own, settings) {
         let history = log.manifest.history_id;
         let expiry = if history == own { log.plan_expiry(keep, now) } else { log.plan_final_expiry(keep, now) };

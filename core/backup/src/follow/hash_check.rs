@@ -48,7 +48,8 @@ pub(super) async fn compare_hash(ctx: &CallContext<'_>, route: &RecoveryRoute) -
 
 async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result<HashOutcome> {
     let Ok(view) = observe_members(ctx, ObserveDepth::Reads).await else { return Ok(HashOutcome::Unknown) };
-    let (cluster, leader) = (ctx.require_cluster()?, view.find_leader().map(|leader| leader.member.id));
+    let cluster = ctx.require_cluster()?;
+    let leader = view.find_leader().map(|leader| leader.member.id);
     let mut voters = view.list_serving_voters();
     voters.retain(|_| view.cluster_id == route.cluster_id);
     voters.sort_by_key(|voter| Some(voter.member.id) == leader);
@@ -62,7 +63,8 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
         let Ok(Some((live, compacted))) = read_hash(ctx, voter, is_spare, route.revision).await else {
             continue;
         };
-        let (segments, until) = (route.fetch_segments(ctx).await?, route.limit);
+        let segments = route.fetch_segments(ctx).await?;
+        let until = route.limit;
         let compute =
             move |base: &BoltFile| PastStore { base, segments: &segments.files, until }.compute_hashkv(compacted);
         let own = create_from_file(ctx, "folder", &route.base_path, compute).await?;

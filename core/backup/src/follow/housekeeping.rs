@@ -108,7 +108,9 @@ impl<'k> Housekeeper<'k> {
     /// # Errors
     /// Another writer has taken over, or the first base snapshot fails for a reason that does not pass.
     pub(super) async fn run(&mut self, spool: &SegmentSpool) -> Result<()> {
-        let (mut failure, mut pause, mut retry) = (RepeatedFailure::default(), Duration::ZERO, Instant::now());
+        let mut failure = RepeatedFailure::default();
+        let mut pause = Duration::ZERO;
+        let mut retry = Instant::now();
         self.last_pass = None;
         loop {
             let (chain, is_starting) = {
@@ -197,7 +199,8 @@ impl<'k> Housekeeper<'k> {
 
     /// Returns the reason why a base snapshot needs a successor.
     fn find_outdated(&self, base: &BaseSnapshot) -> Option<&'static str> {
-        let (settings, state) = (self.shared.settings(), self.state.as_ref().map(|(_, state)| state));
+        let settings = self.shared.settings();
+        let state = self.state.as_ref().map(|(_, state)| state);
         if state.is_some() && base.state.cluster.is_empty() {
             Some("the last one has no record of the members, the users and the recipients")
         } else if base.state.recipients != settings.hash_recipients() {
@@ -228,7 +231,8 @@ impl<'k> Housekeeper<'k> {
         if !std::mem::replace(&mut self.knows_location, true) {
             self.describe_location(&writer, &log).await?;
         }
-        let (settings, origin) = (self.shared.settings(), self.state.as_ref().map(|(_, state)| state.origin.clone()));
+        let settings = self.shared.settings();
+        let origin = self.state.as_ref().map(|(_, state)| state.origin.clone());
         writer
             .commit(|manifest| {
                 settings.record_in(manifest);
@@ -269,7 +273,8 @@ impl<'k> Housekeeper<'k> {
 
     /// Reports where the location differs from what the user may expect.
     async fn describe_location(&self, writer: &LogWriter, log: &ChangeLog) -> Result<()> {
-        let (location, given) = (&writer.repository.location, self.shared.settings().keep_changes);
+        let location = &writer.repository.location;
+        let given = self.shared.settings().keep_changes;
         let keep = log.manifest.choose_keep_changes(given);
         if given.is_none() && keep != DEFAULT_KEEP_CHANGES {
             self.shared.inform(format!(
@@ -400,24 +405,24 @@ impl<'k> Housekeeper<'k> {
         self.warning.clear();
         let mut state = self.shared.lock_state();
         (state.bases, state.lacks_base) = (state.bases + 1, false);
-        let (path, revision) = (backup.path.display(), backup.metadata.revision);
+        let path = backup.path.display();
+        let revision = backup.metadata.revision;
         self.shared.inform(format!("saved the base snapshot {path} at revision {revision}: {reason}"));
         Ok(())
     }
 
     async fn save_and_add(&mut self, spool: &SegmentSpool, id: ChainId) -> Result<Option<(BackupFile, BaseSnapshot)>> {
         self.update_state(id.cluster_id).await;
-        let (settings, repository) = (self.shared.settings(), self.claimer.repository.clone());
+        let settings = self.shared.settings();
+        let repository = self.claimer.repository.clone();
         let (cluster, access) = self.state.clone().map(|(_, state)| (state.cluster, state.access)).unwrap_or_default();
         let view = observe_members(self.ctx, ObserveDepth::Reads).await?.require_access()?;
         check_not_replaced(&self.shared.cluster, &view)?;
         if view.cluster_id != id.cluster_id {
             return Ok(None);
         }
-        let (catalog, live) = (
-            repository.read_catalog_if_any().await?,
-            LiveCluster::new(&self.shared.cluster, &view, EventReader::Recorder),
-        );
+        let catalog = repository.read_catalog_if_any().await?;
+        let live = LiveCluster::new(&self.shared.cluster, &view, EventReader::Recorder);
         settings.check_plaintext(&catalog, id.cluster_id)?;
         let recorded = catalog.logs.logs.iter().find(|log| log.manifest.find_chain(id.chain).is_some());
         let finder =
@@ -443,7 +448,8 @@ impl<'k> Housekeeper<'k> {
 
     /// A snapshot has the history of a chain only if the watch still follows that chain after it. Returns true if it does.
     async fn wait_for_confirmation(&self, id: ChainId) -> bool {
-        let (saved, start) = (UtcTimestamp(read_clock().0 + MILLISECOND), Instant::now());
+        let saved = UtcTimestamp(read_clock().0 + MILLISECOND);
+        let start = Instant::now();
         loop {
             let (chain, confirmed) = {
                 let state = self.shared.lock_state();
@@ -462,7 +468,8 @@ impl<'k> Housekeeper<'k> {
 
     /// Returns the writer for the history of a base snapshot. After a restore, that is another log than before.
     async fn choose_writer(&mut self, spool: &SegmentSpool, backup: &BackupFile) -> Result<Arc<LogWriter>> {
-        let (settings, history) = (self.shared.settings(), backup.history_id());
+        let settings = self.shared.settings();
+        let history = backup.history_id();
         if let Some(writer) = self.shared.writer() {
             if writer.history_id == history {
                 return Ok(writer);

@@ -44,7 +44,9 @@ impl LogClaimer {
         if !is_active {
             return Ok(true);
         }
-        let (history, state, now) = (entry.manifest.history_id, (entry.number, entry.modified), self.repository.now());
+        let history = entry.manifest.history_id;
+        let state = (entry.number, entry.modified);
+        let now = self.repository.now();
         let since = match self.seen.get(&history) {
             Some((known, since)) if *known == state => *since,
             Some(_) => now,
@@ -130,7 +132,8 @@ impl LogClaimer {
         live: &dyn LiveHistory,
         settings: &FollowSettings,
     ) -> Result<ClaimOutcome> {
-        let (logs, position) = (self.read_logs(live.cluster_id(), settings).await?, spool.read_position()?);
+        let logs = self.read_logs(live.cluster_id(), settings).await?;
+        let position = spool.read_position()?;
         let identified = logs.iter().find(|log| Some(log.manifest.history_id) == self.identified);
         let mut found = None;
         if let Some(log) = find_live_log(live, logs.iter()).await.map(|(log, _)| log).or(identified) {

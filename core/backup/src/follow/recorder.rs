@@ -47,7 +47,9 @@ pub(super) struct ChangeRecorder {
 
 impl ChangeRecorder {
     pub(super) fn start(spool: &Arc<SegmentSpool>, sealed: ChainPosition) -> Result<Self> {
-        let (revision, time, mut leases) = (sealed.revision, sealed.time, KnownLeases::default());
+        let revision = sealed.revision;
+        let time = sealed.time;
+        let mut leases = KnownLeases::default();
         leases.lookups.extend(&sealed.open_leases);
         Ok(ChangeRecorder {
             spool: Arc::clone(spool),
@@ -103,7 +105,8 @@ impl ChangeRecorder {
                 // A watch starts at the last known revision, and etcd 3.4 repeats revisions after it has received a raft snapshot.
                 continue;
             }
-            let (time, known) = (self.stamp_record(now), self.leases.add_change(pair.key, pair.lease, revision.0));
+            let time = self.stamp_record(now);
+            let known = self.leases.add_change(pair.key, pair.lease, revision.0);
             let written = self.writer.write_event(time, revision.0, event);
             let written = written.and_then(|()| known.map_or(Ok(()), |lookup| self.writer.write_lease(time, lookup)));
             written.map_err(|source| self.spool.explain(source))?;

@@ -44,7 +44,8 @@ fn read_seeds() -> std::ops::Range<u64> {
 #[expect(clippy::print_stderr, reason = "a long run reports each failure at once")]
 fn every_offered_time_has_the_data_of_its_cluster() {
     let seeds = read_seeds();
-    let (next, failures) = (AtomicU64::new(seeds.start), Mutex::new(Vec::new()));
+    let next = AtomicU64::new(seeds.start);
+    let failures = Mutex::new(Vec::new());
     let run_seeds = || {
         for seed in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|it| *it < seeds.end) {
             let failure = run_steps(seed, &generate_steps(seed));

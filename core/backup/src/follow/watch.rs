@@ -59,7 +59,8 @@ enum WatchEnd {
 
 /// Records events until it is stopped, through all failures.
 pub(super) async fn record_changes(shared: Arc<FollowShared>, spool: Arc<SegmentSpool>, stop: CancelToken) {
-    let (mut failure, mut is_hurried) = (RepeatedFailure::default(), false);
+    let mut failure = RepeatedFailure::default();
+    let mut is_hurried = false;
     loop {
         let ended = watch_once((&shared, &spool), &stop, is_hurried, &mut failure).await;
         // A member that hangs must not delay the next connection, but a slow network needs the whole timeout.
@@ -100,7 +101,8 @@ fn end_chain(shared: &FollowShared, spool: &SegmentSpool, reason: &str) -> Resul
     state.forget_chain();
     (state.gaps, state.lacks_base) = (state.gaps + 1, true);
     let time = spool.find_proof(last.id.chain).map_or(last.time, |proof| proof.probe.time.max(last.time));
-    let (time, revision) = (format_rfc3339(time.0), last.revision);
+    let time = format_rfc3339(time.0);
+    let revision = last.revision;
     shared.warn(format!(
         "the change log has a gap after revision {revision} at {time}, and a new base snapshot follows: {reason}"
     ));
@@ -132,7 +134,8 @@ async fn watch_once(
     recorder.set_recipients(&shared.settings().keys)?;
     recorder.add_probe(source.probe);
     let now = Instant::now();
-    let (clock, newest) = ((read_clock(), now), source.probe.revision);
+    let clock = (read_clock(), now);
+    let newest = source.probe.revision;
     let mut watch =
         RunningWatch { shared, spool, source: &source, recorder, clock, newest, heard: now, has_events: false };
     {
@@ -176,7 +179,8 @@ async fn connect(
     };
     let time = spool.find_proof(position.id.chain).map_or(position.time, |proof| proof.probe.time.max(position.time));
     let since = ChainPoint { time, ..position.to_point() };
-    let (mut state, new) = (shared.lock_state(), PendingCheck { since, needed: source.probe.revision, is_required });
+    let mut state = shared.lock_state();
+    let new = PendingCheck { since, needed: source.probe.revision, is_required };
     state.unchecked = Some(state.unchecked.map_or(new, |old| old.extend_to(new)));
     Ok(Ok((source, stream, position)))
 }
@@ -226,7 +230,8 @@ impl WatchSource {
 
     /// Returns the reason why the cluster does not continue a chain.
     fn find_gap(&self, shared: &FollowShared, position: &ChainPosition) -> Option<String> {
-        let (cluster_id, revision) = (self.live.cluster_id(), self.probe.revision);
+        let cluster_id = self.live.cluster_id();
+        let revision = self.probe.revision;
         if let Some(reason) = find_restore(position, cluster_id, revision) {
             Some(reason)
         } else if position.time.0 - read_clock().0 > MAX_CLOCK_JUMP {
@@ -248,7 +253,8 @@ fn find_common_gap(shared: &FollowShared, position: &ChainPosition, lag: i64) ->
 async fn probe_after(cluster: &Cluster, pause: Duration) -> Result<RevisionProbe> {
     sleep(pause).await;
     // An event of this millisecond may be committed after the read.
-    let (time, deadline) = (UtcTimestamp(read_clock().0 - MILLISECOND), cluster.call_deadline());
+    let time = UtcTimestamp(read_clock().0 - MILLISECOND);
+    let deadline = cluster.call_deadline();
     let read = |node: Arc<Node>| async move { Ok(node.read_range(&build_probe(), deadline).await?.revision) };
     Ok(RevisionProbe { time, revision: cluster.read_any(deadline, read).await? })
 }
@@ -282,8 +288,10 @@ struct RunningWatch<'w> {
 impl RunningWatch<'_> {
     async fn record_stream(&mut self, mut stream: EventStream, stop: &CancelToken) -> Result<WatchEnd> {
         let cluster = &self.source.others;
-        let (mut probe, mut lookups) = (Box::pin(probe_after(cluster, Duration::ZERO)), FuturesUnordered::new());
-        let (mut tick, mut stopped) = (Box::pin(sleep(TICK)), None::<(Instant, UtcTimestamp)>);
+        let mut probe = Box::pin(probe_after(cluster, Duration::ZERO));
+        let mut lookups = FuturesUnordered::new();
+        let mut tick = Box::pin(sleep(TICK));
+        let mut stopped = None::<(Instant, UtcTimestamp)>;
         loop {
             let waiting = &mut self.recorder.leases.lookups;
             let free = MAX_LEASE_LOOKUPS.saturating_sub(lookups.len()).min(waiting.len());
@@ -323,7 +331,8 @@ impl RunningWatch<'_> {
     /// Reads the clock; none if it has jumped. Times in a chain never decrease.
     fn read_steady_clock(&mut self) -> Option<UtcTimestamp> {
         let (before, since) = std::mem::replace(&mut self.clock, (read_clock(), Instant::now()));
-        let (now, expected) = (self.clock.0, before.0.saturating_add(ElapsedTime::from(since.elapsed()).0));
+        let now = self.clock.0;
+        let expected = before.0.saturating_add(ElapsedTime::from(since.elapsed()).0);
         ((now.0 - expected).abs().max(self.recorder.last_time().0 - now.0) <= MAX_CLOCK_JUMP).then_some(now)
     }
 

@@ -179,7 +179,8 @@ fn is_expired(manifest: &LogManifest, chain: u32, range: SegmentRange, horizon: 
 
 /// Deletes files that were written in this order, and returns the deleted ones. Files under an object lock are tried again later.
 async fn delete_oldest<'n>(directory: &Location, names: &'n [String], deleted: &mut Vec<&'n String>) -> Result<()> {
-    let (mut refused, mut result) = (0, Ok(()));
+    let mut refused = 0;
+    let mut result = Ok(());
     for batch in names.chunks(DELETE_BATCH) {
         match directory.delete_all(batch).await {
             Ok(()) => {
@@ -281,8 +282,10 @@ impl LogWriter {
     ) -> Result<bool> {
         let due = log.list_due(period, self.repository.now());
         let Some(last) = due.last().and_then(|segment| segment.number) else { return Ok(false) };
-        let (no_keys, copies) = (Recipients::default(), spool.path().join(SENT_DIR));
-        let (mut merged, mut unmerged) = (MergedWriter::new(&self.log_dir(), ctx.caller_dirs(), &no_keys), Vec::new());
+        let no_keys = Recipients::default();
+        let copies = spool.path().join(SENT_DIR);
+        let mut merged = MergedWriter::new(&self.log_dir(), ctx.caller_dirs(), &no_keys);
+        let mut unmerged = Vec::new();
         for of_period in due.chunk_by(|a, b| a.range.to.0 / period.0.max(1) == b.range.to.0 / period.0.max(1)) {
             for segment in of_period {
                 if !merge_segment(&mut merged, segment, &copies).await? {
@@ -309,7 +312,8 @@ impl LogWriter {
 
     /// Deletes the oldest segments that were merged, those of replaced writers once they have expired, and old manifest entries.
     pub(super) async fn delete_merged(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
-        let (directory, manifest) = (self.log_dir().join(SEGMENT_DIR), &log.manifest);
+        let directory = self.log_dir().join(SEGMENT_DIR);
+        let manifest = &log.manifest;
         let is_unused = |file: &String| {
             SegmentName::parse(file).is_some_and(|SegmentName { number, chain, part, .. }| {
                 let has_expired =
@@ -324,8 +328,8 @@ impl LogWriter {
         loop {
             let files = directory.list_after(after.as_deref(), LISTED_SEGMENTS).await?;
             after = files.get(LISTED_SEGMENTS - 1).map(|last| last.name.clone());
-            let (names, mut deleted) =
-                (files.into_iter().map(|file| file.name).filter(is_unused).collect::<Vec<_>>(), Vec::new());
+            let names = files.into_iter().map(|file| file.name).filter(is_unused).collect::<Vec<_>>();
+            let mut deleted = Vec::new();
             let result = delete_oldest(&directory, &names, &mut deleted).await;
             if !deleted.is_empty() {
                 ctx.inform(format!("deleted merged segments in {}: {}", directory.address().display(), deleted.len()));

@@ -62,7 +62,8 @@ impl ChangeLog {
 
     /// Returns true if the segments of a chain have all of a range.
     fn has_range(&self, chain: u32, range: SegmentRange) -> bool {
-        let (line, mut reached) = (self.list_segments(chain), range.start());
+        let line = self.list_segments(chain);
+        let mut reached = range.start();
         for segment in line.iter().skip(line.partition_point(|segment| segment.range.end() <= range.start())) {
             if reached >= range.end() || segment.range.after_revision > reached.0 {
                 break;
@@ -77,7 +78,8 @@ impl<'c> LogCopy<'c> {
     /// Compares a log with another location, which already has the copies of its base snapshots.
     pub fn plan(source: &'c ChangeLog, from: &BackupCatalog, to: &'c BackupCatalog) -> Self {
         let known = to.logs.logs.iter().find(|log| log.manifest.history_id == source.manifest.history_id);
-        let (mut chains, mut segments) = (Vec::new(), Vec::new());
+        let mut chains = Vec::new();
+        let mut segments = Vec::new();
         for chain in &source.manifest.chains {
             // A writer that has continued the copy has other times for the same revisions. The source goes on under another ID then.
             let find = |id: u32| known.and_then(|log| log.manifest.find_chain(id));
@@ -158,7 +160,8 @@ impl<'c> LogCopy<'c> {
         recipients: &Recipients,
     ) -> Result<Vec<Error>> {
         let log_dir = to.open_log_dir(self.source.manifest.history_id);
-        let (mut merged, mut problems) = (MergedWriter::new(&log_dir, ctx.caller_dirs(), recipients), Vec::new());
+        let mut merged = MergedWriter::new(&log_dir, ctx.caller_dirs(), recipients);
+        let mut problems = Vec::new();
         for &(chain, segment) in &self.segments {
             let (parts, fetched) = match segment.fetch(ctx).await {
                 Err(error) if matches!(error.code(), codes::CHAIN_BROKEN | codes::OBJECT_ARCHIVED) => {
@@ -168,8 +171,9 @@ impl<'c> LogCopy<'c> {
                 fetched => fetched?,
             };
             let moved = |_| super::ChangeLogError::Moved { path: segment.directory.address().to_owned() };
-            let (mut file, mut offset, mut is_valid) =
-                (std::fs::File::open(fetched.data_path()).map_err(moved)?, 0, true);
+            let mut file = std::fs::File::open(fetched.data_path()).map_err(moved)?;
+            let mut offset = 0;
+            let mut is_valid = true;
             for part in &parts {
                 file.seek(SeekFrom::Start(offset)).map_err(moved)?;
                 offset += part.size;

@@ -25,7 +25,9 @@ impl BaseMarker {
         let (id, rest) = ChainId::split_name(name.strip_suffix(".base")?)?;
         let fields: Vec<&str> = rest.splitn(4, '-').collect();
         let [time, revision, size, file] = *fields.as_slice() else { return None };
-        let (time, revision, size) = (parse_name_time(time)?, Revision(revision.parse().ok()?), size.parse().ok()?);
+        let time = parse_name_time(time)?;
+        let revision = Revision(revision.parse().ok()?);
+        let size = size.parse().ok()?;
         Some(BaseMarker {
             id,
             base: BaseSnapshot { file: file.to_owned(), time, revision, size, state: BaseState::default() },
@@ -157,7 +159,8 @@ impl LegacyFiles {
 
     /// Describes a chain, and returns it with its last segment. All of its time counts as proven, as it did; a read warns of a pause.
     fn build_chain(&self, id: ChainId, head: Option<&LegacyHead>) -> Option<(LogChain, LogSegment)> {
-        let (segments, head) = (self.segments.get(&id)?, head.filter(|head| head.id == id));
+        let segments = self.segments.get(&id)?;
+        let head = head.filter(|head| head.id == id);
         let find_last_time = |name: &SealedName| {
             head.filter(|head| shorten_hash(&head.hash) == name.hash)
                 .map_or(name.range.to, |head| head.time.max(name.range.to))
@@ -194,7 +197,9 @@ impl LegacyFiles {
             return;
         }
         for (name, file) in self.files.iter().filter(|(name, _)| name.id.cluster_id == manifest.cluster_id) {
-            let (chain, range, directory) = (name.id.chain, name.range, self.directory.clone());
+            let chain = name.id.chain;
+            let range = name.range;
+            let directory = self.directory.clone();
             listing.files.push(LogFile { chain, range, directory, name: file.clone() });
             // Without a manifest, only what is left of its files shows that a chain went further.
             let is_beyond =

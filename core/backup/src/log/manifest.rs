@@ -275,7 +275,8 @@ fn parse_entry_name(name: &str) -> Option<u64> {
 
 /// Lists the newest entries of a manifest with their numbers, the newest first. It takes one request.
 pub(super) async fn list_entries(repository: &BackupRepository, history: HistoryId) -> Result<Vec<(u64, StoredFile)>> {
-    let (directory, mut after) = (repository.open_log_dir(history).join(MANIFEST_DIR), "9".to_owned());
+    let directory = repository.open_log_dir(history).join(MANIFEST_DIR);
+    let mut after = "9".to_owned();
     loop {
         let files = directory.list_after(Some(&after), MAX_ENTRIES_READ).await?;
         let Some(last) = files.last() else { return Ok(Vec::new()) };
@@ -293,7 +294,8 @@ pub(super) async fn list_entries(repository: &BackupRepository, history: History
 /// # Errors
 /// The location cannot be read.
 pub(crate) async fn read_newest(repository: &BackupRepository, history: HistoryId) -> Result<NewestEntry> {
-    let (directory, mut newest) = (repository.open_log_dir(history).join(MANIFEST_DIR), NewestEntry::default());
+    let directory = repository.open_log_dir(history).join(MANIFEST_DIR);
+    let mut newest = NewestEntry::default();
     let entries = list_entries(repository, history).await?;
     let Some((number, modified)) = entries.first().map(|(number, file)| (*number, file.modified)) else {
         return Ok(newest);

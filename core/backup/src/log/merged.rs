@@ -127,7 +127,8 @@ pub(super) fn append_part(
     mut input: impl Read + Seek,
     recipients: &Recipients,
 ) -> io::Result<Option<SegmentPart>> {
-    let (source_start, start) = (input.stream_position()?, output.seek(SeekFrom::End(0))?);
+    let source_start = input.stream_position()?;
+    let start = output.seek(SeekFrom::End(0))?;
     if hash_bytes(input.by_ref().take(part.size))? != part.sha256 {
         return Ok(None);
     }

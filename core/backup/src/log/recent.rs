@@ -127,7 +127,8 @@ impl ReplayedEvents {
     }
 
     pub(crate) fn match_windows(&self, windows: &[RecentWindow]) -> TipMatch {
-        let (own, mut found) = (self.list_recent(), TipMatch::Unknown);
+        let own = self.list_recent();
+        let mut found = TipMatch::Unknown;
         for window in windows {
             let first = Revision(self.last.saturating_sub(window.count.try_into().unwrap_or(i64::MAX)) + 1);
             match own.compute_window(window.count) {

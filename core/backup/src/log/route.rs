@@ -35,7 +35,8 @@ pub struct RecoveryRoute {
 
 impl RecoveryRoute {
     pub(crate) fn for_snapshot(backup: &BackupFile) -> Self {
-        let (revision, time) = (backup.metadata.revision, backup.metadata.timestamp());
+        let revision = backup.metadata.revision;
+        let time = backup.metadata.timestamp();
         RecoveryRoute {
             history_id: backup.history_id(),
             cluster_id: backup.metadata.cluster_id,
@@ -142,7 +143,9 @@ impl ChangeLog {
             let line = self.list_segments(chain.id);
             let line =
                 line.get(line.partition_point(|it| it.range.last_revision < base.revision)..).unwrap_or_default();
-            let (mut revision, mut until, mut count) = (base.revision, base.time, 0);
+            let mut revision = base.revision;
+            let mut until = base.time;
+            let mut count = 0;
             while let Some(next) = line.get(count).filter(|next| next.range.after_revision <= revision) {
                 (revision, until, count) = (next.range.last_revision, next.range.to.max(base.time), count + 1);
             }

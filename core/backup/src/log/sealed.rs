@@ -90,7 +90,9 @@ impl SegmentMetadata {
     }
 
     pub(super) fn to_part(&self) -> SegmentPart {
-        let (range, size, sha256) = (self.to_range(), self.size, self.sha256.clone());
+        let range = self.to_range();
+        let size = self.size;
+        let sha256 = self.sha256.clone();
         SegmentPart { range, size, sha256, has_open_leases: !self.open_leases.is_empty(), pause: self.pause }
     }
 
@@ -113,7 +115,8 @@ pub(super) struct SealedName {
 
 impl SealedName {
     pub(super) fn new(metadata: &SegmentMetadata, hash: &str) -> Self {
-        let (previous, hash) = (shorten_hash(&metadata.previous).to_owned(), shorten_hash(hash).to_owned());
+        let previous = shorten_hash(&metadata.previous).to_owned();
+        let hash = shorten_hash(hash).to_owned();
         let SegmentMetadata { id, size, encrypted: is_encrypted, .. } = *metadata;
         SealedName { id, range: metadata.to_range(), previous, hash, size, is_encrypted }
     }
@@ -151,7 +154,8 @@ impl SealedName {
     /// Parses the metadata file, and checks it against the name. A segment that an earlier version merged has a line for each part.
     pub(super) fn parse_metadata(&self, bytes: &[u8]) -> Result<Vec<SegmentMetadata>, String> {
         let text = decode_text(bytes).map_err(|error| error.to_string())?;
-        let (mut parts, mut whole) = (Vec::new(), None::<(SealedName, String)>);
+        let mut parts = Vec::new();
+        let mut whole = None::<(SealedName, String)>;
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let metadata: SegmentMetadata = parse_stored(line.as_bytes()).map_err(|problem| problem.to_string())?;
             let hash = hash_line(line);
@@ -159,7 +163,8 @@ impl SealedName {
             whole = Some(match whole {
                 None => (part, hash),
                 Some((before, last_hash)) if last_hash == metadata.previous => {
-                    let (range, size) = (before.range.extend_to(part.range), before.size.saturating_add(part.size));
+                    let range = before.range.extend_to(part.range);
+                    let size = before.size.saturating_add(part.size);
                     (SealedName { range, size, hash: part.hash, ..before }, hash)
                 }
                 Some(_) => return Err("a line does not have the hash of the previous line".to_owned()),

@@ -45,7 +45,8 @@ pub(super) fn parse_data_end(end: &str) -> Option<bool> {
 
 /// Returns the SHA-256 of all bytes of a reader.
 pub(super) fn hash_bytes(mut input: impl std::io::Read) -> std::io::Result<String> {
-    let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 16]);
+    let mut hash = Context::new(&SHA256);
+    let mut buffer = vec![0; 1 << 16];
     loop {
         match input.read(&mut buffer)? {
             0 => return Ok(to_hex(hash.finish().as_ref())),
@@ -69,7 +70,8 @@ impl SegmentRange {
     /// Parses the first four fields of a name, and returns the others.
     pub(super) fn parse<'f, 'n>(fields: &'f [&'n str]) -> Option<(Self, &'f [&'n str])> {
         let [from, to, after, last, rest @ ..] = fields else { return None };
-        let (after_revision, last_revision) = (Revision(after.parse().ok()?), Revision(last.parse().ok()?));
+        let after_revision = Revision(after.parse().ok()?);
+        let last_revision = Revision(last.parse().ok()?);
         Some((
             SegmentRange { from: parse_name_time(from)?, to: parse_name_time(to)?, after_revision, last_revision },
             rest,
@@ -91,7 +93,8 @@ impl SegmentRange {
 
 impl std::fmt::Display for SegmentRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (from, to) = (format_name_time(self.from), format_name_time(self.to));
+        let from = format_name_time(self.from);
+        let to = format_name_time(self.to);
         write!(f, "{from}-{to}-{}-{}", self.after_revision, self.last_revision)
     }
 }
@@ -126,7 +129,8 @@ impl SegmentName {
         let fields: Vec<&str> = stem.split('-').collect();
         let [number, session, chain, rest @ ..] = fields.as_slice() else { return None };
         let (range, &[size, sha256, leases]) = SegmentRange::parse(rest)? else { return None };
-        let (size, sha256) = (size.parse().ok()?, sha256.to_owned());
+        let size = size.parse().ok()?;
+        let sha256 = sha256.to_owned();
         Some(SegmentName {
             number: number.parse().ok()?,
             session: (*session).to_owned(),
@@ -142,7 +146,8 @@ impl std::fmt::Display for SegmentName {
         let SegmentName {
             number, session, chain, part: SegmentPart { range, size, sha256, has_open_leases, .. }, ..
         } = self;
-        let (leases, end) = (if *has_open_leases { "L" } else { "N" }, choose_data_end(self.is_encrypted));
+        let leases = if *has_open_leases { "L" } else { "N" };
+        let end = choose_data_end(self.is_encrypted);
         write!(f, "{number:012}-{session}-{chain}-{range}-{size}-{sha256}-{leases}.{end}")
     }
 }
@@ -196,14 +201,17 @@ impl SegmentListing {
             files.extend(directory.find(name).await?);
         }
         for (name, file) in files.into_iter().filter_map(|file| Some((SegmentName::parse(&file.name)?, file))) {
-            let (chain, range, directory) = (name.chain, name.part.range, directory.clone());
+            let chain = name.chain;
+            let range = name.part.range;
+            let directory = directory.clone();
             self.ends.push((chain, range.last_revision, file.modified));
             if !manifest.has_segment(name.number, &name.session) && !manifest.unmerged.contains(&file.name) {
                 continue;
             }
             self.files.push(LogFile { chain, range, directory: directory.clone(), name: file.name.clone() });
             if file.size == name.part.size {
-                let (number, index) = (Some(name.number), PartIndex::Single(name.part));
+                let number = Some(name.number);
+                let index = PartIndex::Single(name.part);
                 self.segments.push(LogSegment {
                     chain,
                     range,
@@ -223,7 +231,9 @@ impl SegmentListing {
             self.files.push(LogFile { chain, range, directory: directory.clone(), name: file.name.clone() });
             self.ends.push((chain, range.last_revision, file.modified));
             if file.name == name.data_file() && file.size == name.size && names.contains(&*name.index_file()) {
-                let (directory, file, index) = (directory.clone(), file.clone(), PartIndex::Merged(name));
+                let directory = directory.clone();
+                let file = file.clone();
+                let index = PartIndex::Merged(name);
                 self.segments.push(LogSegment { chain, range, is_encrypted, number: None, directory, file, index });
             }
         }
@@ -233,8 +243,10 @@ impl SegmentListing {
 
 impl LogSegment {
     pub(super) fn from_sealed(name: &SealedName, directory: &Location, file: &StoredFile) -> Self {
-        let (chain, range, is_encrypted, index) =
-            (name.id.chain, name.range, name.is_encrypted, PartIndex::Sealed(name.clone()));
+        let chain = name.id.chain;
+        let range = name.range;
+        let is_encrypted = name.is_encrypted;
+        let index = PartIndex::Sealed(name.clone());
         LogSegment { chain, range, is_encrypted, number: None, directory: directory.clone(), file: file.clone(), index }
     }
 

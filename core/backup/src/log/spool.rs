@@ -66,7 +66,10 @@ impl ChainPosition {
         recent: RecentEvents,
     ) -> Self {
         let id = ChainId { cluster_id, chain: u32::try_from(random_number() % 900_000_000).unwrap_or(0) + 100_000_000 };
-        let (hash, open_leases, recipients, recent) = (NO_HASH.to_owned(), Vec::new(), Vec::new(), Some(recent));
+        let hash = NO_HASH.to_owned();
+        let open_leases = Vec::new();
+        let recipients = Vec::new();
+        let recent = Some(recent);
         ChainPosition {
             form: LOG_FORMAT,
             id,
@@ -306,7 +309,9 @@ impl SegmentSpool {
 
     /// Changes a manifest as sending would. Returns the segments that would be sent, or none if nothing changes.
     fn preview_unsent(&self, manifest: &mut LogManifest) -> Result<Option<Vec<SealedName>>> {
-        let (before, proofs, mut appended) = (manifest.chains.clone(), self.list_proofs()?, Vec::new());
+        let before = manifest.chains.clone();
+        let proofs = self.list_proofs()?;
+        let mut appended = Vec::new();
         for name in self.list_sealed()? {
             if let Some(chain) = manifest.find_chain_mut(name.id.chain).filter(|chain| chain.is_open_to(&self.id))
                 && self.read_sealed(&name)?.is_some_and(|metadata| chain.append_segment(&metadata))
@@ -341,7 +346,9 @@ impl SegmentSpool {
         let head = self.read_file(LEGACY_HEAD_FILE)?.and_then(|bytes| parse_stored::<LegacyHead>(&bytes).ok());
         let time = head.filter(|head| head.hash == position.hash).map_or(position.time, |head| head.time);
         position = self.seal_segment(&position, time)?;
-        let (chain, revision, time) = (position.id.chain, position.revision, position.time);
+        let chain = position.id.chain;
+        let revision = position.revision;
+        let time = position.time;
         let mut proof = self.find_proof(chain).map(|proof| proof.cut_at(revision, time));
         if position.recent.is_none() {
             let last = position.last_events.take();
@@ -368,7 +375,8 @@ impl SegmentSpool {
         }
         let mut after = scan_segment(&SegmentFile { length: Some(length), ..SegmentFile::new(&open) }, before)?;
         after.time = after.time.max(time);
-        let (recipients, part) = (Recipients::parse(&before.recipients)?, self.path.join(PART_FILE));
+        let recipients = Recipients::parse(&before.recipients)?;
+        let part = self.path.join(PART_FILE);
         let packed = pack_segment(file.take(length), after.time, &recipients, &part);
         let (size, sha256) = packed.map_err(|source| self.explain(source))?;
         let metadata = SegmentMetadata {
@@ -401,7 +409,8 @@ impl SegmentSpool {
 /// Returns the position after the records of a segment, except for its hash.
 fn scan_segment(file: &SegmentFile, before: &ChainPosition) -> Result<ChainPosition> {
     let mut after = ChainPosition { pause: None, ..before.clone() };
-    let (mut leases, mut events) = (BTreeMap::from_iter(before.open_leases.clone()), EventDigest::new());
+    let mut leases = BTreeMap::from_iter(before.open_leases.clone());
+    let mut events = EventDigest::new();
     let mut reader = file.open()?;
     while let Some(record) = reader.next_record()? {
         after.time = after.time.max(record.time);

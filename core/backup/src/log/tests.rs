@@ -30,7 +30,8 @@ impl TestLocation {
     fn new() -> Self {
         let home = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
-        let (location, files) = (BackupLocation::parse(home.path()), Location::open(home.path(), None, &dirs).unwrap());
+        let location = BackupLocation::parse(home.path());
+        let files = Location::open(home.path(), None, &dirs).unwrap();
         TestLocation { dirs, repository: BackupRepository { location, files, clock: Arc::new(|| at(0)) }, home }
     }
 

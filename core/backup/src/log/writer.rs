@@ -74,7 +74,8 @@ impl LogWriter {
     /// Another process has written that entry first, or the location failed.
     pub(crate) async fn claim(repository: &BackupRepository, entry: ManifestEntry, id: &str) -> Result<Self> {
         let claim = WriterClaim { id: id.to_owned(), session: format!("{:016x}", random_number()), is_stopped: false };
-        let (history_id, next) = (entry.manifest.history_id, entry.manifest.clone());
+        let history_id = entry.manifest.history_id;
+        let next = entry.manifest.clone();
         let state = Mutex::new(WriterState { entry, written: None, heartbeat: repository.now() });
         let writer = LogWriter { repository: repository.clone(), history_id, claim, state };
         {
@@ -133,8 +134,10 @@ impl LogWriter {
 
     async fn write_entry(&self, state: &mut WriterState, mut manifest: LogManifest, is_stopped: bool) -> Result<()> {
         manifest.writer = Some(WriterClaim { is_stopped, ..self.claim.clone() });
-        let (directory, text) = (self.log_dir().join(MANIFEST_DIR), to_json_line(&manifest)?);
-        let (mut number, now) = (state.entry.number + 1, self.repository.now());
+        let directory = self.log_dir().join(MANIFEST_DIR);
+        let text = to_json_line(&manifest)?;
+        let mut number = state.entry.number + 1;
+        let now = self.repository.now();
         state.written = None;
         while !directory.create(&format_entry_name(number), text.clone()).await? {
             // A request that had timed out may have arrived after all.
@@ -240,7 +243,9 @@ impl LogWriter {
     /// Writes at most one entry. Returns true if more segments wait.
     async fn send_some(&self, spool: &SegmentSpool, recipients: &Recipients, mode: SendMode) -> Result<bool> {
         // The recorder goes on meanwhile. In this order, no proof lacks its segments, and a chain that is not current has ended.
-        let (before, proofs, sealed) = (spool.read_position()?, spool.list_proofs()?, spool.list_sealed()?);
+        let before = spool.read_position()?;
+        let proofs = spool.list_proofs()?;
+        let sealed = spool.list_sealed()?;
         let current: Vec<u32> =
             before.into_iter().chain(spool.read_position()?).map(|position| position.id.chain).collect();
         let is_due = {
@@ -260,7 +265,9 @@ impl LogWriter {
             is_due
         };
         let mut state = self.lock_current().await?;
-        let (mut next, mut done, mut has_more) = (state.entry.manifest.clone(), Vec::new(), false);
+        let mut next = state.entry.manifest.clone();
+        let mut done = Vec::new();
+        let mut has_more = false;
         // No process without keys may continue these segments, even if no encrypted base snapshot follows.
         next.is_encrypted |= !recipients.is_empty();
         let start = self.repository.now();
@@ -314,7 +321,8 @@ impl LogWriter {
         number: u64,
         recipients: &Recipients,
     ) -> Result<Option<String>> {
-        let (path, mut part) = (spool.path().join(sealed.data_file()), metadata.to_part());
+        let path = spool.path().join(sealed.data_file());
+        let mut part = metadata.to_part();
         let mut file = File::open(&path).map_err(|source| spool.explain(source))?;
         let must_encrypt = !sealed.is_encrypted && !recipients.is_empty();
         if must_encrypt {
@@ -328,7 +336,8 @@ impl LogWriter {
             };
             (file, part) = (encrypted, new);
         }
-        let (session, is_encrypted) = (self.claim.session.clone(), sealed.is_encrypted || must_encrypt);
+        let session = self.claim.session.clone();
+        let is_encrypted = sealed.is_encrypted || must_encrypt;
         let name = SegmentName { number, session, chain: sealed.id.chain, part, is_encrypted }.to_string();
         send_file(&self.log_dir().join(SEGMENT_DIR), &name, &file, &path).await?;
         Ok((!must_encrypt).then_some(name))

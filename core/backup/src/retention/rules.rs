@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn backup_from_before_a_data_loss_is_kept_without_growing_the_directory() {
-        let (last, daily) = (RetentionRules { last: 2, ..NONE }, RetentionRules { daily: 2, ..NONE });
+        let last = RetentionRules { last: 2, ..NONE };
+        let daily = RetentionRules { daily: 2, ..NONE };
         // The cluster is wiped after revision 5000, and starts again with the same ID.
         let wiped = |hours: i64| [4000, 5000].into_iter().chain((0..hours).map(|hour| hour * 10));
         assert_eq!(left_after(last, wiped(1)), [0, 5000]);
@@ -239,7 +240,8 @@ mod tests {
                 let valid = of.iter().filter(|backup| backup.metadata.verified && backup.metadata.time <= now());
                 valid.map(|backup| backup.metadata.time).collect::<Vec<_>>()
             };
-            let (before, after) = (valid(&backups), valid(&kept));
+            let before = valid(&backups);
+            let after = valid(&kept);
             assert_eq!(before.first(), after.first(), "the newest valid one is kept");
             let highest = |of: &[BackupFile]| {
                 let valid = of.iter().filter(|backup| backup.metadata.verified && backup.metadata.time <= now());

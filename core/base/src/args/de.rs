@@ -158,7 +158,8 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
                 parse_size(&self.0).ok_or_else(|| self.type_error("a size such as 512, \"10MB\" or \"1MiB\""))?
             }
             "$elapsed" if matches!(self.0, Value::Elapsed(span) if span < 0) => {
-                let (expected, found) = ("a duration such as \"30s\"".to_owned(), "a negative duration".to_owned());
+                let expected = "a duration such as \"30s\"".to_owned();
+                let found = "a negative duration".to_owned();
                 return Err(BadArgument::Type { name: None, expected, found });
             }
             "$elapsed" => parse_elapsed(&self.0)

@@ -171,7 +171,8 @@ impl AddMember {
     }
 
     fn build_member(&self, id: MemberId) -> MemberView {
-        let (peer_urls, is_learner) = (self.peer_urls.clone(), self.learner);
+        let peer_urls = self.peer_urls.clone();
+        let is_learner = self.learner;
         MemberView::unasked(Member { id, name: String::new(), peer_urls, client_urls: Vec::new(), is_learner })
     }
 }

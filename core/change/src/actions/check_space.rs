@@ -32,15 +32,19 @@ impl Action for CheckSpace {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let (what, quota) = ("every database is below 90 % of its quota", self.quota);
-        let (mut is_unknown, mut sizes) = (false, None);
+        let what = "every database is below 90 % of its quota";
+        let quota = self.quota;
+        let mut is_unknown = false;
+        let mut sizes = None;
         let fullest = poll_until(step.ctx, what, step.timeout.min(SIZE_REPORT_DELAY), async || {
             let view = step.ctx.run_cancellable(observe_cluster(step.cluster, ObserveDepth::Status)).await?;
             is_unknown = refuse_unknown_space(&view, quota).is_some();
             sizes = find_fullest(&view, quota).and_then(|(m, _, quota)| Some((m.known_status()?.db_in_use, quota)));
             Ok(match (refuse_full_database(&view, quota), find_fullest(&view, quota)) {
                 (None, Some((member, size, quota))) => {
-                    let (name, size, quota) = (member.member.display_name(), ByteSize(size), ByteSize(quota));
+                    let name = member.member.display_name();
+                    let size = ByteSize(size);
+                    let quota = ByteSize(quota);
                     WaitStatus::Ready(format!("{name} is closest to its quota and uses {size} of {quota}"))
                 }
                 (refusal, _) => WaitStatus::NotYet(refusal.map(|refusal| refusal.message).unwrap_or_default()),
@@ -112,7 +116,8 @@ pub fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
 
 /// Says what fills a database, given its size in use and its quota. Deleting keys is advised only if they do.
 fn explain_full_database(inputs: &PlanInputs, (in_use, quota): (i64, i64)) -> String {
-    let (used, delete) = (ByteSize(in_use), inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None)));
+    let used = ByteSize(in_use);
+    let delete = inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None));
     match inputs.live {
         _ if !is_nearly_full(in_use, quota) => {
             format!("only {used} of the database is in use, and the rest is free pages: release them with `defrag`")

@@ -58,7 +58,8 @@ impl Action for CompareHashes {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let (ctx, view) = (step.ctx, step.observe().await?);
+        let ctx = step.ctx;
+        let view = step.observe().await?;
         if view.voters().count() == 1 {
             return Ok(StepEffect::with_detail(format!("{}: there is only one voter", DataConsistency::Consistent)));
         }

@@ -50,7 +50,8 @@ impl DefragmentMember {
 #[async_trait(?Send)]
 impl Action for DefragmentMember {
     fn traits(&self) -> ActionTraits {
-        let (downtime, quorum_risk) = (MemberDowntime::Temporary, ("defragmenting the member", None));
+        let downtime = MemberDowntime::Temporary;
+        let quorum_risk = ("defragmenting the member", None);
         ActionTraits { leaves_no_trace: true, downtime, quorum_risk, ..ActionTraits::LOCKED }
     }
 
@@ -138,7 +139,8 @@ impl Action for DefragmentMember {
     /// The member continues the defragmentation, and serves no requests until it is finished. It also serves again after a failure,
     /// so only a smaller database proves the success.
     async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
-        let (start, what) = (Instant::now(), "the member is healthy again after its defragmentation");
+        let start = Instant::now();
+        let what = "the member is healthy again after its defragmentation";
         let status = "the response was lost, and the member is not serving requests yet";
         if wait_until_defragmented(step, self.id, what, status).await.is_err() {
             return Err(step.give_up(lost));
@@ -163,7 +165,8 @@ impl Action for DefragmentMember {
 pub fn find_skip_reason(member: &MemberView) -> Option<String> {
     let status = member.known_status().filter(|status| status.db_size >= MIN_SKIPPED_SIZE)?;
     let free = (status.db_size - status.db_in_use).max(0);
-    let (free_size, size) = (ByteSize(free), ByteSize(status.db_size));
+    let free_size = ByteSize(free);
+    let size = ByteSize(status.db_size);
     (free < status.db_size / 100).then(|| {
         format!("only {free_size} of {size} can be freed; to defragment the member anyway, select it with `--members`")
     })

@@ -182,7 +182,8 @@ fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeS
         );
         return (DowngradeStage::Preparing, reason);
     }
-    let (left, all) = (view.join_names(|m| !is_older(m)), view.members.len());
+    let left = view.join_names(|m| !is_older(m));
+    let all = view.members.len();
     let reason = match view.members.iter().filter(|m| is_older(m)).count() {
         0 => format!(
             "the data of all members is ready for etcd {target}; restart the members with that version, one \
@@ -278,7 +279,9 @@ mod tests {
 
     #[test]
     fn stages() {
-        let (new, old, down) = (Some("3.6.0"), Some("3.5.0"), Some("3.5.0"));
+        let new = Some("3.6.0");
+        let old = Some("3.5.0");
+        let down = Some("3.5.0");
         let mut unreachable = cluster([("3.6.16", old, down); 3]);
         unreachable.members[2] = build_member(3, TestMemberState::Down, false, None, 0);
         let views = [

@@ -43,7 +43,8 @@ impl ChangePlan {
     /// Adds the step that applies a difference, unless that is empty.
     #[must_use]
     pub fn with_difference(self, difference: &KeyDifference, remark: &str) -> Self {
-        let (revision, count) = (difference.created.revision, difference.count());
+        let revision = difference.created.revision;
+        let count = difference.count();
         if count == 0 {
             return self;
         }
@@ -66,15 +67,19 @@ impl Action for EditKeys {
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let difference = step.plan().difference.as_ref().ok_or_else(|| Error::internal("the plan has no edits"))?;
         let largest = self.save_list(&step.ctx.caller_dirs().state, &difference.edits)?;
-        let (marks, mut next) = (SentMarks::create(&self.locate_list(&step.ctx.caller_dirs().state))?, 0);
+        let marks = SentMarks::create(&self.locate_list(&step.ctx.caller_dirs().state))?;
+        let mut next = 0;
         if let Some(largest) = largest {
             // The condition is never true, so this only shows whether the members accept the size.
             let probe = [KeyEdit { key: largest.key.clone(), unchanged: Revision(-1), ..largest }];
             let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, false, deadline).await).await;
             sent.map_err(|error| if is_too_large(&error) { refuse_large_value(&largest.key) } else { error })?;
         }
-        let (mut reader, mut running) = (difference.edits.read_edits()?, FuturesUnordered::new());
-        let (mut done, mut revisions, mut failure) = (0, None::<(Revision, Revision)>, None);
+        let mut reader = difference.edits.read_edits()?;
+        let mut running = FuturesUnordered::new();
+        let mut done = 0;
+        let mut revisions = None::<(Revision, Revision)>;
+        let mut failure = None;
         loop {
             while failure.is_none() && running.len() < PARALLEL_BATCHES {
                 match step.ctx.check_cancelled().and_then(|()| reader.read_batch(BATCH_KEYS, BATCH_BYTES / 2)) {
@@ -146,10 +151,12 @@ impl EditKeys {
 
     /// Saves the keys with the hashes of their values. Returns the largest edit, if it may be too large for the members.
     fn save_list(&self, state: &Path, edits: &EditFile) -> Result<Option<KeyEdit>> {
-        let (path, directory) = (self.locate_list(state), state.join("edits"));
+        let path = self.locate_list(state);
+        let directory = state.join("edits");
         std::fs::create_dir_all(&directory).map_err(|source| FileWriteError::from_io("create", &directory, source))?;
-        let (mut list, mut reader, mut largest) =
-            (EditWriter::create(&path)?, edits.read_edits()?, (BATCH_BYTES, None));
+        let mut list = EditWriter::create(&path)?;
+        let mut reader = edits.read_edits()?;
+        let mut largest = (BATCH_BYTES, None);
         while let Some(edit) = reader.read_edit()? {
             list.add_edit(&KeyEdit { key: edit.key.clone(), value: edit.value.as_deref().map(hash_value), ..edit })?;
             let size = edit.key.len() + edit.value.as_ref().map_or(0, Vec::len);
@@ -167,7 +174,9 @@ async fn write_batch(
     edits: Vec<KeyEdit>,
     mut needs_empty_range: bool,
 ) -> (Vec<(usize, Revision)>, Option<Error>) {
-    let (mut written, mut rest, mut size) = (Vec::new(), &edits[..], edits.len());
+    let mut written = Vec::new();
+    let mut rest = &edits[..];
+    let mut size = edits.len();
     while !rest.is_empty() {
         let (part, later) = rest.split_at(size.min(rest.len()));
         let sent =
@@ -201,7 +210,8 @@ pub fn list_keys(edits: &[KeyEdit]) -> Vec<KeyBytes> {
 
 /// Returns the revision of a transaction whose response was lost, once the keys show all of its edits.
 async fn find_outcome(step: &RunningStep<'_>, edits: &[KeyEdit]) -> Result<Option<Revision>> {
-    let (node, keys) = (find_reader(step.cluster, ReadConsistency::Linearizable).await?, list_keys(edits));
+    let node = find_reader(step.cluster, ReadConsistency::Linearizable).await?;
+    let keys = list_keys(edits);
     let now = super::write_keys::read_revision(step.cluster, &node, &KeySelection::List(keys.clone())).await?;
     let found = read_listed_keys(step.cluster, &node, &keys, now, false).await?;
     let written = edits.iter().filter_map(|edit| Some((&edit.key, edit.value.as_ref()?, edit.lease)));

@@ -169,7 +169,8 @@ pub(super) fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
     let known = view.statuses().max_by_key(|status| status.raft_index).cloned();
     let known = known.unwrap_or_else(|| StatusResponse::bare(view.cluster_id));
     for member in view.members.iter_mut().filter(|it| serving.contains(&it.member.id)) {
-        let (member_id, is_learner) = (member.member.id, member.member.is_learner);
+        let member_id = member.member.id;
+        let is_learner = member.member.is_learner;
         let status =
             StatusResponse { member_id, is_learner, leader, raft_applied_index: known.raft_index, ..known.clone() };
         (member.status, member.serializable) = (Some(Ok(status)), Some(Ok(())));
@@ -185,7 +186,8 @@ async fn check_unused(ctx: &CallContext<'_>, name: &str) -> Result<()> {
 }
 
 async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[MemberId]) -> Result<StepEffect> {
-    let (ctx, cluster_id) = (step.ctx, step.plan().cluster_id);
+    let ctx = step.ctx;
+    let cluster_id = step.plan().cluster_id;
     let start = async |name: &String| {
         let host = require_driver(ctx, name)?;
         // Without its data, it would bootstrap a cluster.
@@ -204,7 +206,8 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
         for (pid, host) in &started {
             // A process manager may have started it again.
             if pid.is_none() || host.process_id(ctx).await? != *pid {
-                let (member, log) = (host.member_name().to_owned(), host.last_log(ctx).await.unwrap_or_default());
+                let member = host.member_name().to_owned();
+                let log = host.last_log(ctx).await.unwrap_or_default();
                 return Err(MemberExited { member, host: host.describe_driver(), log }.into());
             }
         }
@@ -230,7 +233,8 @@ async fn choose_source(
     file: &Path,
     etcd: Option<&str>,
 ) -> Result<StepEffect> {
-    let (ctx, restore) = (step.ctx, step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?);
+    let ctx = step.ctx;
+    let restore = step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?;
     let gathered =
         gather_evidence(ctx, request.data_choice(), request.pinned, &request.joining, EvidenceDepth::Full).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
@@ -254,8 +258,8 @@ async fn choose_source(
         _ => return Err(DisksChanged.into()),
     };
     record_lost(ctx.caller_dirs(), restore.cluster_id, Some(request.left_out.clone()))?;
-    let (evidence, outside) =
-        (diagnosis.evidence, request.source.as_ref().filter(|it| restore.find_member(it).is_none()));
+    let evidence = diagnosis.evidence;
+    let outside = request.source.as_ref().filter(|it| restore.find_member(it).is_none());
     let outside = outside.and_then(|name| evidence.members.get(evidence.find(name)?));
     record_outside_sources(ctx.caller_dirs(), (evidence.view.cluster_id, restore.cluster_id), outside)?;
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
@@ -309,7 +313,8 @@ async fn save_best_copy(
     data: &NewData,
     (file, etcd): (&Path, Option<&str>),
 ) -> Result<(Revision, String)> {
-    let (ctx, files) = (step.ctx, |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged));
+    let ctx = step.ctx;
+    let files = |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged);
     let (source, log, database, own, mut detail) = match data {
         NewData::Disk { database, log } => {
             let (source, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or(DisksChanged)?;

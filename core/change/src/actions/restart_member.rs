@@ -161,7 +161,8 @@ impl Action for RestartMember {
     /// The member must follow the leader for the whole settle time. If too few members run for a quorum, it only has to
     /// run.
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
-        let (settle, mut serving_since) = (step.closures.settle, None);
+        let settle = step.closures.settle;
+        let mut serving_since = None;
         let assess = |view: &ClusterView| {
             if let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt)
                 && !step.allows(RefusalCode::CorruptAlarm)
@@ -169,7 +170,8 @@ impl Action for RestartMember {
                 // The alarm does not clear by itself, and no other member may go down while data differ.
                 return Err(MemberHasAlarm { member: view.member_label(alarm.member_id), alarm: alarm.kind }.into());
             }
-            let (member, too_few) = (view.get(self.id), view.has_too_few_running());
+            let member = view.get(self.id);
+            let too_few = view.has_too_few_running();
             let follows =
                 |m: &MemberView| m.is_serving() && view.member_lag(m).is_some_and(|lag| lag <= MAX_OTHERS_LAG);
             let serves =
@@ -251,7 +253,8 @@ impl RestartMember {
 
     /// Ctrl-C must not leave the member stopped, so the restart is always finished. Returns the description of the driver.
     async fn restart_by_driver(&self, step: &RunningStep<'_>) -> Result<String> {
-        let (host, uncancelled) = (require_driver(step.ctx, &self.name)?, step.ctx.without_cancellation());
+        let host = require_driver(step.ctx, &self.name)?;
+        let uncancelled = step.ctx.without_cancellation();
         let mut work = std::pin::pin!(async {
             match self.find_defragment_flag(step.view) {
                 Some(flag) => host.restart_defragmented(&uncancelled, flag, step.timeout).await?,
@@ -279,9 +282,11 @@ struct DowntimeWatcher {
 
 impl DowntimeWatcher {
     fn start(cluster: &Cluster, member: &MemberView) -> Result<Self> {
-        let (went_down, mut task) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
+        let went_down = Arc::new(AtomicBool::new(false));
+        let mut task = tokio::task::JoinSet::new();
         if let Some(endpoint) = &member.endpoint {
-            let (node, flag) = (cluster.node(endpoint)?, Arc::clone(&went_down));
+            let node = cluster.node(endpoint)?;
+            let flag = Arc::clone(&went_down);
             let limit = cluster.limits().at_least(STATUS_TIMEOUT);
             task.spawn(async move {
                 let mut responded = Instant::now();

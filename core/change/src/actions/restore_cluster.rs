@@ -222,7 +222,8 @@ impl ClusterRestore {
     pub fn plan_steps(&self, plan: ChangePlan) -> ChangePlan {
         let all = || self.members.iter().map(|member| member.spec.name.clone()).collect();
         let pending = || self.list_pending().map(|member| member.spec.name.clone()).collect();
-        let (token, replaces) = (self.token.clone(), self.replaces.clone());
+        let token = self.token.clone();
+        let replaces = self.replaces.clone();
         let steps = [
             (
                 RestoreStep::CreateDataDirs { members: pending(), token },
@@ -372,7 +373,8 @@ impl ClusterRestore {
             members.found =
                 format!("{}, of which {} can be reached from this host", members.found, view.healthy_voters());
         }
-        let (least, newest) = (self.revision.get(), view.newest_revision());
+        let least = self.revision.get();
+        let newest = view.newest_revision();
         let found = newest.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string());
         let alarms: Vec<_> = view.alarms.iter().map(|alarm| format!("{} of {}", alarm.kind, alarm.member_id)).collect();
         let alarms = if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") };
@@ -380,7 +382,8 @@ impl ClusterRestore {
             compare_members(step.ctx, &cluster, &view, None, step.timeout, &MemberHasher::new(NeededMember::Ask))
                 .await?;
         // etcd 3.4 has no hash for the compacted revision, which is the current one after a revision bump.
-        let (verdict, expected) = (hashes.verdict, DataConsistency::Consistent);
+        let verdict = hashes.verdict;
+        let expected = DataConsistency::Consistent;
         let is_equal = (verdict != DataConsistency::NotComparable).then_some(verdict == expected);
         Ok(vec![
             ClusterCheck::compare("cluster_id", self.cluster_id, view.cluster_id),
@@ -394,7 +397,9 @@ impl ClusterRestore {
     /// Waits until all members of the new cluster are healthy. After the timeout, it is enough that all have joined:
     /// some may be unreachable from this host, for example behind a load balancer.
     async fn wait_until_healthy(&self, step: &RunningStep<'_>, cluster: &Arc<Cluster>) -> Result<ClusterView> {
-        let (id, all, mut joined) = (self.cluster_id, self.members.len(), None);
+        let id = self.cluster_id;
+        let all = self.members.len();
+        let mut joined = None;
         let served = poll_until(step.ctx, "all members of the new cluster are healthy", step.timeout, async || {
             for member in &self.members {
                 let host = member.require_host()?;

@@ -84,7 +84,9 @@ impl Action for RestoreKeys {
 impl RestoreKeys {
     /// Restores the keys that do not exist now and that no other client deleted since.
     async fn restore_keys(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let (ctx, keys, source) = (step.ctx, &self.keys, &self.source);
+        let ctx = step.ctx;
+        let keys = &self.keys;
+        let source = &self.source;
         let nodes = step.connect_to(&step.view.list_serving_voters())?;
         let first = nodes.first().ok_or(NoHealthyVoter)?;
         step.last_endpoint.replace(Some(first.endpoint().clone()));
@@ -101,7 +103,9 @@ impl RestoreKeys {
             timeout: step.settle_timeout(),
         });
         let mut run = RestoreRun { ctx, writer, tasks: JoinSet::new(), counts: RestoreCounts::default() };
-        let (mut batch, mut bytes, mut begun) = (Vec::new(), 0, 0_usize);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut begun = 0_usize;
         let read = read_stored_keys(ctx, keys, source, false, async |page| {
             ctx.check_cancelled()?;
             for item in page {
@@ -136,8 +140,11 @@ impl RestoreKeys {
     }
 
     async fn find_deleted_keys(&self, run: &Executor<'_>, node: &Node) -> Result<DeletedKeys> {
-        let (cluster, keys, since) = (run.cluster, &self.keys, self.since);
-        let (mut deleted, now) = (DeletedKeys::default(), read_revision(cluster, node, keys).await?);
+        let cluster = run.cluster;
+        let keys = &self.keys;
+        let since = self.since;
+        let mut deleted = DeletedKeys::default();
+        let now = read_revision(cluster, node, keys).await?;
         match deleted.scan_keys(cluster, keys, Revision(since.0.saturating_add(1)), now).await {
             Err(error) if error.code() == codes::COMPACTED => {
                 let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
@@ -264,7 +271,8 @@ impl RestoreRun<'_, '_> {
 impl BatchWriter {
     /// Writes the keys that do not exist.
     async fn write_batch(&self, items: Vec<KeyValue>) -> Result<RestoreCounts> {
-        let (mut counts, mut parts) = (RestoreCounts::default(), vec![items]);
+        let mut counts = RestoreCounts::default();
+        let mut parts = vec![items];
         while let Some(part) = parts.pop() {
             counts.add(self.write_part(part, &mut parts).await?);
         }
@@ -273,7 +281,8 @@ impl BatchWriter {
 
     /// Writes one transaction. Keys beyond the limits of the server are left for later.
     async fn write_part(&self, mut items: Vec<KeyValue>, later: &mut Vec<Vec<KeyValue>>) -> Result<RestoreCounts> {
-        let (mut counts, start) = (RestoreCounts::default(), Instant::now());
+        let mut counts = RestoreCounts::default();
+        let start = Instant::now();
         let mut needs_empty_range = self.is_range_empty;
         while !items.is_empty() {
             counts.expired += self.remove_expired(&mut items).await?;
@@ -335,7 +344,8 @@ impl BatchWriter {
     /// transaction, or nothing if another client has written the key.
     async fn resolve_lost_batch(&self, items: &[KeyValue], lost: Error) -> Result<Option<Revision>> {
         let Some(first) = items.first() else { return Ok(None) };
-        let (start, key) = (Instant::now(), KeySelection::Key(KeyBytes(first.key.clone())));
+        let start = Instant::now();
+        let key = KeySelection::Key(KeyBytes(first.key.clone()));
         let query = RangeQuery { limit: 1, ..key.to_query(Revision(0), false) };
         while start.elapsed() < self.timeout {
             let ask = |node: Arc<Node>| {
@@ -399,7 +409,8 @@ mod tests {
 
     impl ActionSamples for RestoreKeys {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {
-            let (keys, since) = (KeySelection::Prefix(KeyBytes(b"/a".to_vec())), Revision(1));
+            let keys = KeySelection::Prefix(KeyBytes(b"/a".to_vec()));
+            let since = Revision(1);
             vec![RestoreKeys { keys, source: ValueSource::Revision(since), since, count: 1, without_lease: false }]
         }
     }

@@ -129,7 +129,8 @@ impl Action for StartMember {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let (name, view) = (&self.name, step.view);
+        let name = &self.name;
+        let view = step.view;
         let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
         let start = id.and_then(|id| build_start_config(name, id, view));
         if let Some(effect) = step.call_closure(self)? {
@@ -203,7 +204,8 @@ pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -
         };
         m.member.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
-    let (name, peer_urls) = (name.to_owned(), added.member.peer_urls.clone());
+    let name = name.to_owned();
+    let peer_urls = added.member.peer_urls.clone();
     Some(StartConfiguration { name, initial_cluster: entries.collect::<Vec<_>>().join(","), peer_urls })
 }
 

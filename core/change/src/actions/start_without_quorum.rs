@@ -173,7 +173,8 @@ impl Action for StartWithoutQuorum {
         if run.plan().actions().next_back().and_then(|last| last.host_name()) != self.host_name() {
             return Ok(());
         }
-        let (started, before) = (list_drivers(run.ctx, run.plan())?, run.last_view.borrow().clone());
+        let started = list_drivers(run.ctx, run.plan())?;
+        let before = run.last_view.borrow().clone();
         let is_started = |m: &&MemberView| started.iter().any(|host| host.member_name() == m.member.name);
         if before.voters().filter(|m| is_started(m) || is_process_running(&before, m)).count() < before.quorum_size() {
             let message = "too few members are running for a quorum; start the other members too".to_owned();

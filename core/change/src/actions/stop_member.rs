@@ -26,7 +26,8 @@ pub struct StopMember {
 #[async_trait(?Send)]
 impl Action for StopMember {
     fn traits(&self) -> ActionTraits {
-        let (downtime, quorum_risk) = (MemberDowntime::Lasting, ("stopping the member", None));
+        let downtime = MemberDowntime::Lasting;
+        let quorum_risk = ("stopping the member", None);
         ActionTraits { stops_process: true, downtime, quorum_risk, ..ActionTraits::LOCKED }
     }
 

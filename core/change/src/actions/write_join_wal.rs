@@ -77,7 +77,8 @@ impl Action for WriteJoinWal {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let (ctx, view) = (step.ctx, step.view);
+        let ctx = step.ctx;
+        let view = step.view;
         let listed = view.find_unstarted(&self.peer_urls, true).filter(|m| m.member.is_learner).map(|m| m.member.id);
         let member = match step.just_added.take() {
             Some(id) if listed == Some(id) && view.hosting.lacks_join_wal(&self.name, id) => id,

@@ -47,7 +47,8 @@ impl Action for PutKey {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let (new, keys) = (require_new_value(step)?, KeySelection::Key(self.key.clone()));
+        let new = require_new_value(step)?;
+        let keys = KeySelection::Key(self.key.clone());
         let put = step.send(async |writer, deadline| {
             writer.put_key(&self.key.0, &new.value, new.lease, self.unchanged, deadline).await
         });
@@ -60,7 +61,8 @@ impl Action for PutKey {
     }
 
     async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
-        let (new, keys) = (require_new_value(step)?, KeySelection::Key(self.key.clone()));
+        let new = require_new_value(step)?;
+        let keys = KeySelection::Key(self.key.clone());
         let find_change = async || {
             let node = find_reader(step.cluster, ReadConsistency::Linearizable).await?;
             find_first_change(step.cluster, &node, &keys, self.revision, false).await
@@ -184,7 +186,10 @@ async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revisio
             deleted => deleted,
         }
     };
-    let (mut rest, mut size, mut deleted, mut revisions) = (keys, BATCH_KEYS, 0, None);
+    let mut rest = keys;
+    let mut size = BATCH_KEYS;
+    let mut deleted = 0;
+    let mut revisions = None;
     while !rest.is_empty() {
         let (part, later) = rest.split_at(size.min(rest.len()));
         match delete_part(part).await {

@@ -60,7 +60,8 @@ struct LockHolder {
 
 impl LockHolder {
     fn from_plan(plan: &ChangePlan, run: &str) -> Self {
-        let (run, operation) = (run.to_owned(), plan.operation.to_owned());
+        let run = run.to_owned();
+        let operation = plan.operation.to_owned();
         LockHolder {
             run,
             operation,
@@ -117,7 +118,8 @@ impl ChangeLock {
         let value = serde_json::to_vec(&LockHolder::from_plan(plan, run)).map_err(Error::internal)?;
         let voters = LockEndpoints::from_view(ctx, view)?;
         let mut holder: Option<LockHolder> = None;
-        let (start, mut tries) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut tries = 0;
         let acquired =
             poll_until(ctx, "no other change is in progress", timeout.max(LOCK_TTL + RENEW_INTERVAL), async || {
                 tries += 1;
@@ -173,7 +175,8 @@ impl ChangeLock {
         if revoke_lease(&self.voters, lease).await {
             return;
         }
-        let (voters, end) = (self.voters.clone(), Instant::now() + LOCK_TTL);
+        let voters = self.voters.clone();
+        let end = Instant::now() + LOCK_TTL;
         tokio::spawn(async move {
             while Instant::now() < end && !revoke_lease(&voters, lease).await {
                 sleep(RELEASE_RETRY_DELAY).await;
@@ -204,7 +207,8 @@ impl MaintenanceLock {
     pub async fn acquire(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Option<Self>> {
         let voters = LockEndpoints::from_view(ctx, view)?;
         let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
-        let (deadline, margin) = (|| voters.cluster.call_deadline(), 2 * MAINTENANCE_RENEW_INTERVAL);
+        let deadline = || voters.cluster.call_deadline();
+        let margin = 2 * MAINTENANCE_RENEW_INTERVAL;
         let mut expiry: Option<Instant> = None;
         let is_acquired =
             poll_until(ctx, "the maintenance lock is renewed or expires", 4 * MAINTENANCE_TTL, async || {
@@ -363,7 +367,8 @@ async fn try_acquire(voters: &LockEndpoints, tries: usize, value: &[u8]) -> Resu
 }
 
 async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<LockAttempt> {
-    let (lease_lock, deadline) = (node.lease_lock(), || cluster.call_deadline());
+    let lease_lock = node.lease_lock();
+    let deadline = || cluster.call_deadline();
     let lease = lease_lock.grant_lease(LOCK_TTL, deadline()).await?;
     let acquired = lease_lock.try_acquire(LOCK_KEY, value, lease, deadline()).await;
     let holder = match acquired {
@@ -500,7 +505,8 @@ mod tests {
 
     fn build_holder(process: ProcessHandle) -> LockHolder {
         let text = |text: &str| text.to_owned();
-        let (run, operation) = (text("20261126T031500Z-defrag-87b8"), text("defrag"));
+        let run = text("20261126T031500Z-defrag-87b8");
+        let operation = text("defrag");
         LockHolder { run, operation, machine: read_hostname(), place: read_process_scope(), process }
     }
 

@@ -35,10 +35,12 @@ impl NamedLock {
     /// # Errors
     /// The cluster does not accept the lease or the key.
     pub async fn request(ctx: &CallContext<'_>, view: &ClusterView, name: &str, ttl: Duration) -> Result<Self> {
-        let (voters, asked) = (LockEndpoints::from_view(ctx, view)?, Instant::now());
+        let voters = LockEndpoints::from_view(ctx, view)?;
+        let asked = Instant::now();
         let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
         let lease = node.lease_lock().grant_lease(ttl, voters.cluster.call_deadline()).await?;
-        let (key, lost) = (format!("{name}/{:x}", lease.0), CancelToken::new());
+        let key = format!("{name}/{:x}", lease.0);
+        let lost = CancelToken::new();
         if let Err(error) = node.lease_lock().try_acquire(&key, b"", lease, voters.cluster.call_deadline()).await {
             revoke_lease(&voters, lease).await;
             return Err(error);
@@ -52,10 +54,8 @@ impl NamedLock {
     /// # Errors
     /// The time has passed, the place in the queue is lost, or the call was interrupted.
     pub async fn wait_for_turn(&self, ctx: &CallContext<'_>, name: &str, timeout: Duration) -> Result<Revision> {
-        let (query, cluster) = (
-            KeySelection::Prefix(KeyBytes(format!("{name}/").into())).to_query(Revision(0), true),
-            &self.voters.cluster,
-        );
+        let query = KeySelection::Prefix(KeyBytes(format!("{name}/").into())).to_query(Revision(0), true);
+        let cluster = &self.voters.cluster;
         let read = |node: Arc<Node>| {
             let query = &query;
             async move { node.read_range(query, cluster.call_deadline()).await }

@@ -110,7 +110,8 @@ impl Executor<'_> {
         journal: &RunJournal,
         last_endpoint: &RefCell<Option<Endpoint>>,
     ) -> Result<StepResult> {
-        let (action, traits) = (&step.action, step.action.traits());
+        let action = &step.action;
+        let traits = step.action.traits();
         if let Some(reason) = self.find_earlier_completion(action)
             && self.is_healthy_again(action).await?
         {
@@ -185,7 +186,8 @@ impl Executor<'_> {
     pub(super) async fn wait_until_allowed(&self, step: &PlanStep) -> Result<ClusterView> {
         let usual = format!("the cluster is ready for the {} step", step.action.word());
         let (what, timeout) = step.action.describe_readiness(self).unwrap_or((&usual, self.timeout));
-        let (planned, mut last_refusal) = (self.plan().cluster_id, None);
+        let planned = self.plan().cluster_id;
+        let mut last_refusal = None;
         let ready = poll_until(self.ctx, what, timeout, async || {
             let view = match self.observe_for_guards(&step.action).await {
                 Err(error) if self.has_applied_step.get() && error.is_retryable() => {

@@ -71,7 +71,8 @@ pub fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: &Error) -> 
             && it.copy().is_some_and(|it| it.database.is_err() && it.log.last_index() > 0)
             && failure.member().is_none_or(|failed| failed == it.name)
     };
-    let (new, leader) = (&evidence.members.iter().find(is_corrupt)?.name, &evidence.view.find_leader()?.member.name);
+    let new = &evidence.members.iter().find(is_corrupt)?.name;
+    let leader = &evidence.view.find_leader()?.member.name;
     let argument = quote_argument(leader);
     Some(format!(
         "the database of {new} is corrupt after it has joined, so it may be corrupt on {leader}, the leader that sent it. To check that, \

@@ -66,7 +66,8 @@ pub fn advise_on_cluster(
     let mut warning = None;
     for member in &diagnosis.members {
         let Some(view) = &member.view else { continue };
-        let (mut state, mut reason) = (member.state, member.reason.clone());
+        let mut state = member.state;
+        let mut reason = member.reason.clone();
         if let Some(wrong) = &wrong
             && (member.is_serving || !evidence.view.accepts_writes())
         {

@@ -15,7 +15,8 @@ use super::refusal::RecoveryRefusal;
 
 /// Finds out whether a cluster may not be that of the profile, because most endpoints are not shown to belong to it.
 pub async fn find_lone_member(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<LoneMember> {
-    let (view, cluster) = (&evidence.view, ctx.require_cluster().ok()?);
+    let view = &evidence.view;
+    let cluster = ctx.require_cluster().ok()?;
     let has_hosts = evidence.members.iter().any(|member| member.has_host);
     // The planner names the cluster that has replaced a stopped one.
     let is_replaced = evidence.lineage.find_successor(view.cluster_id).is_some_and(|(_, has_run)| has_run);
@@ -41,7 +42,8 @@ impl LoneMember {
             true => "a rebuild has left them out, or it ran with --force-new-cluster",
             false => "it may have started a cluster of its own",
         };
-        let (name, urls) = (view.join_names(|_| true), self.other_endpoints.join(" and "));
+        let name = view.join_names(|_| true);
+        let urls = self.other_endpoints.join(" and ");
         format!("{name} knows no other member, so {cause}; the profile also has {urls}")
     }
 }
@@ -71,7 +73,8 @@ pub async fn refuse_other_servers(
     gathered: &GatheredEvidence,
     request: &RecoveryRequest,
 ) -> Option<RecoveryRefusal<'static>> {
-    let (evidence, has_lost) = (&gathered.evidence, !request.left_out.is_empty());
+    let evidence = &gathered.evidence;
+    let has_lost = !request.left_out.is_empty();
     if evidence.view.has_quorum() || !has_lost && evidence.members.iter().all(|member| !member.has_host) {
         return None;
     }

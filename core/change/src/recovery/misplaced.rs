@@ -30,7 +30,8 @@ fn format_renaming(host: &str, listed: &MemberView) -> String {
 
 /// Says what to do about a member without a host and a host without a member, if they have the same peer URLs.
 pub(super) fn suggest_for_pair(diagnosis: &ClusterDiagnosis<'_>, one: &DiagnosedMember<'_>) -> Option<String> {
-    let (hosting, all) = (&diagnosis.evidence.view.hosting, || diagnosis.members.iter());
+    let hosting = &diagnosis.evidence.view.hosting;
+    let all = || diagnosis.members.iter();
     all().filter(|it| it.view.is_none()).find_map(|host| {
         let observed = hosting.find_host(&host.name)?;
         let mut members = all().filter(|it| !it.has_host && (one.at == it.at || one.at == host.at));
@@ -46,7 +47,8 @@ pub(super) fn suggest_for_host(
     host: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
 ) -> Option<String> {
-    let (name, view) = (&host.name, &diagnosis.evidence.view);
+    let name = &host.name;
+    let view = &diagnosis.evidence.view;
     let owner = find_other_owner(diagnosis, host)?;
     if diagnosis.evidence.is_misnamed(host) {
         return Some(format_renaming(name, owner));

@@ -135,7 +135,8 @@ impl ModelCluster {
     fn new(faults: &[Fault], leader: usize) -> Self {
         let build_host = |(at, fault): (usize, &Fault)| {
             let logged = if (at + faults.len() - leader) % faults.len() <= faults.len() / 2 { LAST } else { LAST - 1 };
-            let (member, applied) = (at as u64 + 1, logged - 1);
+            let member = at as u64 + 1;
+            let applied = logged - 1;
             let whole = ModelDisk { cluster: 1, member, logged, applied, value: 0, has_database: true, has_wal: true };
             let own = |writes| ModelDisk { cluster: 100 + member, logged: writes, applied: writes, ..whole };
             let disk = match fault {
@@ -195,7 +196,8 @@ impl ModelCluster {
     }
 
     fn observe(&self) -> ClusterView {
-        let (leader, running) = (self.find_leader().map(|(_, it)| it.member), BTreeMap::from_iter(self.list_running()));
+        let leader = self.find_leader().map(|(_, it)| it.member);
+        let running = BTreeMap::from_iter(self.list_running());
         let build = |(at, host): (usize, &ModelHost)| {
             let state = match (running.contains_key(&at), leader) {
                 (true, Some(_)) => TestMemberState::Healthy,
@@ -228,10 +230,11 @@ impl ModelCluster {
     }
 
     fn gather_evidence(&self) -> ClusterEvidence {
-        let (view, hosts) = (self.observe(), || self.hosts.iter().enumerate());
+        let view = self.observe();
+        let hosts = || self.hosts.iter().enumerate();
         let describe = |(at, host): (usize, &ModelHost)| {
-            let (own, is_read) =
-                (view.members.iter().find(|it| it.member.name == name_host(at)), host.fault != Fault::HostUnreachable);
+            let own = view.members.iter().find(|it| it.member.name == name_host(at));
+            let is_read = host.fault != Fault::HostUnreachable;
             let copy = host.disk.as_ref().filter(|_| is_read).map(build_copy);
             MemberEvidence {
                 peer_urls: vec![format!("http://10.0.0.{at}:2380")],
@@ -251,7 +254,8 @@ impl ModelCluster {
         };
         let values: Vec<_> = hosts().filter_map(read).collect();
         let pairs = values.iter().flat_map(|(a, one)| values.iter().map(move |(b, other)| ((*a, *b), one == other)));
-        let (members, comparisons) = (hosts().map(describe).collect(), pairs.filter(|((a, b), _)| a < b).collect());
+        let members = hosts().map(describe).collect();
+        let comparisons = pairs.filter(|((a, b), _)| a < b).collect();
         ClusterEvidence {
             view,
             members,
@@ -271,7 +275,8 @@ impl ModelCluster {
 
     /// Returns false if the member exits.
     fn start(&mut self, name: &str) -> bool {
-        let (id, host) = (self.id, &mut self.hosts[find_host(name)]);
+        let id = self.id;
+        let host = &mut self.hosts[find_host(name)];
         let disk = host.disk.unwrap();
         assert!(disk.has_database && disk.has_wal && disk.cluster == id && host.exit.is_none());
         assert!(host.process == ProcessFact::Stopped && host.fault != Fault::HostUnreachable);
@@ -348,7 +353,8 @@ impl ModelCluster {
             NewData::Repaired { .. } => panic!("the model repairs no database"),
             NewData::Backup(_) => (BACKUP, 0),
             NewData::Disk { database, log } => {
-                let (database, log) = (self.hosts[*database].disk.unwrap(), self.hosts[*log].disk.unwrap());
+                let database = self.hosts[*database].disk.unwrap();
+                let log = self.hosts[*log].disk.unwrap();
                 assert!(database.has_database && database.cluster == log.cluster);
                 (if log.has_wal { log.logged.max(database.applied) } else { database.applied }, database.value)
             }
@@ -357,7 +363,9 @@ impl ModelCluster {
         self.hosts.iter_mut().for_each(|host| host.listed = None);
         for at in members {
             self.next_member += 1;
-            let (cluster, member, host) = (self.id, self.next_member, &mut self.hosts[*at]);
+            let cluster = self.id;
+            let member = self.next_member;
+            let host = &mut self.hosts[*at];
             assert!(!matches!(host.fault, Fault::HostUnreachable | Fault::CannotStart));
             let disk = ModelDisk {
                 cluster,
@@ -421,7 +429,8 @@ fn add_override(request: &mut RecoveryRequest, remedy: &str) -> bool {
 }
 
 fn check_recovery(faults: &[Fault], leader: usize) {
-    let (mut cluster, has) = (ModelCluster::new(faults, leader), |fault| faults.contains(&fault));
+    let mut cluster = ModelCluster::new(faults, leader);
+    let has = |fault| faults.contains(&fault);
     let before = cluster.clone();
     let backup = BackupCopy { continues_best: true, is_named: true, ..BackupCopy::new("b.db".into(), Revision(2), 0) };
     let mut request = RecoveryRequest { backup: Some(backup), ..RecoveryRequest::default() };

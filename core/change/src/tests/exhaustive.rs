@@ -100,7 +100,8 @@ fn count_voters_after(states: &[TestMemberState], action: &ChangeAction, knows_l
 
 #[rstest]
 fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
-    let (mut checked, mut approved) = (0, 0);
+    let mut checked = 0;
+    let mut approved = 0;
     every_cluster(voters, |view, states| {
         for action in ChangeAction::list_samples(view) {
             checked += 1;

@@ -95,7 +95,8 @@ impl AwsProfile {
 
     /// Returns the keys that the files have now.
     pub(super) fn read_keys(&self) -> Result<Option<AccessKeys>> {
-        let (values, origin) = (self.read_values()?, format!("the AWS profile {}", escape_word(&self.name)));
+        let values = self.read_values()?;
+        let origin = format!("the AWS profile {}", escape_word(&self.name));
         // Keys in a profile with a role only serve to assume that role, and have different permissions.
         let lookup =
             |name: &str| values.get(name).filter(|_| !values.contains_key("role_arn")).map(|text| text.to_string());
@@ -105,14 +106,17 @@ impl AwsProfile {
 
 /// Reads a section of an INI file. Of the blocks that are nested in it, only `s3` counts. With a `block`, nothing else does.
 fn read_section(text: &str, names: &[&str], block: &str) -> AwsValues {
-    let (mut values, mut is_inside, mut parent) = (AwsValues::new(), false, ("", 0));
+    let mut values = AwsValues::new();
+    let mut is_inside = false;
+    let mut parent = ("", 0);
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let indent = line.len() - line.trim_start().len();
         if let Some((header, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             let header = header.split_whitespace().collect::<Vec<_>>().join(" ").replace('"', "");
             (is_inside, parent) = (names.contains(&&*header), ("", 0));
         } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside) {
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             if parent.0.is_empty() || indent <= parent.1 {
                 parent = (if value.is_empty() { name } else { "" }, indent);
             }
@@ -147,7 +151,8 @@ pub(super) fn resolve_access(
     }
     // An AWS profile named in our settings is meant for this bucket, whereas the variables may be meant for another.
     let choose = |own: &Option<String>, variables: &[&str], in_file: &str| {
-        let (variable, in_file) = (variable(variables), values.get(in_file).map(|text| text.to_string()));
+        let variable = variable(variables);
+        let in_file = values.get(in_file).map(|text| text.to_string());
         own.clone().or(if settings.aws_profile.is_some() { in_file.or(variable) } else { variable.or(in_file) })
     };
     let region = choose(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region");

@@ -230,16 +230,20 @@ impl Bucket {
         output: std::fs::File,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<()> {
-        let (key, mut output, mut done) = (to_key(path)?, tokio::fs::File::from_std(output), 0);
+        let key = to_key(path)?;
+        let mut output = tokio::fs::File::from_std(output);
+        let mut done = 0;
         let failed = |error| self.explain(S3Action::Download, path, &error);
         let not_written = |source| LocationError::Io { action: "write a local copy of", path: path.to_owned(), source };
         let mut options = GetOptions::default();
         let mut fruitless_attempts = 0;
         loop {
             let found = self.store.get_opts(&key, options.clone()).await.map_err(failed)?;
-            let (start, size) = (done, found.meta.size);
+            let start = done;
+            let size = found.meta.size;
             options.if_match = found.meta.e_tag.clone();
-            let (mut stream, mut failure) = (found.into_stream(), None);
+            let mut stream = found.into_stream();
+            let mut failure = None;
             while let Some(piece) = stream.next().await {
                 let Ok(piece) = piece.map_err(|error| failure = Some(error)) else { break };
                 output.write_all(&piece).await.map_err(not_written)?;

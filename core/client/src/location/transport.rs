@@ -65,7 +65,8 @@ struct Connector {
 
 impl Connector {
     async fn connect(&self, uri: Uri) -> Result<WatchedStream, BoxedError> {
-        let (mut tcp, uses_tls) = (HttpConnector::new(), uri.scheme_str() == Some("https"));
+        let mut tcp = HttpConnector::new();
+        let uses_tls = uri.scheme_str() == Some("https");
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let proxy = self.proxies.intercept(&uri);

@@ -186,7 +186,8 @@ pub fn find_object_storage_settings(
     let bucket = find_bucket(address);
     let mut found = Vec::new();
     for (path, file) in &files {
-        let (layer, top) = (SettingLayer::File(path), file.get("store"));
+        let layer = SettingLayer::File(path);
+        let top = file.get("store");
         for (covered, table) in file.get(STORES).and_then(Value::as_record).into_iter().flat_map(Record::iter) {
             if find_bucket(covered.as_ref()).is_none() {
                 let invalid = BadArgument::invalid(

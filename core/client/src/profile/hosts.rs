@@ -238,7 +238,8 @@ impl CommandLine {
                 }
                 continue;
             }
-            let (mut filled, mut rest) = (String::new(), word.as_str());
+            let mut filled = String::new();
+            let mut rest = word.as_str();
             while let Some((before, field, after)) = split_at_field(rest) {
                 filled += before;
                 filled += &if field == "start" { quoted().collect::<Vec<_>>().join(" ") } else { find_field(field) };
@@ -354,8 +355,8 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
         Some(DriverKind::Systemd) => {
             let unit = unit
                 .ok_or_else(|| missing_setting("unit", "set unit to the systemd unit that runs etcd, such as etcd"))?;
-            let (env_file, drop_ins) =
-                (check_remote_path("env_file", env_file)?, check_remote_path("drop_in_dir", drop_in_dir)?);
+            let env_file = check_remote_path("env_file", env_file)?;
+            let drop_ins = check_remote_path("drop_in_dir", drop_in_dir)?;
             ProcessManager::Unit { unit: check_unit_name(unit)?, env_file, drop_ins, join: settings.join }
         }
         Some(DriverKind::K3s) => {
@@ -395,8 +396,9 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
         let help = "set wal_dir to etcd's --wal-dir, or remove the setting if etcd does not use that flag";
         return Err(BadArgument::invalid("wal_dir", "is the same as data_dir", help));
     }
-    let (host, peer_urls, log) =
-        (host.map(check_ssh_destination).transpose()?, check_peer_urls(&peer_urls)?, check_remote_path("log", log)?);
+    let host = host.map(check_ssh_destination).transpose()?;
+    let peer_urls = check_peer_urls(&peer_urls)?;
+    let log = check_remote_path("log", log)?;
     Ok(MemberHost { host, sudo, data_dir, wal_dir, peer_urls, log, runs })
 }
 

@@ -95,7 +95,9 @@ pub(super) fn resolve_with_files(
     files: &[(PathBuf, Record)],
     dirs: &CallerDirs,
 ) -> Result<Profile> {
-    let (mut merged, mut name, mut switches) = (Record::new(), None, TransportSwitches::default());
+    let mut merged = Record::new();
+    let mut name = None;
+    let mut switches = TransportSwitches::default();
     let mut sources = SettingSources::default();
     let shell = layers.shell.unwrap_or_default();
     let stored = std::iter::once((SettingLayer::Shell, &shell));
@@ -268,7 +270,8 @@ fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], dirs: &
     }
     // The profile may be in a file that this user cannot read.
     read_file(&dirs.system_config)?;
-    let (known, file) = (profile_names(Some(shell), dirs)?, dirs.config_file());
+    let known = profile_names(Some(shell), dirs)?;
+    let file = dirs.config_file();
     let suggestion = find_similar_name(name, &known.iter().map(String::as_str).collect::<Vec<_>>());
     Err(ProfileError::ProfileNotFound { name: name.to_owned(), suggestion, known: known.join(", "), file }.into())
 }

@@ -32,8 +32,8 @@ pub fn describe_profiles(shell: &[ProfileSummary], dirs: &CallerDirs) -> Result<
         found.extend(summarize_layer(&file, &path.display().to_string(), dirs));
     }
     for directory in std::fs::read_dir(dirs.sandbox_dir()).into_iter().flatten().flatten() {
-        let (path, name) =
-            (directory.path().join(SANDBOX_PROFILE), directory.file_name().to_string_lossy().into_owned());
+        let path = directory.path().join(SANDBOX_PROFILE);
+        let name = directory.file_name().to_string_lossy().into_owned();
         if path.is_file() {
             let settings = read_file(&path).map(Value::Record);
             found.push(summarize_profile(&name, settings, "sandbox", dirs));

@@ -113,7 +113,8 @@ impl Node {
         let mut entry = CallLogEntry::start_entry("Authenticate", self);
         let ask = async {
             let connection = self.connect_within(deadline, timeout).await?;
-            let (mut auth, password) = (self.client.auth_client(), user.password.expose_secret());
+            let mut auth = self.client.auth_client();
+            let password = user.password.expose_secret();
             let call = auth.authenticate(user.name.clone(), password.to_owned());
             self.call_once("Authenticate", deadline, timeout, &connection, call).await
         };

@@ -108,7 +108,8 @@ impl Node {
         if timeout.is_zero() {
             return Err(RpcError::never_sent(self.endpoint(), RpcFailure::NoTimeLeft));
         }
-        let (mut repeated, mut renewed) = (false, 0);
+        let mut repeated = false;
+        let mut renewed = 0;
         loop {
             let token = self.prepare_within(deadline, timeout, "a token", self.ensure_token(deadline)).await;
             let generation = token.map_err(|error| error.into_authentication_failure(self.endpoint()))?;
@@ -340,7 +341,8 @@ impl Node {
     {
         let send = || async {
             let mut grpc = Grpc::new(self.channel_service()).max_decoding_message_size(limit);
-            let (request, path) = (tonic::Request::new(request.clone()), PathAndQuery::from_static(path));
+            let request = tonic::Request::new(request.clone());
+            let path = PathAndQuery::from_static(path);
             Ok(grpc.unary(request, path, ProstCodec::<Q, R>::default()).await?.into_inner())
         };
         self.send_read(path.rsplit('/').next().unwrap_or(path), deadline, send).await
@@ -358,7 +360,8 @@ impl Node {
     {
         let mut grpc =
             Grpc::new(SplittingService(self.channel_service(), level)).max_decoding_message_size(MAX_RESPONSE);
-        let (request, path) = (tonic::Request::new(request), PathAndQuery::from_static(path));
+        let request = tonic::Request::new(request);
+        let path = PathAndQuery::from_static(path);
         Ok(grpc.server_streaming(request, path, ProstCodec::default()).await?.into_inner())
     }
 }

@@ -192,7 +192,8 @@ impl TlsFile<'_> {
 
     /// Recognizes a binary file by its first bytes: a sequence, which in a PKCS #12 file begins with the version 3.
     fn check_is_text(&self, bytes: &[u8]) -> Result<(), TlsFileError> {
-        let (path, is_key) = (self.path.display().to_string(), self.setting == "key");
+        let path = self.path.display().to_string();
+        let is_key = self.setting == "key";
         match bytes {
             [0x30, 0x82, _, _, 2, 1, 3, ..] => Err(self.file_error(TlsFileProblem::Pkcs12 { path })),
             [0x30, ..] if std::str::from_utf8(bytes).is_err() => {
@@ -255,7 +256,8 @@ impl TlsFile<'_> {
     /// Checks the validity period of a certificate at a Unix time.
     fn check_validity(&self, certificate: &CertificateDer<'_>, now: i64) -> Result<(), TlsFileError> {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Ok(()) };
-        let (from, on) = (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp());
+        let from = parsed.validity().not_before.timestamp();
+        let on = parsed.validity().not_after.timestamp();
         if now > on {
             return Err(
                 self.file_error(TlsFileProblem::Expired { on: format_unix_time(on), is_ca: self.setting == "cacert" })
@@ -406,7 +408,8 @@ async fn end_quietly(mut stream: SocketStream) {
 const END_TIMEOUT: Duration = Duration::from_millis(100);
 
 async fn read_chain(endpoint: &Endpoint, mut stream: SocketStream) -> io::Result<PresentedCertificates> {
-    let (chain, asked) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
+    let chain = Arc::new(OnceLock::new());
+    let asked = Arc::new(AtomicBool::new(false));
     let mut config = CertificatePolicy::Record(Arc::clone(&chain)).into_config().map_err(io::Error::other)?;
     config.client_auth_cert_resolver =
         Arc::new(ClientCertificateResolver { identity: None, asked: Arc::clone(&asked) });

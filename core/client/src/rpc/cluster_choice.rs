@@ -224,7 +224,8 @@ impl Cluster {
         let Some(lists) = own.max_by_key(|server| (server.has_leader, server.members.len())) else {
             return Err(mismatch_error(servers));
         };
-        let (meant, known) = (lists.cluster_id, identity.current_cluster());
+        let meant = lists.cluster_id;
+        let known = identity.current_cluster();
         // If only a stray server responds, but the previous cluster responded recently, that cluster is still the intended one.
         let mut unresponsive =
             endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
@@ -232,7 +233,8 @@ impl Cluster {
             && self.find_successor(known.id, known.revision) != Some(meant)
             && unresponsive.any(|endpoint| !lists.has_address(endpoint))
         {
-            let (at, expected) = (known.endpoint.to_string(), known.id);
+            let at = known.endpoint.to_string();
+            let expected = known.id;
             return Err(RpcError::cluster_mismatch(&lists.endpoint, meant, at, expected).into());
         }
         identity.switch_to(meant, &lists.endpoint);

@@ -139,7 +139,8 @@ impl ConnectAttempt<'_> {
     }
 
     async fn resolve_host(&self) -> Result<Vec<SocketAddr>, RpcFailure> {
-        let (host, port) = (self.endpoint.host(), self.endpoint.port());
+        let host = self.endpoint.host();
+        let port = self.endpoint.port();
         let waiting_for = "the DNS lookup";
         let timed_out = |_| RpcFailure::ConnectTimeout { waiting_for, timeout: self.dialer.timeout };
         let found = timeout_at(self.deadline, tokio::net::lookup_host((host, port))).await.map_err(timed_out)?;
@@ -230,7 +231,8 @@ impl ConnectAttempt<'_> {
 
     /// Determines why the server closed the connection.
     async fn explain_closing(&self, end: Arc<io::Error>, asked: &AtomicBool, during: &'static str) -> RpcFailure {
-        let (asked, has_certificate) = (asked.load(Ordering::Relaxed), self.dialer.tls.has_identity());
+        let asked = asked.load(Ordering::Relaxed);
+        let has_certificate = self.dialer.tls.has_identity();
         match find_tls_error(&end) {
             Some(rustls::Error::InvalidMessage(_)) => RpcFailure::TlsToPlainPort { endpoint: self.endpoint.clone() },
             Some(error) => RpcFailure::Tls(TlsFailure::from_rustls(error, asked, has_certificate)),

@@ -99,7 +99,8 @@ impl Node {
     async fn ask_range(&self, query: &RangeQuery, deadline: Instant) -> Result<RangePage> {
         let answer = self.send_raw_read(RANGE_PATH, build_request(query), MAX_RESPONSE, deadline).await?;
         let PbRangeResponse { header, kvs, more, count } = answer;
-        let (revision, count) = (self.read_revision(header)?, self.check_not_negative("number of keys", count)?);
+        let revision = self.read_revision(header)?;
+        let count = self.check_not_negative("number of keys", count)?;
         let items: Vec<_> = kvs.into_iter().map(to_key_value).collect();
         // A reader that continues after a page without progress would never finish.
         if more && items.is_empty() && query.limit != 0 {
@@ -334,7 +335,8 @@ pub async fn list_next_level(
     deadline: Instant,
 ) -> (Vec<Vec<u8>>, bool) {
     let consistency = ReadConsistency::Serializable;
-    let (key, end) = (begun.max(&[0]).to_vec(), prefix_end(begun));
+    let key = begun.max(&[0]).to_vec();
+    let end = prefix_end(begun);
     let mut query = RangeQuery { key, end, revision: 0, limit: 200, keys_only: true, count_only: false, consistency };
     let mut found: Vec<Vec<u8>> = Vec::new();
     while let Ok(page) =
@@ -452,7 +454,9 @@ impl KeyReader {
         let timeout = self.cluster.limits().for_request();
         let mut parts = self.node.read_range_parts(&self.query, mode, timeout).await?;
         let waited = start.elapsed();
-        let (mut count, mut bytes, mut more) = (0, 0, false);
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut more = false;
         while let Some(part) = parts.next().await? {
             if let (0, Some(revision)) = (self.query.revision, part.revision) {
                 self.query.revision = revision.0;

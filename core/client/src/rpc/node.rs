@@ -141,7 +141,8 @@ impl Node {
         let token = Arc::new(EndpointToken::new(&cluster.token));
         let link = Arc::new(EndpointChannel::new(endpoint, Arc::clone(&cluster.dialer), Arc::clone(&token))?);
         let client = create_client(ChannelService(Arc::clone(&link)), None)?;
-        let (identity, cluster) = (Arc::clone(&cluster.identity), Arc::downgrade(cluster));
+        let identity = Arc::clone(&cluster.identity);
+        let cluster = Arc::downgrade(cluster);
         Ok(Node {
             link,
             client,
@@ -167,8 +168,8 @@ impl Node {
 
     /// Counts a call as open until the result is dropped.
     pub(super) fn track_open_call(&self) -> Arc<Instant> {
-        let (start, mut calls) =
-            (Arc::new(Instant::now()), self.open_calls.lock().unwrap_or_else(PoisonError::into_inner));
+        let start = Arc::new(Instant::now());
+        let mut calls = self.open_calls.lock().unwrap_or_else(PoisonError::into_inner);
         calls.retain(|call| call.strong_count() > 0);
         calls.push(Arc::downgrade(&start));
         start
@@ -488,7 +489,9 @@ impl Node {
     /// Returns a lease with its remaining TTL, or `None` if it has expired. The leader serves this request.
     pub async fn lease_status(&self, id: LeaseId, deadline: Instant) -> Result<Option<LiveLease>> {
         let answer = self.ask_lease(id, true, deadline).await?;
-        let (granted, remaining, keys) = (answer.granted_ttl, answer.ttl, answer.keys.len() as u64);
+        let granted = answer.granted_ttl;
+        let remaining = answer.ttl;
+        let keys = answer.keys.len() as u64;
         // etcd reports a TTL of -1 for a lease that does not exist.
         Ok((remaining >= 0).then_some(LiveLease { id, granted, remaining, keys }))
     }

@@ -86,7 +86,8 @@ mod tests {
 
     /// Requests 50 pages from a server that needs some time to count, and some for each key. Returns the last size and the timeouts.
     fn read_pages(count_millis: u64, key_micros: u64) -> (i64, usize) {
-        let (mut size, mut timeouts) = (PageSize::new(false, TIMEOUT), 0);
+        let mut size = PageSize::new(false, TIMEOUT);
+        let mut timeouts = 0;
         for _ in 0..50 {
             let took = Duration::from_micros(count_millis * 1000 + key_micros * size.keys.unsigned_abs());
             if took < TIMEOUT {

@@ -138,7 +138,8 @@ impl Node {
     /// Every user may read its own roles.
     async fn read_own_roles(&self) -> Option<(String, Vec<RoleRecord>)> {
         let cluster = self.cluster.upgrade()?;
-        let (profile, deadline) = (&cluster.profile, Instant::now() + cluster.profile.limits.for_request());
+        let profile = &cluster.profile;
+        let deadline = Instant::now() + cluster.profile.limits.for_request();
         let user = profile.user.as_ref().map(|user| user.name.clone()).or_else(|| find_certificate_user(profile))?;
         let names = self.user_roles(&user, deadline).await.ok()?;
         let roles = try_join_all(names.iter().map(|name| self.role_permissions(name, deadline))).await.ok()?;
@@ -182,7 +183,9 @@ impl KeysDenied {
     }
 
     fn suggest_grant(&self) -> String {
-        let (user, access, keys) = (quote_argument(&self.user), self.access, &self.keys.1);
+        let user = quote_argument(&self.user);
+        let access = self.access;
+        let keys = &self.keys.1;
         match self.roles.first().map(|role| quote_argument(role)) {
             Some(role) => format!(
                 "as root, run `role grant {role} --access {access} {keys}`; the permission applies to all users with that role"

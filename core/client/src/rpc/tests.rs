@@ -49,7 +49,8 @@ impl TestCa {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap();
-        let (pem, der) = (certificate.pem(), certificate.der().clone());
+        let pem = certificate.pem();
+        let der = certificate.der().clone();
         TestCa { issuer: Issuer::new(params, key), pem, der }
     }
 

@@ -388,7 +388,8 @@ fn explain_rejection(
     let Error::InvalidCertificate(error) = error else {
         return TlsFailure::Certificate { why: error.to_string(), found: fingerprint_of(leaf) };
     };
-    let (issuer, trusted) = (issuer_name(leaf, intermediates), trusted.clone());
+    let issuer = issuer_name(leaf, intermediates);
+    let trusted = trusted.clone();
     match error {
         CertificateError::UnknownIssuer => TlsFailure::UnknownCa { issuer, trusted },
         // A recreated CA often keeps its name.
@@ -406,7 +407,8 @@ fn find_expired<'a>(mut chain: impl Iterator<Item = &'a CertificateDer<'a>>, now
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     chain.find_map(|certificate| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let (from, on) = (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp());
+        let from = parsed.validity().not_before.timestamp();
+        let on = parsed.validity().not_after.timestamp();
         if now > on {
             Some(TlsFailure::Expired { on: format_unix_time(on), now: format_unix_time(now) })
         } else if now < from {

@@ -339,7 +339,9 @@ impl KeyChangeStream {
 
 fn to_key_change(event: PbEvent) -> Option<KeyChange> {
     let pair = event.kv?;
-    let (revision, key, previous) = (Revision(pair.mod_revision), pair.key.clone(), event.prev_kv.map(to_key_value));
+    let revision = Revision(pair.mod_revision);
+    let key = pair.key.clone();
+    let previous = event.prev_kv.map(to_key_value);
     match event.r#type {
         0 => Some(KeyChange { revision, key, put: Some(to_key_value(pair)), previous }),
         1 => Some(KeyChange { revision, key, put: None, previous }),

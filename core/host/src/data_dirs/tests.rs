@@ -68,7 +68,8 @@ fn owner_is_read_from_data_dir_and_separate_wal_dir() {
     assert_eq!(read_local_owner(&data, None), DataOwner::None);
     std::fs::create_dir_all(&wal).unwrap();
     // The reason for an unknown owner depends on the files.
-    let (without_wal, without_id) = (owner_without_wal(true), parse_owner(b""));
+    let without_wal = owner_without_wal(true);
+    let without_id = parse_owner(b"");
     assert!(
         matches!([&without_wal, &without_id], [DataOwner::Unknown(one), DataOwner::Unknown(other)] if one != other)
     );
@@ -96,7 +97,9 @@ async fn late_move_leaves_a_new_directory_alone() {
     use std::os::unix::fs::MetadataExt;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name).to_string_lossy().into_owned();
-    let (member, aside, late) = (at("member"), at("aside"), at("late"));
+    let member = at("member");
+    let aside = at("aside");
+    let late = at("late");
     let machine = HostMachine::for_test(&CallerDirs::from_env(home.path().to_owned(), |_| None), None);
     std::fs::create_dir(&member).unwrap();
     let inode = std::fs::metadata(&member).unwrap().ino().to_string();
@@ -114,7 +117,8 @@ async fn late_move_leaves_a_new_directory_alone() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn leftovers_behind_a_symbolic_link_are_deleted() {
     let home = tempfile::tempdir().unwrap();
-    let (disk, link) = (home.path().join("disk"), home.path().join("link"));
+    let disk = home.path().join("disk");
+    let link = home.path().join("link");
     for name in [".member.etcdsh-0123456789abcdef/snap", "member"] {
         std::fs::create_dir_all(disk.join(name)).unwrap();
     }

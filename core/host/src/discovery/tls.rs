@@ -111,7 +111,8 @@ impl FoundEtcd {
             Some(path) => Some(self.read_certificates(ctx, path).await??),
             None => None,
         };
-        let (mut expired, mut problem) = (None, None);
+        let mut expired = None;
+        let mut problem = None;
         for (cert, key) in self.list_pairs(ctx).await? {
             let cert = match self.read_certificates(ctx, &cert).await? {
                 Ok(cert) if trusted.iter().all(|trusted| trusted.has_issued(&cert)) => cert,

@@ -26,7 +26,9 @@ pub(super) async fn find_units(
     node: &NodeAccess,
     running: &mut Vec<NodeProcess>,
 ) -> Result<(Vec<FoundEtcd>, Vec<FoundEtcd>)> {
-    let (mut used, mut unused, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut used = Vec::new();
+    let mut unused = Vec::new();
+    let mut seen = BTreeSet::new();
     for name in list_unit_names(ctx, node, running).await? {
         let state = read_unit(ctx, node, &name).await?;
         // Debian's unit has the alias etcd2.service.

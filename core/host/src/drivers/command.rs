@@ -281,7 +281,9 @@ impl SafetyGuards for CommandDriver {
         if self.find_process(ctx).await?.is_none()
             && let Some(process) = self.find_namesake(ctx).await?
         {
-            let (member, by, profile) = (site.member.clone(), site.about.clone(), site.dirs.data.clone());
+            let member = site.member.clone();
+            let by = site.about.clone();
+            let profile = site.dirs.data.clone();
             let dir = process.settings.data_dir();
             return Err(HostError::DirMismatch { member, by, setting: "data_dir", dir, profile }.into());
         }
@@ -290,7 +292,8 @@ impl SafetyGuards for CommandDriver {
 
     async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
         self.check_profile_dirs(ctx).await?;
-        let (settings, script) = (self.read_settings(ctx).await?, self.read_start_script(ctx).await?);
+        let settings = self.read_settings(ctx).await?;
+        let script = self.read_start_script(ctx).await?;
         let problem = match self.commands.join {
             JoinMethod::Settings => settings
                 .find_start_problem(&self.site.member)
@@ -447,7 +450,8 @@ impl CommandDriver {
 
     /// Returns the start command with the text of its scripts, and of the files that these read with `.` or `source`.
     async fn read_start_script(&self, ctx: &CallerContext<'_>) -> Result<String> {
-        let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", &[]));
+        let machine = &self.site.machine;
+        let words = self.fill(&self.commands.start, "start", &[]);
         let program = self.locate_program(ctx, words.first().map_or("", String::as_str)).await?;
         let mut text = words.join(" ");
         for path in program.iter().chain(words.iter().skip(1).filter(|word| word.starts_with('/'))) {
@@ -476,7 +480,8 @@ impl CommandDriver {
         variables: &Variables<'_>,
         timeout: Duration,
     ) -> Result<()> {
-        let (machine, script) = (&self.site.machine, self.read_start_script(ctx).await?);
+        let machine = &self.site.machine;
+        let script = self.read_start_script(ctx).await?;
         let mut passed = variables.to_vec();
         passed.retain(|(name, _)| !has_own_flag(&script, &flag_for_variable(name)));
         let mut environment = &[][..];
@@ -533,7 +538,8 @@ impl CommandDriver {
         timeout: Duration,
         mut find_problem: impl FnMut(&EtcdProcess) -> Option<Error>,
     ) -> Result<()> {
-        let (machine, words) = (&self.site.machine, self.fill(&self.commands.start, "start", field));
+        let machine = &self.site.machine;
+        let words = self.fill(&self.commands.start, "start", field);
         self.create_data_dir(ctx).await?;
         self.launch(&self.output_path(), environment, &words).await?;
         let has_own_log = self.site.log.is_some() || self.commands.log.is_some();
@@ -577,7 +583,8 @@ impl CommandDriver {
 
     /// Creates a missing data directory, with the owner that could have created it.
     async fn create_data_dir(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        let (machine, data) = (&self.site.machine, &self.site.dirs.data);
+        let machine = &self.site.machine;
+        let data = &self.site.dirs.data;
         if machine.list_dir(ctx, data).await??.is_none() {
             machine.run_action(&["mkdir", "-p", "-m", "700", "--", data]).await?;
             // Only root may change the owner, and only root needs to.
@@ -601,7 +608,8 @@ impl CommandDriver {
 
     /// Returns the last lines that `start` and its processes have printed, and its exit code once it has ended.
     async fn read_start_output(&self, ctx: &CallerContext<'_>) -> Result<(Vec<String>, Option<i32>)> {
-        let (machine, path) = (&self.site.machine, self.output_path());
+        let machine = &self.site.machine;
+        let path = self.output_path();
         if !machine.is_true(ctx, &["test", "-f", &path]).await? {
             return Ok((Vec::new(), None));
         }
@@ -644,7 +652,8 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
     let drops_variables =
         commands.env_file.is_some() || launcher.is_some() || words.contains(&"unset") || script.contains("env -u");
     for flag in START_FLAGS {
-        let (variable, value) = (variable_for_flag(flag), find_flag(etcd_command(&words), flag));
+        let variable = variable_for_flag(flag);
+        let value = find_flag(etcd_command(&words), flag);
         // The member keeps its name and URLs.
         let may_be_fixed = |value: &str| !flag.starts_with("initial-cluster") || value == "existing";
         if let Some(value) = value.as_deref().filter(|value| has_own_flag(script, flag) && !may_be_fixed(value)) {

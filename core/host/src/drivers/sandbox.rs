@@ -29,7 +29,8 @@ pub(crate) struct SandboxDriver {
 
 impl SandboxDriver {
     pub(crate) fn new(dirs: &CallerDirs, name: &str, member: &str, limits: TimeLimits) -> Result<Self> {
-        let (sandbox, machine) = (Sandbox::open(dirs, name)?, HostMachine::new(dirs, None, limits));
+        let sandbox = Sandbox::open(dirs, name)?;
+        let machine = HostMachine::new(dirs, None, limits);
         let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
         let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None, archives: None };
         let about = format!("the sandbox {}", sandbox.name());

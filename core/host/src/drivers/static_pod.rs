@@ -139,7 +139,8 @@ impl ProcessControl for StaticPodDriver {
         let steady = pod.process.is_some_and(|process| process.age > self.file_check);
         let noticed = if pod.placed && !steady { self.file_check } else { Duration::ZERO };
         let mut away_since = None;
-        let (moved, overdue) = (Instant::now(), self.file_check + KUBELET_DELAY);
+        let moved = Instant::now();
+        let overdue = self.file_check + KUBELET_DELAY;
         let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
         let check_stopped = async || {
             Ok(match self.find_process(ctx).await? {
@@ -174,7 +175,8 @@ impl ProcessControl for StaticPodDriver {
     }
 
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
-        let (pod, parked) = (self.read_pod_state(ctx).await?, self.parked_path());
+        let pod = self.read_pod_state(ctx).await?;
+        let parked = self.parked_path();
         if pod.process.is_none() {
             self.check_kubelet(ctx).await?;
         }
@@ -309,7 +311,8 @@ impl SafetyGuards for StaticPodDriver {
     async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
         let text = self.read_manifest(ctx).await?;
         self.check_editable(ctx, &text).await?;
-        let (dirs, mounts) = (self.resolve_dirs(ctx).await?, EtcdMounts::parse_manifest(&text).unwrap_or_default());
+        let dirs = self.resolve_dirs(ctx).await?;
+        let mounts = EtcdMounts::parse_manifest(&text).unwrap_or_default();
         let moved = [Some(dirs.member_dir()), dirs.wal.clone()];
         let Some(directory) = moved.into_iter().flatten().find(|directory| mounts.is_required(directory)) else {
             return Ok(());
@@ -332,7 +335,8 @@ impl SafetyGuards for StaticPodDriver {
             // Something unreadable, such as a directory, is not a manifest.
             let text = self.site.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
             if self.read_host_settings(ctx, &text).await.find_dir("data-dir") == Some(own_dir) {
-                let (member, by) = (self.site.member.clone(), self.site.about.clone());
+                let member = self.site.member.clone();
+                let by = self.site.about.clone();
                 return Err(HostError::DuplicateManifest { member, by, path }.into());
             }
         }
@@ -357,7 +361,8 @@ impl SafetyGuards for StaticPodDriver {
             self.check_kubelet(ctx).await?;
         }
 
-        let (machine, parked) = (&self.site.machine, self.parked_path());
+        let machine = &self.site.machine;
+        let parked = self.parked_path();
         let park = async |from: &str| {
             let rename = async |to: &str| {
                 machine.run_action(&["mv", "-n", "-T", "--", from, &format!("{to}/a")]).await?;
@@ -421,7 +426,8 @@ impl StaticPodDriver {
                 .await??
                 .is_some_and(|names| names.iter().any(|known| known == name)))
         };
-        let (placed, parked) = (exists(&self.manifest).await?, exists(&self.parked_path()).await?);
+        let placed = exists(&self.manifest).await?;
+        let parked = exists(&self.parked_path()).await?;
         if !placed && !parked {
             let what = format!("the manifest {}", self.manifest);
             let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
@@ -448,7 +454,8 @@ impl StaticPodDriver {
     async fn move_manifest(&self, ctx: &CallerContext<'_>, from: &str, to: &str) -> Result<()> {
         let done = self.site.machine.run_action(&["mv", "-n", "-T", "--", from, to]).await?;
         if self.site.machine.list_dir(ctx, from).await??.is_some() {
-            let (path, place) = (from.to_owned(), self.site.machine.machine_name());
+            let path = from.to_owned();
+            let place = self.site.machine.machine_name();
             return Err(HostError::MoveFailed { path, place, output: done.stderr }.into());
         }
         // A power failure must not bring the manifest back to an empty data directory.
@@ -458,7 +465,8 @@ impl StaticPodDriver {
     /// Reads etcd's settings with the paths in the container, and the container's mounts.
     async fn read_container(&self, ctx: &CallerContext<'_>, text: &str) -> (EtcdSettings, EtcdMounts) {
         // `check_mounts` refuses an invalid manifest before anything is changed.
-        let (mut settings, mounts) = (parse_settings(text), EtcdMounts::parse_manifest(text).unwrap_or_default());
+        let mut settings = parse_settings(text);
+        let mounts = EtcdMounts::parse_manifest(text).unwrap_or_default();
         let config_file =
             settings.get(CONFIG_FILE).map(|file| mounts.host_path(file).unwrap_or_else(|| file.to_owned()));
         settings.read_config_file(ctx, &self.site.machine, config_file).await;
@@ -481,7 +489,8 @@ impl StaticPodDriver {
             [("data_dir", inside.find_dir("data-dir").map(str::to_owned)), ("wal_dir", container_wal_dir(&inside))]
         {
             if let Some(dir) = dir.filter(|dir| mounts.host_path(dir).is_none()) {
-                let (member, by) = (self.site.member.clone(), self.site.about.clone());
+                let member = self.site.member.clone();
+                let by = self.site.about.clone();
                 return Err(HostError::DataInContainer { member, by, setting, dir }.into());
             }
         }
@@ -491,7 +500,8 @@ impl StaticPodDriver {
     /// Checks that a start configuration can be written into the manifest, or into its config file, and returns the path of that file.
     async fn check_editable(&self, ctx: &CallerContext<'_>, text: &str) -> Result<Option<String>> {
         self.check_mounts(ctx, text).await?;
-        let (site, settings) = (&self.site, self.read_host_settings(ctx, text).await);
+        let site = &self.site;
+        let settings = self.read_host_settings(ctx, text).await;
         let link = site.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
         if !link.is_empty() && !link.starts_with('/') {
             let why = format!(
@@ -512,7 +522,8 @@ impl StaticPodDriver {
 
     /// Writes variables of a start configuration into the parked manifest, or into its config file.
     async fn write_variables(&self, ctx: &CallerContext<'_>, variables: &[(&str, String)]) -> Result<()> {
-        let (machine, parked) = (&self.site.machine, self.parked_path());
+        let machine = &self.site.machine;
+        let parked = self.parked_path();
         let text = machine.read_text(ctx, &parked).await?;
         if let Some(file) = self.check_editable(ctx, &text).await? {
             machine.edit_file(ctx, &file, |old| set_in_config_file(old, variables)).await?;
@@ -523,7 +534,8 @@ impl StaticPodDriver {
     }
 
     async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
-        let (overdue, mut placed) = (self.file_check + KUBELET_DELAY, Some(Instant::now()));
+        let overdue = self.file_check + KUBELET_DELAY;
+        let mut placed = Some(Instant::now());
         let read_progress = async || {
             if let Some(process) = self.find_process(ctx).await? {
                 placed = None;
@@ -759,12 +771,13 @@ fn extend_startup_probe(manifest: &str) -> String {
         let len = below.iter().take_while(|line| indent(line) > indent(first)).count();
         Some((head, below.get(..len)?.to_vec(), " ".repeat(indent(first))))
     };
-    let (startup, liveness) = (probe("startupProbe:"), probe("livenessProbe:"));
+    let startup = probe("startupProbe:");
+    let liveness = probe("livenessProbe:");
     let replaced = startup.as_ref().map_or(0, |(_, below, _)| below.len() + 1);
     let Some((head, mut below, margin)) = startup.or(liveness) else { return manifest.to_owned() };
     below.retain(|line| !line.trim_start().starts_with("failureThreshold:"));
-    let (name, threshold) =
-        (format!("{margin}startupProbe:"), format!("{margin}  failureThreshold: {FAILURE_THRESHOLD}"));
+    let name = format!("{margin}startupProbe:");
+    let threshold = format!("{margin}  failureThreshold: {FAILURE_THRESHOLD}");
     lines.splice(head..head + replaced, [name.as_str(), &threshold].into_iter().chain(below));
     join_lines(&lines, manifest)
 }

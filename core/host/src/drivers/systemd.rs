@@ -168,7 +168,8 @@ impl ProcessControl for SystemdDriver {
 
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
         let settings = self.read_settings(ctx).await?;
-        let (file, mut drop_in) = (format!("{}/{DEFRAGMENT_FILE}", self.drop_in_dir()), NO_START_TIMEOUT.to_owned());
+        let file = format!("{}/{DEFRAGMENT_FILE}", self.drop_in_dir());
+        let mut drop_in = NO_START_TIMEOUT.to_owned();
         // etcd does not start with both a flag and its variable.
         if !settings.is_on(flag) && settings.config_file.is_none() {
             drop_in += &format!("Environment={}={DEFRAGMENT_THRESHOLD}\n", variable_for_flag(flag));
@@ -309,7 +310,9 @@ impl SafetyGuards for SystemdDriver {
     async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
         for trigger in self.read_unit_state(ctx).await?.get("TriggeredBy").split_whitespace() {
             if self.site.machine.is_true(ctx, &["systemctl", "is-active", "--", trigger]).await? {
-                let (member, by, trigger) = (self.site.member.clone(), self.site.about.clone(), trigger.to_owned());
+                let member = self.site.member.clone();
+                let by = self.site.about.clone();
+                let trigger = trigger.to_owned();
                 return Err(HostError::ActiveTrigger { member, by, trigger }.into());
             }
         }

@@ -81,7 +81,8 @@ async fn old_ssh_is_called_without_remote_command_option() {
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn remote_command_has_ended_when_it_times_out() {
     let home = tempfile::tempdir().unwrap();
-    let (ssh, pid) = (home.path().join("ssh"), home.path().join("pid"));
+    let ssh = home.path().join("ssh");
+    let pid = home.path().join("pid");
     let shorten = r#"printf %s "$last" | sed "s/'-k' '100' '400'/-k 1 5/""#;
     write_program(&ssh, &format!("#!/bin/sh\nfor last; do :; done\nexec sh -c \"$({shorten})\"\n"));
     let there = machine(Some("member.test"), home.path().to_str().unwrap());
@@ -122,7 +123,8 @@ async fn output_is_piped_into_another_program() {
     let limited = |timeout| HostMachine { timeout, ..machine(None, "/none") };
     let home = tempfile::tempdir().unwrap();
     let to = home.path().join("to").display().to_string();
-    let (here, moved) = (machine(None, "/none"), Cell::new(0));
+    let here = machine(None, "/none");
+    let moved = Cell::new(0);
     let of = format!("of={to}");
     here.pipe(&["head", "-c", "3000000", "/dev/zero"], &["dd", &of, "status=none"], &|n| moved.set(n)).await.unwrap();
     assert_eq!((std::fs::metadata(&to).unwrap().len(), moved.get()), (3_000_000, 3_000_000));

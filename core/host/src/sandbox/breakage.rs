@@ -188,7 +188,8 @@ impl LockedSandbox<'_> {
 
     /// Returns the endpoint of a member that is part of a quorum.
     async fn require_serving(&self, name: &str) -> Result<Endpoint> {
-        let (cluster, endpoint) = (Cluster::new(self.sandbox.profile()?)?, self.client_endpoint(name)?);
+        let cluster = Cluster::new(self.sandbox.profile()?)?;
+        let endpoint = self.client_endpoint(name)?;
         let read =
             cluster.node(&endpoint)?.probe_read(ReadConsistency::Linearizable, Instant::now() + REQUEST_TIMEOUT).await;
         read.map_err(|source| SandboxError::CannotOutdate { member: name.to_owned(), source })?;
@@ -199,7 +200,8 @@ impl LockedSandbox<'_> {
     async fn others_with_quorum(&self, name: &str) -> Result<Vec<Endpoint>> {
         let cluster = Cluster::new(self.sandbox.profile()?)?;
         // The member itself is asked first, because another one may run as its own cluster.
-        let (own, consistency) = (cluster.node(&self.client_endpoint(name)?)?, ReadConsistency::Serializable);
+        let own = cluster.node(&self.client_endpoint(name)?)?;
+        let consistency = ReadConsistency::Serializable;
         let list = match own.list_members(consistency, Instant::now() + REQUEST_TIMEOUT).await {
             Ok(list) => list,
             Err(_) => cluster.list_members(consistency, Instant::now() + REQUEST_TIMEOUT).await?,
@@ -256,7 +258,8 @@ impl LockedSandbox<'_> {
         let cluster = Cluster::new(self.sandbox.profile()?)?;
         let writer = cluster.node(writers.first().ok_or_else(|| Error::internal("no member to write through"))?)?;
         for number in 0..count {
-            let (key, deadline) = (format!("etcdsh-sandbox/{number}"), Instant::now() + REQUEST_TIMEOUT);
+            let key = format!("etcdsh-sandbox/{number}");
+            let deadline = Instant::now() + REQUEST_TIMEOUT;
             writer.sandbox_client().put_key(&key, "written by etcdsh to simulate a failure", deadline).await?;
         }
         let wanted = writer.member_status(Instant::now() + REQUEST_TIMEOUT).await?.raft_applied_index;
@@ -306,7 +309,8 @@ fn corrupt_wal(directory: &Path) -> Result<()> {
     let bytes = std::fs::read(&newest).map_err(io_error(format!("read {}", newest.display())))?;
     // A record follows its length, and is padded to a multiple of 8 bytes. A length of 0 ends the data.
     let read_length = |at: usize| usize::try_from(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?)).ok();
-    let (mut last_bytes, mut at) = (Vec::new(), 0);
+    let mut last_bytes = Vec::new();
+    let mut at = 0;
     while let Some(length @ 1..) = read_length(at) {
         last_bytes.push(at + 8 + length - 1);
         at += 8 + length.next_multiple_of(8);

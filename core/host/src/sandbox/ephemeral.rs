@@ -106,7 +106,8 @@ mod tests {
         for sandbox in [&living.sandbox, &dead.sandbox] {
             std::fs::create_dir_all(sandbox.directory.join("logs")).unwrap();
         }
-        let (name, alive) = (dead.name().to_owned(), dead.alive.clone());
+        let name = dead.name().to_owned();
+        let alive = dead.alive.clone();
         // Only the lock is released, as when the process is killed.
         let mut dead = dead;
         dead.ended = true;

@@ -364,7 +364,8 @@ mod tests {
 
     #[test]
     fn program_does_not_run_if_its_handle_is_not_saved() {
-        let (log, mut handle) = (tempfile::tempfile().unwrap(), None);
+        let log = tempfile::tempfile().unwrap();
+        let mut handle = None;
         let fail = |process| {
             handle = Some(process);
             Err(io_error("save")(std::io::Error::other("full")))

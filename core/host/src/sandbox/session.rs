@@ -93,8 +93,9 @@ impl<'a> LockedSandbox<'a> {
         let log_from = log.metadata().map_err(io_error("read the size of the log"))?.len();
         let mut flags = self.state.etcd_flags(directory, member);
         flags.extend_from_slice(more);
-        let (program, environment, detached) =
-            (member.etcd.path.clone(), self.state.environment.clone(), self.state.detached);
+        let program = member.etcd.path.clone();
+        let environment = self.state.environment.clone();
+        let detached = self.state.detached;
         let record = |process| {
             self.update_member(name, |member| {
                 (member.process, member.exit_code, member.log_from) = (Some(process), None, log_from)

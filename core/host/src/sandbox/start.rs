@@ -421,7 +421,8 @@ impl Sandbox {
             return Ok(());
         }
         let cluster = Cluster::new(self.profile()?)?;
-        let (members, mut shortage) = (names.join(", "), QuorumShortage::find_in_state(&self.load_state()?));
+        let members = names.join(", ");
+        let mut shortage = QuorumShortage::find_in_state(&self.load_state()?);
         if let Some(shortage) = &shortage {
             self.send_event(&OperationEvent::Warning { message: format!("{shortage}; {}", shortage.help_text()) });
         }

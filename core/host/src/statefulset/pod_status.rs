@@ -135,7 +135,8 @@ impl EtcdPod {
 
     pub(crate) fn find_pull_failure(&self) -> Option<String> {
         let waiting = get_value(self.container_status(), "/state/waiting");
-        let (image, message) = (get_text(&self.container, "/image"), get_text(waiting, "/message"));
+        let image = get_text(&self.container, "/image");
+        let message = get_text(waiting, "/message");
         get_text(waiting, "/reason")
             .contains("Image")
             .then(|| escape_text(&format!("cannot pull the image {image}: {message}")))

@@ -86,7 +86,8 @@ fn pod_on_a_silent_node_is_unknown() {
 
 #[rstest]
 fn only_the_kubelet_confirms_a_hold_and_a_release(#[values("plain", "crash-loop")] name: &str) {
-    let (pod, recorded) = (read_pod(name, |_| {}), read_pod("held", |_| {}));
+    let pod = read_pod(name, |_| {});
+    let recorded = read_pod("held", |_| {});
     let mut held = apply_patch(&pod, &pod.build_hold("access", recorded.image_id()));
     assert!(!held.is_stopped());
     held.object["status"] = recorded.object["status"].clone();

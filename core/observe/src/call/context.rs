@@ -405,7 +405,8 @@ impl CallContext<'_> {
 
     /// Returns a context that ignores Ctrl-C, for work that must not stop halfway.
     pub fn without_cancellation(&self) -> CallContext<'_> {
-        let (resume_state, new_password) = (self.resume_state.clone(), self.new_password.clone());
+        let resume_state = self.resume_state.clone();
+        let new_password = self.new_password.clone();
         CallContext { caller: self.caller.without_cancellation(), resume_state, new_password, ..self.derive() }
     }
 

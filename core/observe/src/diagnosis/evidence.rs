@@ -155,7 +155,8 @@ async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<Me
         let deadline = cluster.quick_deadline(LINKS_TIMEOUT);
         Some(MemberMetrics::parse(&node.read_http_page("/metrics", deadline).await.ok()?.text))
     };
-    let (first, start) = (read().await?, Instant::now());
+    let first = read().await?;
+    let start = Instant::now();
     let open = first.samples("etcd_network_active_peers").iter().filter(|link| link.value > 0.0);
     let mut links: Vec<MemberId> =
         open.flat_map(|link| ["Local", "Remote"].map(|end| link.label(end).parse().ok())).flatten().collect();

@@ -527,13 +527,14 @@ pub async fn sample_cluster(
     read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
     diagnose: impl AsyncFnOnce(&mut ClusterView) -> Result<()>,
 ) -> Result<ClusterFacts> {
-    let (start, cluster) = (Instant::now(), ctx.require_cluster()?);
+    let start = Instant::now();
+    let cluster = ctx.require_cluster()?;
     let seeds = join_all(cluster.seed_endpoints().iter().map(|endpoint| ask_seed(cluster, endpoint)));
     let (view, seeds) = join(observe_with_hosts(ctx, ObserveDepth::Reads), seeds).await;
     let mut view = view?;
     ask_hosts_of_unreached(ctx, &mut view).await?;
-    let (backups, last_seen_revision) =
-        (read_backups(&view).await, find_last_sample(ctx.caller_dirs(), view.cluster_id));
+    let backups = read_backups(&view).await;
+    let last_seen_revision = find_last_sample(ctx.caller_dirs(), view.cluster_id);
     let first_metrics = Instant::now();
     let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member)));
     let mut diagnosed = view.clone();
@@ -542,8 +543,8 @@ pub async fn sample_cluster(
     added?;
     view.diagnosis = diagnosed.diagnosis;
     view.diagnosis_failure = diagnosed.diagnosis_failure;
-    let (what, status) =
-        ("the second sample is due".to_owned(), "members are sampled twice to rule out transient problems".to_owned());
+    let what = "the second sample is due".to_owned();
+    let status = "members are sampled twice to rule out transient problems".to_owned();
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
     sleep_cancellable(ctx, (start + sample).saturating_duration_since(Instant::now())).await?;
     let second = Arc::new(cluster.with_timeout(cluster.limits().explicit_or(SECOND_SAMPLE_TIMEOUT)));
@@ -693,7 +694,8 @@ pub(super) fn metrics_node(cluster: &Arc<Cluster>, member: &MemberView) -> Optio
 /// of its second.
 #[expect(clippy::cast_precision_loss, reason = "microseconds are enough")]
 fn clock_range(server_seconds: i64, asked: UtcTimestamp, answered: UtcTimestamp) -> (f64, f64) {
-    let (server, seconds) = (server_seconds as f64, |time: UtcTimestamp| time.0 as f64 / 1e9);
+    let server = server_seconds as f64;
+    let seconds = |time: UtcTimestamp| time.0 as f64 / 1e9;
     (server - seconds(answered), server + 1.0 - seconds(asked))
 }
 

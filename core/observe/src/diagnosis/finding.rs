@@ -35,7 +35,9 @@ pub(super) use finding_codes;
 /// The codes of all subjects. Operation specs are constants, so the codes are concatenated at compile time.
 #[expect(clippy::indexing_slicing, reason = "a wrong index fails the build")]
 const WORDS: ([&str; 256], usize) = {
-    let (mut words, mut count, mut subjects) = ([""; 256], 0, SUBJECTS);
+    let mut words = [""; 256];
+    let mut count = 0;
+    let mut subjects = SUBJECTS;
     while let [subject, further @ ..] = subjects {
         let mut codes = *subject;
         while let [code, rest @ ..] = codes {
@@ -153,7 +155,9 @@ impl ClusterFinding {
         message: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        let (message, remedy, evidence) = (message.into(), remedy.into(), Record::new());
+        let message = message.into();
+        let remedy = remedy.into();
+        let evidence = Record::new();
         ClusterFinding {
             severity,
             code,
@@ -252,7 +256,8 @@ fn merge_findings(first: &ClusterFinding, alike: &[&ClusterFinding], members: us
 
 /// Appends a precondition to each command in a remedy that would currently be refused because of another fault.
 pub fn add_conditions(view: &ClusterView, remedy: &str) -> String {
-    let (mut completed, mut parts) = (String::new(), remedy.split('`').peekable());
+    let mut completed = String::new();
+    let mut parts = remedy.split('`').peekable();
     while let Some(text) = parts.next() {
         completed.push_str(text);
         let Some(command) = parts.next() else { break };
@@ -272,7 +277,8 @@ fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
     let list_others = || view.voters().filter(|m| !command.split(' ').any(|word| word == m.member.command_name()));
     let is_full = |m: &MemberView| m.size_and_quota(None).is_some_and(|(size, quota)| is_nearly_full(size, quota));
     let stops_each = is_command(&["defrag", "space recover"]) || command == "rolling-restart";
-    let (replaces, removes) = (is_command(&["member replace "]), is_command(&["member remove "]));
+    let replaces = is_command(&["member replace "]);
+    let removes = is_command(&["member remove "]);
     let affects_members = stops_each || replaces || removes || is_command(&["member promote ", "member update "]);
     let needs_others = (replaces || is_command(&["member update "])) && view.voters().count() > 2;
     let conditions = [
@@ -332,7 +338,8 @@ mod tests {
             member: Some(member.to_owned()),
             ..ClusterFinding::new(severity, FindingCode::TRAFFIC_UNENCRYPTED, message, "use TLS")
         };
-        let (warning, error) = (ReleaseSeverity::Warning, ReleaseSeverity::Error);
+        let warning = ReleaseSeverity::Warning;
+        let error = ReleaseSeverity::Error;
         let rows = |findings: Vec<ClusterFinding>| {
             let rows = build_rows(findings, 2).into_iter().map(|row| (row.severity, row.member, row.message));
             rows.collect::<Vec<_>>()

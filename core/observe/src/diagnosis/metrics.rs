@@ -181,7 +181,9 @@ fn parse_labels(mut rest: &str) -> Option<(Vec<(String, String)>, &str)> {
             return Some((labels, rest));
         }
         let (name, quoted) = rest.split_once("=\"")?;
-        let (mut value, mut is_escaped, mut end) = (String::new(), false, None);
+        let mut value = String::new();
+        let mut is_escaped = false;
+        let mut end = None;
         for (at, character) in quoted.char_indices() {
             match character {
                 _ if is_escaped => {
@@ -245,7 +247,9 @@ impl LatencyHistogram {
 
     /// Returns the range of the observations above a bound, in seconds. The upper end is infinite for the last bucket.
     pub(crate) fn range_above(&self, seconds: f64) -> Option<(f64, f64)> {
-        let (mut below, mut lower, mut range) = (0.0, 0.0, None);
+        let mut below = 0.0;
+        let mut lower = 0.0;
+        let mut range = None;
         for (bound, count) in &self.buckets {
             if *count > below && *bound > seconds * 1.001 {
                 range = Some((range.map_or(lower, |(from, _)| from), *bound));

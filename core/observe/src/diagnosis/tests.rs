@@ -159,7 +159,8 @@ fn add_earlier_run(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
 })]
 #[case::requests_failing(Error, FindingCode::REQUESTS_FAILING, |f: &mut ClusterFacts| {
     let handled = |code: &str| format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"Put\",grpc_type=\"unary\"}}");
-    let (good, bad) = (handled("OK"), handled("ResourceExhausted"));
+    let good = handled("OK");
+    let bad = handled("ResourceExhausted");
     set_metrics(f, &[(&good, 100.0), (&bad, 0.0)], &[(&good, 290.0), (&bad, 10.0)]);
 })]
 #[case::clients_near_limit(Warning, FindingCode::CLIENTS_NEAR_LIMIT, |f: &mut ClusterFacts| {
@@ -330,7 +331,8 @@ fn no_remedy_names_a_backup_that_lacks_revisions() {
     let mut facts = healthy();
     for case in 0..6 * 6 * 6 * 3 * 4 {
         let revisions = [case % 6, case / 6 % 6, case / 36 % 6].map(|at| [1, 2, 3, 1001, 1002, 1003][at]);
-        let (gap, earlier) = (case / 216 % 3, case / 648);
+        let gap = case / 216 % 3;
+        let earlier = case / 648;
         facts.backups = list_backups(&[(HOUR, revisions[0]), (2 * HOUR, revisions[1]), (3 * HOUR, revisions[2])]);
         let BackupFacts::Listed { valid, status, .. } = &mut facts.backups else { unreachable!() };
         (valid[gap].path, valid[gap].lacks_revisions) = ("/b/gap.db".to_owned(), true);

@@ -48,7 +48,8 @@ pub async fn fetch_file(ctx: &CallContext<'_>, address: &Path) -> Result<Databas
 /// # Errors
 /// The object cannot be fetched, or the disk is full.
 pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &StoredFile) -> Result<DatabaseFile> {
-    let (address, directory) = (location.address().join(&object.name), ctx.caller_dirs().state.join("fetched"));
+    let address = location.address().join(&object.name);
+    let directory = ctx.caller_dirs().state.join("fetched");
     if !location.is_remote() {
         return Ok(DatabaseFile::from(&address));
     }
@@ -111,7 +112,8 @@ async fn differs_from_metadata(location: &Location, name: &str, copy: &Path) -> 
 pub async fn hash_file(path: &Path) -> std::io::Result<String> {
     let (mut file, (sender, result)) = (File::open(path)?, tokio::sync::oneshot::channel());
     tokio::task::spawn_blocking(move || {
-        let (mut sum, mut chunk) = (Digest::new(&SHA256), vec![0; 1 << 20]);
+        let mut sum = Digest::new(&SHA256);
+        let mut chunk = vec![0; 1 << 20];
         let end = loop {
             match file.read(&mut chunk) {
                 Ok(length @ 1..) if !sender.is_closed() => sum.update(chunk.get(..length).unwrap_or_default()),
@@ -124,7 +126,8 @@ pub async fn hash_file(path: &Path) -> std::io::Result<String> {
 }
 
 async fn download(ctx: &CallContext<'_>, location: &Location, object: &StoredFile, file: &mut File) -> Result<()> {
-    let (done, what) = (AtomicU64::new(0), format!("downloading {}", object.name));
+    let done = AtomicU64::new(0);
+    let what = format!("downloading {}", object.name);
     let record = |bytes| done.store(bytes, Ordering::Relaxed);
     let mut work = pin!(location.download(&object.name, file, &record));
     loop {
@@ -132,7 +135,8 @@ async fn download(ctx: &CallContext<'_>, location: &Location, object: &StoredFil
             biased;
             result = &mut work => return result,
             () = wait::sleep(PROGRESS_INTERVAL) => {
-                let (done, total) = (ByteSize::new(done.load(Ordering::Relaxed)), Some(ByteSize::new(object.size)));
+                let done = ByteSize::new(done.load(Ordering::Relaxed));
+                let total = Some(ByteSize::new(object.size));
                 ctx.send_event(&OperationEvent::Progress { what: what.clone(), done, total });
             }
         }

@@ -53,7 +53,8 @@ fn database_from_leader_is_used_like_in_etcd() {
 #[test]
 fn wal_of_a_members_own_database_is_found() {
     let directory = tempfile::tempdir().unwrap();
-    let (db, copy) = (directory.path().join("member/snap/db"), directory.path().join("member/snap/copy.db"));
+    let db = directory.path().join("member/snap/db");
+    let copy = directory.path().join("member/snap/copy.db");
     std::fs::create_dir_all(db.parent().unwrap()).unwrap();
     std::fs::write(&db, b"").unwrap();
     std::fs::write(&copy, b"").unwrap();

@@ -62,7 +62,8 @@ pub async fn compare_keys(
         let reason = format!("{}; no keys were compared, because fewer than two voters respond", report.reason);
         return Ok(HashReport { reason, ..report });
     };
-    let (mut reads, mut cursors) = (Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut cursors = Vec::new();
     for (member, endpoint, _) in responding {
         let (node, (sender, pages)) = (cluster.node(endpoint)?, channel(1));
         cursors.push(KeyCursor { member: member.clone(), pages, page: Vec::new().into_iter().peekable() });

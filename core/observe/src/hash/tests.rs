@@ -53,7 +53,8 @@ fn compare_at(view: &ClusterView, lacking: &[(u64, i64)], behind: &[u64], answer
     let compared: String = report.members.iter().map(|row| if row.comparable { '=' } else { '-' }).collect();
     let errors: Vec<_> = report.members.iter().filter_map(|row| row.error.as_deref()).collect();
     assert_eq!(report.members.len(), view.members.len());
-    let (minority, count) = (&report.minority, errors.len());
+    let minority = &report.minority;
+    let count = errors.len();
     let data = extract_data(&format!("{} {}", report.reason, errors.join(" ")));
     format!("{} {compared} {minority:?} {count} ({data})\n", report.verdict)
 }
@@ -129,7 +130,9 @@ fn verdicts() {
 
 #[test]
 fn members_without_the_newest_writes_differ() {
-    let (two, three, five) = (cluster(2, |_| ()), cluster(3, |_| ()), cluster(5, |_| ()));
+    let two = cluster(2, |_| ());
+    let three = cluster(3, |_| ());
+    let five = cluster(5, |_| ());
     let all = [
         compare_at(&two, &[(2, 8)], &[], &[build_hash(1, 7, 5), build_hash(2, 6, 5)]),
         compare_at(&three, &[(2, 8)], &[], &[build_hash(1, 7, 5), build_hash(2, 6, 5), build_hash(3, 7, 5)]),

@@ -133,11 +133,14 @@ impl RunRecord {
             match word(line, "entry").as_str() {
                 "intent" => {
                     let action = line.get("step").cloned().map(remove_reason).unwrap_or_default();
-                    let (outcome, detail, result) = (None, String::new(), Json::Null);
+                    let outcome = None;
+                    let detail = String::new();
+                    let result = Json::Null;
                     run.steps.push(StepRecord { number, action, outcome, detail, result, time });
                 }
                 "outcome" => {
-                    let (outcome, detail) = (Some(word(line, "outcome")), word(line, "detail"));
+                    let outcome = Some(word(line, "outcome"));
+                    let detail = word(line, "detail");
                     let result = line.get("result").cloned().unwrap_or_default();
                     // Steps that run at the same time end in any order.
                     match run.steps.iter_mut().rfind(|step| step.number == number && step.outcome.is_none()) {
@@ -271,7 +274,8 @@ pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
 
 /// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of them.
 pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
-    let (mut last, all) = (run, list_runs(state));
+    let mut last = run;
+    let all = list_runs(state);
     // The newest run is first, and a run can only resume an older one.
     while let Some(next) = all.iter().find(|next| next.resumes.as_ref() == Some(&last.id)) {
         last = next.clone();
@@ -304,7 +308,8 @@ enum RunLookupError {
 impl ResumeState {
     /// Loads the state of a run and of all runs that it resumed.
     pub fn load(state: &Path, run: &RunRecord) -> Self {
-        let (id, planned) = (run.id.clone(), run.planned.clone());
+        let id = run.id.clone();
+        let planned = run.planned.clone();
         let mut resume_state = ResumeState { run: id, cluster_id: run.cluster_id, planned, steps: Vec::new() };
         let mut next = Some(run.clone());
         while let Some(run) = next {

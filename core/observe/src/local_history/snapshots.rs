@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn newest_and_needed_snapshots_are_kept() {
         let home = tempfile::tempdir().unwrap();
-        let (state, cluster) = (home.path(), ClusterId(0xa));
+        let state = home.path();
+        let cluster = ClusterId(0xa);
         std::fs::create_dir_all(snapshot_dir(state)).unwrap();
         let name = |day: u32| format!("a-202611{day:02}T031500Z-00ff.db");
         let others = ["a.db", "a-20261101T031500Z-00ff.db.mine", "a-before-0001.db", "ab-20261101T031500Z-00ff.db"];

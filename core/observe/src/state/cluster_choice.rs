@@ -107,8 +107,8 @@ fn rank_claims(
     };
     let rank = |id: &ClusterId| {
         let own = || claims.iter().filter(|claim| claim.cluster == *id);
-        let (holding, members) =
-            (own().filter(|claim| claim.holds_data).count(), own().map(|claim| claim.members).max());
+        let holding = own().filter(|claim| claim.holds_data).count();
+        let members = own().map(|claim| claim.members).max();
         (
             own().any(|claim| Some(&*claim.name) == source),
             holding > 0,

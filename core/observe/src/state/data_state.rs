@@ -87,7 +87,8 @@ fn judge_copy(
         (_, Some(problem), _) => (MemberState::CorruptWal, format!("its WAL is corrupt: {problem}")),
         _ if owner != listed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
         (Ok(database), ..) if database.applied > copy.log.last_index() => {
-            let (applied, last) = (database.applied, copy.log.last_index());
+            let applied = database.applied;
+            let last = copy.log.last_index();
             (MemberState::CorruptWal, format!("its WAL ends with entry {last}, but its database has entry {applied}"))
         }
         _ if member.has_own_quorum => (
@@ -111,7 +112,8 @@ fn judge_copy(
             (MemberState::StaleData, "its database is older than its Raft snapshot".to_owned())
         }
         _ => {
-            let (other, held) = (&all.find_log_beside_restored(member)?.name, copy.describe());
+            let other = &all.find_log_beside_restored(member)?.name;
+            let held = copy.describe();
             (
                 MemberState::StaleData,
                 format!("it was restored from a snapshot ({held}), which the log of {other} may not continue"),

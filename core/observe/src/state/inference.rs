@@ -246,7 +246,8 @@ fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
 /// Describes the data of a serving member by its status.
 pub(super) fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, String> {
     let status = member.known_status().filter(|status| !status.is_bare()).ok_or("the user may not read its status")?;
-    let (term, index) = (status.raft_term.unsigned_abs(), status.raft_index.unsigned_abs());
+    let term = status.raft_term.unsigned_abs();
+    let index = status.raft_index.unsigned_abs();
     let database = DatabaseFacts {
         revision: status.revision,
         compacted: None,

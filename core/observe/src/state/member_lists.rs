@@ -41,7 +41,8 @@ pub(super) fn infer_other_owners(members: &mut [MemberEvidence], view: &ClusterV
     let confirmed = view.members.iter().filter(|_| view.confirmed);
     let mut known: BTreeMap<_, _> = confirmed.map(|it| (it.member.id, view.cluster_id)).collect();
     for member in members.iter() {
-        let (stored, owner) = (list(member), member.owner);
+        let stored = list(member);
+        let owner = member.owner;
         let is_own = owner.is_none() && NewCluster::compute_id(&stored) == view.cluster_id;
         let Some(cluster) = owner.map(|it| it.cluster).or(is_own.then_some(view.cluster_id)) else { continue };
         for id in stored.iter().map(|it| it.id).chain(owner.map(|it| it.member)) {
@@ -150,7 +151,8 @@ impl ClusterEvidence {
 
     /// Marks the members that could form a second quorum.
     pub(super) fn mark_own_quorums(&mut self) {
-        let (lists, voters) = (read_lists(&self.members, self.view.cluster_id), self.view.members.iter());
+        let lists = read_lists(&self.members, self.view.cluster_id);
+        let voters = self.view.members.iter();
         let apart = select_apart(&lists, &list_voters(voters.map(|view| &view.member)));
         let apart: Vec<_> = apart.iter().map(|list| list.at).collect();
         self.members.iter_mut().enumerate().for_each(|(at, member)| member.has_own_quorum = apart.contains(&at));

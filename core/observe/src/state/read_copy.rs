@@ -51,7 +51,8 @@ pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<
     if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
         return Ok(Err(found.problem.error_kind().to_string()));
     }
-    let (records, revision) = (checked.records, checked.span.newest_revision());
+    let records = checked.records;
+    let revision = checked.span.newest_revision();
     let version = records.cluster_version.as_deref().and_then(Version::parse);
     // etcd 3.4 never updates the term that a restore or a later version has stored.
     let has_term = version.is_some_and(|version| version >= Version::new(3, 5, 0));
@@ -175,12 +176,13 @@ pub(super) async fn has_unlogged_put(
     path: &Path,
     (wal, copy): (&Path, &DataCopy),
 ) -> Result<bool> {
-    let (wal, base) =
-        (wal.to_owned(), copy.database.as_ref().ok().map(|it| (it.applied, it.revision.0, COMPARED_WRITES)));
+    let wal = wal.to_owned();
+    let base = copy.database.as_ref().ok().map(|it| (it.applied, it.revision.0, COMPARED_WRITES));
     // Without a database, only the newest put is known to be in the WAL, if that has any.
     let (after, revision, count) = base.unwrap_or((copy.log.start, 0, 1));
     let search = move |image: &BoltFile| {
-        let (requests, mut last) = (read_store_requests(&wal, after)?, VecDeque::new());
+        let requests = read_store_requests(&wal, after)?;
+        let mut last = VecDeque::new();
         for_each_row(image, None, |_, row, pair| {
             if row.rev.main > revision && !row.is_tombstone {
                 last.truncate(count - 1);

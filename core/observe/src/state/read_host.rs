@@ -210,7 +210,8 @@ async fn read_process(
     if before.as_ref().is_some_and(|activity| activity.is_suspended()) {
         return (ProcessFact::Frozen, None);
     }
-    let (start, port) = (Instant::now(), probe_peer(ctx, peer_urls).await);
+    let start = Instant::now();
+    let port = probe_peer(ctx, peer_urls).await;
     let is_silent = matches!(port, Some(Err(_))) && start.elapsed() >= Duration::from_secs(1);
     let process = match (before, driver.read_activity(ctx, &pid).await) {
         (Some(_), None) => ProcessFact::Restarting,

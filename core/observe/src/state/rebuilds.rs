@@ -129,7 +129,8 @@ pub fn record_outside_sources(
 /// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may receive writes, so each
 /// counts as replaced by the other.
 pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -> Result<()> {
-    let (cluster, members) = (view.cluster_id, view.members.iter().map(|it| it.member.name.clone()).collect());
+    let cluster = view.cluster_id;
+    let members = view.members.iter().map(|it| it.member.name.clone()).collect();
     record_cluster_start(dirs, cluster)?;
     let given_up = read_record(dirs, cluster).successors.iter().map(|it| it.cluster).collect();
     add_successor(dirs, given_up, &Successor { cluster, members, revision: None, is_unfinished_return: !is_finished })?;
@@ -197,7 +198,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dirs = &CallerDirs::from_env(home.path().to_owned(), |_| None);
         for (old, new, first) in [(1, 2, 1_000_000_005), (2, 3, 1_000_000_007), (3, 4, 2_000_000_009)] {
-            let (cluster, first) = (ClusterId(new), Revision(first));
+            let cluster = ClusterId(new);
+            let first = Revision(first);
             let new = Successor { cluster, members: Vec::new(), revision: Some(first), is_unfinished_return: false };
             record_new_cluster(dirs, &new, first, &[ClusterId(old)]).unwrap();
         }

@@ -235,7 +235,8 @@ impl<'e> ClusterDiagnosis<'e> {
     /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the writes that it lacks.
     fn follow_source(&mut self, source: usize, served_as: Option<MemberId>) {
         let Some((chosen, own)) = self.members.get(source).and_then(|it| Some((it.clone(), it.copy?))) else { return };
-        let (evidence, name) = (self.evidence, &chosen.name);
+        let evidence = self.evidence;
+        let name = &chosen.name;
         self.served_as =
             chosen.owner.map(|owner| owner.member).filter(|id| chosen.is_serving || served_as == Some(*id));
         for member in self.members.iter_mut().filter(|member| member.at != source) {
@@ -287,7 +288,8 @@ impl<'e> ClusterDiagnosis<'e> {
 
     /// Finds the members that differ from a majority of the voters, which agree with each other.
     fn find_diverged(&mut self) {
-        let (evidence, quorum) = (self.evidence, self.evidence.view.quorum_size());
+        let evidence = self.evidence;
+        let quorum = self.evidence.view.quorum_size();
         let voters: Vec<_> = self.list_valid().filter(|(it, _)| it.is_voter()).map(|(it, _)| it.clone()).collect();
         for member in self.members.iter_mut().filter(|member| member.valid_copy().is_some()) {
             let others = || voters.iter().filter(|voter| evidence.is_same(voter.at, member.at) == Some(false));
@@ -382,7 +384,9 @@ impl<'e> ClusterDiagnosis<'e> {
                 false => copy.database.is_ok() && !own.may_replace(copy, DiscardPurpose::Rebuild),
             })
         };
-        let (name, at, is_serving) = (best.name.clone(), best.at, best.is_serving);
+        let name = best.name.clone();
+        let at = best.at;
+        let is_serving = best.is_serving;
         let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
         self.best = Some(at);
         // A copy that a majority has outvoted is not among the valid ones, and may still be one of two histories.

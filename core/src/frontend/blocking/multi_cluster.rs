@@ -106,7 +106,8 @@ pub(super) fn run_on_multiple_clusters(
     match results.iter().zip(errors).find_map(|(result, error)| Some((result, error?))) {
         Some((_, error)) if is_misused => return Err(error),
         Some((failed, source)) if mode.pace == ClusterPace::Sequential && !shared.is_dry_run() => {
-            let (cluster, summary) = (failed.name.clone(), summarize_clusters(&results));
+            let cluster = failed.name.clone();
+            let summary = summarize_clusters(&results);
             let error = Error::from(ClustersStopped { operation: entry.spec.name, cluster, summary, source });
             return Err(error.with_rows(Some(table)));
         }
@@ -138,8 +139,11 @@ impl SharedCall<'_> {
 
     fn run_at_once(&self, selected: &[SelectedProfile], events: &dyn Fn(&OperationEvent)) -> Vec<ClusterOutcome> {
         let (sender, receiver) = mpsc::channel();
-        let (mut waiting, mut running, mut done) = (selected.iter().enumerate(), BTreeMap::new(), BTreeMap::new());
-        let (start, mut last_event) = (Instant::now(), Instant::now());
+        let mut waiting = selected.iter().enumerate();
+        let mut running = BTreeMap::new();
+        let mut done = BTreeMap::new();
+        let start = Instant::now();
+        let mut last_event = Instant::now();
         std::thread::scope(|threads| {
             while done.len() < selected.len() {
                 while waiting.len() > 0

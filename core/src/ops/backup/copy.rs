@@ -92,7 +92,8 @@ impl Operation for BackupCopyOperation {
         let recipients = choose_recipients(ctx, &encrypt_to)?;
         let rename = |name| move |error: Error| error.with_renamed_argument("folder", name);
         let open = |path, name| BackupRepository::open(ctx, &BackupLocation::parse(path)).map_err(rename(name));
-        let (from, to) = (open(from, "from")?, open(to, "to")?);
+        let from = open(from, "from")?;
+        let to = open(to, "to")?;
         let source = ctx.run_cancellable(from.read_catalog()).await.map_err(rename("from"))?;
         let valid = count_valid(ctx, &source)?;
         let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
@@ -108,7 +109,8 @@ impl Operation for BackupCopyOperation {
             let logs = source.logs.logs.iter().filter(|log| LogCopy::plan(log, &source, &known).has_plaintext());
             snapshots.chain(logs.map(|log| log.manifest.cluster_id)).try_for_each(|id| known.check_plaintext(id))?;
         }
-        let (mut copied, mut segments) = (Ok(missing.clone()), 0);
+        let mut copied = Ok(missing.clone());
+        let mut segments = 0;
         if !dry_run {
             copied = copier.copy_snapshots(ctx, &missing).await;
         }
@@ -149,7 +151,8 @@ impl Operation for BackupCopyOperation {
 async fn describe_unsent(ctx: &CallContext<'_>, from: &BackupRepository, sent: &BackupCatalog) -> Result<Vec<String>> {
     let find_end = |log: &ChangeLog| log.manifest.chains.last().map(|chain| chain.revision);
     let describe = |log: &ChangeLog| {
-        let (end, last) = (find_end(sent.find_log(log.manifest.history_id)?)?, find_end(log)?);
+        let end = find_end(sent.find_log(log.manifest.history_id)?)?;
+        let last = find_end(log)?;
         (last > end).then(|| {
             format!(
                 "not copied: the events after revision {end}, which `backup follow` has not sent from this host yet"

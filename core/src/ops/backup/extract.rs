@@ -180,7 +180,8 @@ impl Args {
 /// Copies a snapshot to a stream. Its first pages are written last, so it cannot go there directly.
 fn send_file(whole: &DatabaseFile, mut stream: NewFile, size: u64) -> Result<()> {
     let failed = |source| FileWriteError::from_io("read", whole.storage_path(), source);
-    let (mut file, mut buffer) = (whole.open_data()?, vec![0; 1 << 20]);
+    let mut file = whole.open_data()?;
+    let mut buffer = vec![0; 1 << 20];
     while let read @ 1.. = file.read(&mut buffer).map_err(failed)? {
         stream.write(buffer.get(..read).unwrap_or_default())?;
     }

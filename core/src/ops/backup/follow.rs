@@ -126,7 +126,8 @@ impl Operation for BackupFollow {
     type Report = FollowReport;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<FollowReport> {
-        let (start, options) = (Instant::now(), parse_options(ctx, &args)?);
+        let start = Instant::now();
+        let options = parse_options(ctx, &args)?;
         etcdsh_base::allocator::return_freed_memory();
         ctx.require_cluster()?;
         let repository = BackupRepository::open(ctx, &BackupLocation::choose(ctx, args.folder)?)?;

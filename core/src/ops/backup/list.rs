@@ -137,7 +137,8 @@ impl Operation for BackupList {
     type Report = Vec<BackupRow>;
 
     async fn run(ctx: &CallContext<'_>, Args { folder, at, revision, check, others }: Args) -> Result<Vec<BackupRow>> {
-        let (location, is_limited) = (BackupLocation::choose(ctx, folder)?, at.is_some() || revision.is_some());
+        let location = BackupLocation::choose(ctx, folder)?;
+        let is_limited = at.is_some() || revision.is_some();
         if others && is_limited {
             let help = "omit `--others`: copying may have changed the times of other snapshots";
             return Err(BadArgument::invalid("others", "cannot be combined with `--at` or `--revision`", help).into());
@@ -219,7 +220,8 @@ async fn list_all(
     future: &[BackupFile],
     check: bool,
 ) -> Result<Vec<BackupRow>> {
-    let (past, mut rows) = (catalog.snapshots.backups.iter().map(|backup| (backup, None)), Vec::new());
+    let past = catalog.snapshots.backups.iter().map(|backup| (backup, None));
+    let mut rows = Vec::new();
     for (backup, remark) in past.chain(future.iter().map(|backup| (backup, Some(IN_FUTURE)))) {
         let found = if check { find_problem(ctx, backup).await? } else { Some(None) };
         // A `backup run` may delete some while all are read.
@@ -251,7 +253,8 @@ async fn add_change_logs(
     rows: &mut Vec<BackupRow>,
     check: bool,
 ) -> Result<()> {
-    let (logs, mut problems) = (&mut catalog.logs.logs, catalog.logs.problems.clone());
+    let logs = &mut catalog.logs.logs;
+    let mut problems = catalog.logs.problems.clone();
     for log in logs.iter_mut() {
         problems.extend(log.list_missing());
         if check {
@@ -267,7 +270,8 @@ async fn add_change_logs(
     for problem in problems {
         ctx.warn(problem.clone());
         let path = catalog.location.path().join(etcdsh_backup::log::LOG_DIR).to_string_lossy().into_owned();
-        let (error, verdict) = (Some(escape_text(&problem)), Some(BackupCheckVerdict::Corrupt));
+        let error = Some(escape_text(&problem));
+        let verdict = Some(BackupCheckVerdict::Corrupt);
         rows.extend(check.then(|| BackupRow { path, error, verdict, ..BackupRow::default() }));
     }
     BackupCatalog::describe_windows(logs.iter()).into_iter().for_each(|line| ctx.inform(line));
@@ -281,7 +285,8 @@ async fn add_change_logs(
 
 /// Returns the newest valid backup of each history. Skipped backups are reported, because they could have been the result.
 async fn find_newest(ctx: &CallContext<'_>, backups: &[BackupFile], check: bool) -> Result<Vec<BackupRow>> {
-    let (mut found, mut rows) = (Vec::<&BackupFile>::new(), Vec::new());
+    let mut found = Vec::<&BackupFile>::new();
+    let mut rows = Vec::new();
     for backup in backups {
         if found.iter().any(|newer| backup.is_related_to(newer)) {
             continue;

@@ -158,8 +158,8 @@ impl Operation for BackupRun {
             args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
             return replay_run(replay, location.path(), rules, (args.dry_run, ctx.predicts_result));
         }
-        let (locations, recipients) =
-            (list_locations(ctx, location, &args.also)?, choose_recipients(ctx, &args.encrypt_to)?);
+        let locations = list_locations(ctx, location, &args.also)?;
+        let recipients = choose_recipients(ctx, &args.encrypt_to)?;
         let attempted = locations.first().filter(|_| !args.dry_run);
         let record =
             |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it.path(), error));
@@ -284,7 +284,9 @@ impl SnapshotJob<'_> {
     }
 
     async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
-        let (planned, mut outcomes, mut first) = (plan_backup(self.view, self.member)?, Vec::new(), None);
+        let planned = plan_backup(self.view, self.member)?;
+        let mut outcomes = Vec::new();
+        let mut first = None;
         for location in locations {
             let repository = BackupRepository::open(ctx, location)?;
             let mut catalog = ctx.run_cancellable(repository.read_catalog_if_any()).await?;
@@ -344,7 +346,9 @@ impl SnapshotJob<'_> {
             // Otherwise each location would report that no member can send a snapshot.
             choose_member(self.view, self.member, None)?;
         }
-        let (mut saved, mut outcomes, mut failure) = (SavedBackups::default(), Vec::new(), None);
+        let mut saved = SavedBackups::default();
+        let mut outcomes = Vec::new();
+        let mut failure = None;
         for (number, location) in locations.iter().enumerate() {
             match Box::pin(self.save_in(ctx, location, &mut saved)).await {
                 Ok(outcome) => outcomes.push(outcome),
@@ -379,7 +383,8 @@ impl SnapshotJob<'_> {
         let repository = BackupRepository::open(ctx, location)?;
         let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?
             .with_compression(self.compress);
-        let (mut catalog, mut histories) = (self.inspect_location(ctx, &repository).await?, HistoryMap::default());
+        let mut catalog = self.inspect_location(ctx, &repository).await?;
+        let mut histories = HistoryMap::default();
         let live = LiveCluster::new(ctx.require_cluster()?, self.view, EventReader::Backup);
         let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
             (Some(snapshot), Some((_, source, first))) => {
@@ -429,7 +434,8 @@ impl SnapshotJob<'_> {
         let copied = copier.copy_log(ctx, in_copy).await;
         if self.choose_rules(&copier.to.location).is_set() {
             let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
-            let (logs, sources) = (copier.to.list_logs().await?.logs, copier.from.list_logs().await?.logs);
+            let logs = copier.to.list_logs().await?.logs;
+            let sources = copier.from.list_logs().await?.logs;
             let source = sources.iter().find(|log| log.manifest.history_id == history);
             for log in logs.iter().filter(|log| log.manifest.history_id == in_copy) {
                 ctx.run_cancellable(expire_copy(ctx, copier.to, (log, source), keep)).await?;
@@ -495,8 +501,10 @@ fn summarize_run(report: &BackupReport, locked: usize) -> String {
     let mut lines = vec![report.saved.as_ref().map_or_else(
         || "dry run: nothing was saved or deleted".to_owned(),
         |saved| {
-            let (size, revision) = (saved.size.unwrap_or(ByteSize(0)), saved.revision.unwrap_or(Revision(0)));
-            let (member, took) = (saved.member.as_deref().unwrap_or_default(), report.took.to_words());
+            let size = saved.size.unwrap_or(ByteSize(0));
+            let revision = saved.revision.unwrap_or(Revision(0));
+            let member = saved.member.as_deref().unwrap_or_default();
+            let took = report.took.to_words();
             format!("saved {}\n{size}, revision {revision}, from {member}, in {took}", saved.path)
         },
     )];
@@ -516,7 +524,8 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
         None => view.newest_revision(),
     };
     let nothing = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
-    let (history_id, origin) = (HistoryId(view.cluster_id), ClusterOrigin::of_view(view));
+    let history_id = HistoryId(view.cluster_id);
+    let origin = ClusterOrigin::of_view(view);
     let lineage =
         BackupLineage { history_id, since: nothing.timestamp(), previous: None, restored_from: Vec::new(), origin };
     Ok(BackupFile {

@@ -90,7 +90,8 @@ impl Operation for CertRenew {
         }
         lines.extend(advice);
         if report.changed && report.after.healthy_voters < report.after.voters {
-            let (healthy, voters) = (report.after.healthy_voters, report.after.voters);
+            let healthy = report.after.healthy_voters;
+            let voters = report.after.voters;
             lines.push(format!("Only {healthy} of {voters} voters serve this host; `doctor` shows what is left."));
         }
         report.summary = lines.join("\n");

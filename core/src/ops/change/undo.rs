@@ -234,7 +234,9 @@ async fn undo_deletion(
         mod_revision: None,
         kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
     });
-    let (keys, since, count) = (keys.clone(), write.last, missing.count);
+    let keys = keys.clone();
+    let since = write.last;
+    let count = missing.count;
     set_reversal(view, RestoreKeys { keys, source, since, count, without_lease })?;
     Ok(())
 }
@@ -272,7 +274,8 @@ async fn undo_put(
     }
     let lease = select_lease(ctx, &old, without_lease).await?;
     view.inputs.new_value = Some(NewValue { value: old.value.into(), lease });
-    let (key, revision) = (key.clone(), observed.revision);
+    let key = key.clone();
+    let revision = observed.revision;
     set_reversal(view, PutKey { key, unchanged: write.revision, revision })?;
     view.inputs.keys = Some(observed);
     Ok(())
@@ -286,18 +289,24 @@ async fn undo_edits(
     action: &EditKeys,
     without_lease: bool,
 ) -> Result<()> {
-    let (cluster, path) = (ctx.require_cluster()?, action.locate_list(&ctx.caller_dirs().state));
+    let cluster = ctx.require_cluster()?;
+    let path = action.locate_list(&ctx.caller_dirs().state);
     if !path.exists() {
         return Err(NothingToUndo { id: write.run.clone() }.into());
     }
-    let (list, node) = (EditFile::open(&path)?, find_reader(cluster, ReadConsistency::Linearizable).await?);
+    let list = EditFile::open(&path)?;
+    let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let first = KeySelection::List(list_keys(&list.read_edits()?.read_batch(1, 1)?));
     // The keys did not change between the plan and their own transaction.
-    let (source, now) = (find_old_state(ctx, write, &first).await?, read_revision(cluster, &node, &first).await?);
-    let (mut reader, mut builder, mut skipped) = (list.read_edits()?, DifferenceBuilder::new(ctx, now)?, 0);
+    let source = find_old_state(ctx, write, &first).await?;
+    let now = read_revision(cluster, &node, &first).await?;
+    let mut reader = list.read_edits()?;
+    let mut builder = DifferenceBuilder::new(ctx, now)?;
+    let mut skipped = 0;
     let mut is_sent = SentMarks::read(&path);
     while let edits @ [_, ..] = &reader.read_batch(UNDONE_KEYS, usize::MAX)?[..] {
-        let (keys, mut old) = (list_keys(edits), Vec::new());
+        let keys = list_keys(edits);
+        let mut old = Vec::new();
         let current = read_listed_keys(cluster, &node, &keys, now, false).await?;
         let existed = KeySelection::List(
             edits.iter().filter(|it| it.unchanged.0 != 0).map(|it| KeyBytes(it.key.clone())).collect(),
@@ -313,7 +322,8 @@ async fn undo_edits(
             let find = |items: &[KeyValue]| {
                 items.binary_search_by(|it| it.key.cmp(&edit.key)).ok().and_then(|at| items.get(at).cloned())
             };
-            let (current, old) = (find(&current), find(&old));
+            let current = find(&current);
+            let old = find(&old);
             let unchanged = current.as_ref().map_or(Revision(0), |it| it.mod_revision);
             if old.as_ref().map_or(Revision(0), |it| it.mod_revision) != edit.unchanged {
                 return Err(OldStateCompacted::new(write, &first).into());

@@ -340,7 +340,9 @@ const OPERATORS: [&str; 15] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+"
 
 /// Splits a rule into tokens.
 fn tokenize(text: &str) -> Result<Vec<(RuleToken, RulePosition)>, RuleError> {
-    let (mut words, mut rest, mut position) = (Vec::new(), text, RulePosition(1));
+    let mut words = Vec::new();
+    let mut rest = text;
+    let mut position = RulePosition(1);
     loop {
         let blank = rest.chars().take_while(|letter| letter.is_whitespace()).count();
         let begin = rest.trim_start();
@@ -711,7 +713,8 @@ impl From<RuleError> for BadArgument {
             RuleErrorKind::Empty | RuleErrorKind::TooLong(_) | RuleErrorKind::NotACondition(_) => String::new(),
             _ => format!(", at character {}", position.0),
         };
-        let (problem, help) = (escape_word(&wrong.to_string()), wrong.help());
+        let problem = escape_word(&wrong.to_string());
+        let help = wrong.help();
         BadArgument::Invalid { name: None, problem: format!("{problem}{position}"), help: Some(help) }
     }
 }

@@ -39,7 +39,8 @@ struct RevisionSpan {
 
 impl RevisionSpan {
     fn new(route: &RecoveryRoute) -> Self {
-        let (from, first_revision) = (route.base.time, route.base.revision);
+        let from = route.base.time;
+        let first_revision = route.base.revision;
         RevisionSpan {
             cluster_id: route.cluster_id,
             from,
@@ -78,11 +79,13 @@ impl StoredHistory {
         filter: &EventFilter,
         limit: Option<usize>,
     ) -> Result<Self> {
-        let (since, until) =
-            (filter.since.unwrap_or(UtcTimestamp(i64::MIN)), filter.until.unwrap_or(UtcTimestamp(i64::MAX)));
+        let since = filter.since.unwrap_or(UtcTimestamp(i64::MIN));
+        let until = filter.until.unwrap_or(UtcTimestamp(i64::MAX));
         let all: Vec<_> = routes.iter().map(RevisionSpan::new).collect();
         let mut history = StoredHistory { filter: filter.clone(), spans: Vec::new(), start: None };
-        let (mut missing, mut is_current, mut next) = (limit, true, None::<&RevisionSpan>);
+        let mut missing = limit;
+        let mut is_current = true;
+        let mut next = None::<&RevisionSpan>;
         let last_revision = filter.last_revision.unwrap_or(Revision(i64::MAX));
         for (span, route) in all.iter().zip(routes).rev() {
             is_current &= next.replace(span).is_none_or(|next| next.first_revision >= span.last_revision);
@@ -128,7 +131,8 @@ impl StoredHistory {
     }
 
     async fn count_rows(&self, span: RevisionSpan, segments: FetchedSegments) -> Result<usize> {
-        let (span, filter) = (HistorySpan { span, base: None, segments, is_current: true }, self.filter.clone());
+        let span = HistorySpan { span, base: None, segments, is_current: true };
+        let filter = self.filter.clone();
         let stopping = file_source::StopOnDrop::default();
         let control = stopping.read_control();
         let count = move || {
@@ -156,7 +160,8 @@ impl StoredHistory {
         pages: HistoryOutput,
     ) -> Result<()> {
         let (sender, mut stored) = mpsc::channel(2);
-        let (stopping, filter) = (file_source::StopOnDrop::default(), self.filter.clone());
+        let stopping = file_source::StopOnDrop::default();
+        let filter = self.filter.clone();
         let control = stopping.read_control();
         let reading = tokio::task::spawn_blocking(move || self.read_pages(&control, &sender));
         let mut merged = MergedHistory { live, waiting: VecDeque::new(), filter, newest, pages };
@@ -297,7 +302,9 @@ pub(super) fn list_location_routes(
     {
         let snapshot =
             newest.map(|it| format!(". The snapshot {} has revision {}", it.base_path.display(), it.revision));
-        let (time, revision, snapshot) = (format_seconds(last.time.0), last.revision, snapshot.unwrap_or_default());
+        let time = format_seconds(last.time.0);
+        let revision = last.revision;
+        let snapshot = snapshot.unwrap_or_default();
         ctx.warn(format!(
             "the change log ends at {time}, with revision {revision}; later events are missing{snapshot}"
         ));

@@ -140,7 +140,8 @@ async fn find_value(
     let keys = request.find_in_cluster(cluster).await?.list_object_keys(namespace.as_deref(), &name);
     let node = find_reader(cluster, request.consistency).await?;
     // Only one of the keys matches the kind, and the user may lack permission for the others.
-    let (count, mut denied) = (keys.len(), Vec::new());
+    let count = keys.len();
+    let mut denied = Vec::new();
     for query in keys.into_iter().map(|key| request.build_key_query(key)) {
         let page = node.read_if_permitted(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
         match page.map(|page| page.items.into_iter().next()) {

@@ -167,7 +167,8 @@ impl Operation for KubeList {
         let limit = check_limit(args.limit)?;
         let revision = resolve_revision(ctx, args.revision, args.at).await?;
         let request = ScopeRequest::new(args.kind, args.prefix, revision, args.serializable)?;
-        let (namespace, name) = (args.namespace, args.name);
+        let namespace = args.namespace;
+        let name = args.name;
         let left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         let filter = move |scope| ObjectFilter { scope, namespace, name, left };
         match ctx.read_source()? {
@@ -376,7 +377,8 @@ struct GroupUsage {
 
 impl GroupUsage {
     fn add(&mut self, directory: &PrefixUsage) {
-        let (sum, more) = (&mut self.usage, &directory.usage);
+        let sum = &mut self.usage;
+        let more = &directory.usage;
         sum.live_keys += more.live_keys;
         sum.live_bytes += more.live_bytes;
         sum.old_rows += more.old_rows;
@@ -443,7 +445,8 @@ mod tests {
     use super::*;
 
     fn item(key: &str, value: Vec<u8>) -> KeyValue {
-        let (create_revision, mod_revision) = (Revision(2), Revision(3));
+        let create_revision = Revision(2);
+        let mod_revision = Revision(3);
         KeyValue { key: key.into(), value, create_revision, mod_revision, version: 1, lease: None }
     }
 

@@ -71,7 +71,8 @@ impl ClusterChange for KubeRepair {
         let Some(unchanged) = observed.mod_revision.filter(|_| observed.count > 0) else { return Ok(plan) };
         let prefix = args.prefix.as_deref().unwrap_or(DEFAULT_PREFIX);
         let kind = name_kind(prefix, &args.key).ok_or_else(|| Error::internal("the key is not that of an object"))?;
-        let (key, revision) = (args.key, observed.revision);
+        let key = args.key;
+        let revision = observed.revision;
         let action = SaveSnapshot { path: None, except: None };
         let mut plan = plan.with_step(action, "keep a copy of the corrupt value");
         plan.new_value.clone_from(&view.inputs.new_value);
@@ -114,7 +115,8 @@ async fn find_readable_version(
     keys: &KeySelection,
     corrupt: &KeyValue,
 ) -> Result<Option<KeyValue>> {
-    let (mut newer, mut version) = (corrupt.mod_revision, corrupt.version);
+    let mut newer = corrupt.mod_revision;
+    let mut version = corrupt.version;
     while version > 1 {
         let before = ValueSource::Revision(Revision(newer.0 - 1));
         let older = match read_stored_key(ctx, keys, &before).await {
@@ -160,7 +162,8 @@ mod tests {
     fn plan(is_corrupt: bool, old: Option<&'static [u8]>) -> Vec<&'static str> {
         let mut view = build_view(build_voters(3));
         let key = KeyBytes(b"/registry/pods/a/b".to_vec());
-        let (first, count) = (vec![key.clone()], i64::from(is_corrupt));
+        let first = vec![key.clone()];
+        let count = i64::from(is_corrupt);
         let mod_revision = Some(Revision(7));
         view.inputs.keys = Some(ObservedKeys { revision: Revision(9), count, first, mod_revision, kubernetes: None });
         view.inputs.new_value = old.map(|old| NewValue { value: old.into(), lease: None });

@@ -80,8 +80,8 @@ pub(super) async fn print_cronjob(
         }
         None => try_config(ctx, &config, flag.clone()).await?,
     };
-    let (object, image) =
-        (name_object(&name), args.image.clone().unwrap_or(concat!("etcdsh:", env!("CARGO_PKG_VERSION")).to_owned()));
+    let object = name_object(&name);
+    let image = args.image.clone().unwrap_or(concat!("etcdsh:", env!("CARGO_PKG_VERSION")).to_owned());
     let build_metadata =
         |name: &str| json!({"name": name, "namespace": "kube-system", "labels": {"app.kubernetes.io/name": "etcdsh"}});
     let words =
@@ -255,7 +255,8 @@ impl PodProfile {
             .map(|path| (path, "File"))
             .chain(self.directories.iter().map(|path| (path, "DirectoryOrCreate")));
         for (number, (path, kind)) in paths.clone().enumerate() {
-            let (name, path) = (format!("node-{number}"), path.to_string_lossy());
+            let name = format!("node-{number}");
+            let path = path.to_string_lossy();
             volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
             mounts.push(json!({"name": name, "mountPath": path, "readOnly": kind == "File"}));
         }

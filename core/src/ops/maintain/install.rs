@@ -90,7 +90,8 @@ async fn install_units(
     profile: &Profile,
     rules: &MaintainRules,
 ) -> Result<MaintainReport> {
-    let (dirs, is_live) = (ctx.caller_dirs(), args.units.is_none() && !args.dry_run);
+    let dirs = ctx.caller_dirs();
+    let is_live = args.units.is_none() && !args.dry_run;
     if is_live {
         check_systemd()?;
     }
@@ -248,7 +249,8 @@ impl ServiceSetup {
         profile: &Profile,
         metrics: Option<&Path>,
     ) -> Result<MaintainStep> {
-        let (start, dirs) = (Instant::now(), ctx.caller_dirs());
+        let start = Instant::now();
+        let dirs = ctx.caller_dirs();
         let local = profile.backups.iter().chain(&profile.backups_also).filter(|directory| !is_bucket_url(directory));
         let existing = local.filter_map(|directory| directory.ancestors().find(|directory| directory.exists()));
         for directory in existing.chain(metrics.and_then(Path::parent)) {
@@ -375,7 +377,8 @@ pub(super) async fn try_command(ctx: &CallContext<'_>, mut etcdsh: Command, flag
 }
 
 async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Result<MaintainStep> {
-    let (start, dirs) = (Instant::now(), ctx.caller_dirs());
+    let start = Instant::now();
+    let dirs = ctx.caller_dirs();
     let Some(program) = find_program(dirs, "systemd-analyze") else {
         return Ok(MaintainStep::new("verify", Skipped, "systemd-analyze is not installed", start));
     };
@@ -404,7 +407,8 @@ fn write_units(directory: &Path, files: &[(String, String)], is_dry: bool) -> Re
         ));
     }
     let write = |(name, text): &(String, String)| {
-        let (start, path) = (Instant::now(), directory.join(name));
+        let start = Instant::now();
+        let path = directory.join(name);
         if !is_dry {
             std::fs::create_dir_all(directory)
                 .map_err(|source| FileWriteError::from_io("create", directory, source))?;
@@ -418,7 +422,8 @@ fn write_units(directory: &Path, files: &[(String, String)], is_dry: bool) -> Re
 
 /// Starts units now and at each boot. A restart applies the new settings to units that are already running.
 async fn start_units(ctx: &CallContext<'_>, units: &[&str]) -> Result<MaintainStep> {
-    let (start, program) = (Instant::now(), require_program(ctx.caller_dirs(), "systemctl")?);
+    let start = Instant::now();
+    let program = require_program(ctx.caller_dirs(), "systemctl")?;
     for (verb, units) in [("daemon-reload", &[][..]), ("enable", units), ("restart", units), ("is-active", units)] {
         let output = run_program(&ctx.without_cancellation(), Command::new(&program).arg(verb).args(units)).await?;
         if !output.status.success() {

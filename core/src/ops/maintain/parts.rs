@@ -91,7 +91,8 @@ impl<'r> MaintenanceRun<'r> {
     /// # Errors
     /// The call was interrupted.
     pub(super) async fn run_parts(&mut self, cluster: Result<(Arc<Cluster>, ClusterView)>) -> Result<()> {
-        let (start, begun) = (self.begin_step()?, UtcTimestamp::now());
+        let start = self.begin_step()?;
+        let begun = UtcTimestamp::now();
         let (outcome, saved) = match &cluster {
             Ok((cluster, view)) => self.save_backup(cluster, view).await,
             Err(error) => (self.fail_backup(error), None),
@@ -105,7 +106,8 @@ impl<'r> MaintenanceRun<'r> {
         // A backup also counts if only its copy has failed.
         let saved = saved.or_else(|| newest.filter(|newest| newest.time >= begun).cloned());
         self.changed = !self.is_dry && saved.is_some();
-        let (took, start) = (start.elapsed().into(), self.begin_step()?);
+        let took = start.elapsed().into();
+        let start = self.begin_step()?;
         let defrag =
             self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, saved.is_some() || is_planned).await;
         if defrag.0 == Done {
@@ -231,7 +233,8 @@ impl<'r> MaintenanceRun<'r> {
                 return (self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "the backup failed", &error), None);
             }
         };
-        let (kept, removed) = (report.kept.iter().filter(|row| row.error.is_none()).count(), report.removed.len());
+        let kept = report.kept.iter().filter(|row| row.error.is_none()).count();
+        let removed = report.removed.len();
         let Some(saved) = report.saved else {
             return ((Skipped, format!("would save a backup and delete {removed} old ones")), None);
         };

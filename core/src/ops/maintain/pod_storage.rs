@@ -64,7 +64,8 @@ fn check_default_aws_profile(settings: &ObjectStorageSettings, dirs: &CallerDirs
 
 /// Lists the names of the settings of the default profile in an AWS file.
 fn list_default_names(text: &str) -> Vec<String> {
-    let (mut names, mut is_default) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut is_default = false;
     for line in text.lines().map(str::trim) {
         if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             is_default = header.replace('"', "").split_whitespace().last() == Some("default");

@@ -77,7 +77,9 @@ record! {
 
 impl ProblemRow {
     fn new(severity: ReleaseSeverity, code: &str, message: String, remedy: String) -> Self {
-        let (state, code, since) = (ProblemState::New, code.to_owned(), UtcTimestamp::now());
+        let state = ProblemState::New;
+        let code = code.to_owned();
+        let since = UtcTimestamp::now();
         ProblemRow { state, severity, member: None, message, remedy, code, since }
     }
 
@@ -175,7 +177,8 @@ pub(super) struct MaintenanceState {
 impl MaintenanceState {
     /// Replaces the problems by those of a run, and returns what has changed.
     pub(super) fn update_problems(&mut self, found: &FoundProblems, now: UtcTimestamp) -> Vec<ProblemRow> {
-        let (earlier, mut ended) = (std::mem::take(&mut self.problems), Vec::new());
+        let earlier = std::mem::take(&mut self.problems);
+        let mut ended = Vec::new();
         for problem in &found.problems {
             let (state, since) = match earlier.iter().find(|known| known.is_same(problem)) {
                 Some(known) if problem.severity < known.severity => (ProblemState::Worse, known.since),
@@ -191,7 +194,8 @@ impl MaintenanceState {
                 // A clock may have jumped back.
                 let span = Some(now.0.saturating_sub(known.since.0)).filter(|span| *span >= 0);
                 let span = span.map(|span| format!(" after {}", ElapsedTime(span).to_words())).unwrap_or_default();
-                let (message, severity) = (format!("resolved{span}: {}", known.message), ReleaseSeverity::Info);
+                let message = format!("resolved{span}: {}", known.message);
+                let severity = ReleaseSeverity::Info;
                 ended.push(ProblemRow {
                     state: ProblemState::Ended,
                     severity,
@@ -263,8 +267,10 @@ impl StateFile {
     /// Replaces the file atomically. On a full disk it is overwritten in place, because that is when new problems must
     /// be recorded.
     pub(super) fn write_state(&self, state: &MaintenanceState) -> Result<()> {
-        let (path, mut bytes) = (self.path(), serde_json::to_vec(state).map_err(Error::internal)?);
-        let (length, had) = (bytes.len(), path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0)));
+        let path = self.path();
+        let mut bytes = serde_json::to_vec(state).map_err(Error::internal)?;
+        let length = bytes.len();
+        let had = path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0));
         bytes.resize((2 * length).next_multiple_of(RESERVED_BYTES).max(had), b' ');
         let replace = || {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
@@ -303,7 +309,8 @@ mod tests {
 
     #[test]
     fn problem_ends_only_when_it_is_seen_to_be_gone() {
-        let (state, slow) = (&mut MaintenanceState::default(), "disk_slow");
+        let state = &mut MaintenanceState::default();
+        let slow = "disk_slow";
         assert_eq!(run_once(state, &[(Warning, slow), (Warning, slow)], Some(&[])), "new disk_slow");
         assert_eq!(run_once(state, &[(Warning, slow)], Some(&[])), "");
         assert_eq!(run_once(state, &[(Severe, slow)], Some(&[])), "worse disk_slow");

@@ -189,7 +189,8 @@ impl<'v> MemberReplacement<'v> {
                 // A member that joined and lost its data since is replaced as well.
                 let is_lost =
                     |m: &&MemberView| m.member.has_started() && !m.is_serving() && !has_own_data(view, m, &name);
-                let (old, new) = (at_urls.filter(is_lost), at_urls.filter(|m| !is_lost(m)));
+                let old = at_urls.filter(is_lost);
+                let new = at_urls.filter(|m| !is_lost(m));
                 let selector = args.member.0.trim().to_owned();
                 let removed_here = by_id.is_some_and(|id| view.inputs.removed.contains(&id));
                 let unknown = Some(selector).filter(|_| !removed_here && at_urls.is_none());
@@ -237,7 +238,8 @@ impl<'v> MemberReplacement<'v> {
         plan.refusals.extend(view.inputs.last_copy.clone());
         // The new member copies the leader's data, so that data must be correct.
         plan.steps.extend(self.plan_transfer(view, |leader| view.is_unfit_to_lead(leader)));
-        let (mut leave, join) = (self.plan_removal(view), self.plan_addition(view));
+        let mut leave = self.plan_removal(view);
+        let join = self.plan_addition(view);
         leave.extend(plan_disarming(view, self.old.map(|old| old.member.id)));
         plan.steps.extend(if self.adds_before_removing() {
             join.into_iter().chain(leave)
@@ -297,7 +299,8 @@ impl<'v> MemberReplacement<'v> {
 
     /// Returns the steps that add the new member.
     fn plan_addition(&self, view: &ClusterView) -> Vec<PlanStep> {
-        let (name, peer_urls) = (self.name.clone(), self.peer_urls.clone());
+        let name = self.name.clone();
+        let peer_urls = self.peer_urls.clone();
         let mut steps = Vec::new();
         let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
         if let Some(id) = self.find_stray_process(view) {
@@ -446,7 +449,8 @@ impl MemberReplacement<'_> {
     /// Refuses to replace an unknown member if the number of voters is odd. No voter seems to be missing then, and a mistyped name would
     /// make the number even. If the number is even, an interrupted replacement may have removed the member: the cluster keeps no trace.
     fn refuse_unknown_member(&self, view: &ClusterView) -> Option<StepRefusal> {
-        let (voters, selector) = (view.voters().count(), self.unknown.as_ref()?);
+        let voters = view.voters().count();
+        let selector = self.unknown.as_ref()?;
         (voters % 2 == 1).then(|| StepRefusal {
             code: RefusalCode::NotAMember,
             message: format!(
@@ -463,7 +467,8 @@ impl MemberReplacement<'_> {
 
     /// Refuses to replace a learner by a voter if the number of voters is odd, because no voter seems to be missing then.
     fn refuse_learner(&self, view: &ClusterView) -> Option<StepRefusal> {
-        let (voters, target) = (view.voters().count(), self.old.or(self.new)?);
+        let voters = view.voters().count();
+        let target = self.old.or(self.new)?;
         let is_extra_learner = target.member.is_learner && voters % 2 == 1;
         is_extra_learner.then(|| StepRefusal {
             code: RefusalCode::NotAVoter,

@@ -45,7 +45,8 @@ pub(super) struct ProfileTarget {
 
 impl ProfileTarget {
     pub(super) fn choose(ctx: &CallContext<'_>, args: &Args) -> Result<Self> {
-        let (dirs, caller) = (ctx.caller_dirs(), ctx.require_settings()?);
+        let dirs = ctx.caller_dirs();
+        let caller = ctx.require_settings()?;
         let host = args.ssh.first().and_then(|host| host.rsplit(['@', '/']).next());
         let host = host.or_else(|| args.statefulset.as_ref()?.split('/').next());
         let name = normalize_name(args.name.as_deref().or(caller.find_flag("profile")).or(host).unwrap_or("local"));

@@ -31,7 +31,9 @@ impl ProfileTls {
         let files = etcd.find_client_files(ctx, &current).await?;
         let stage = |_| StagingDir::create_beside(&ctx.caller_dirs().state.join("tls"));
         let staged = etcd.ssh_destination().map(stage).transpose()?;
-        let (mut settings, mut copies, mut lacks_key) = (SettingList::new(), Vec::new(), false);
+        let mut settings = SettingList::new();
+        let mut copies = Vec::new();
+        let mut lacks_key = false;
         for (setting, name, found, in_use) in [
             ("cacert", "ca.crt", files.cacert, &mut current.cacert),
             ("cert", "client.crt", files.cert, &mut current.cert),
@@ -43,7 +45,8 @@ impl ProfileTls {
                 settings.push((setting, found.into()));
                 continue;
             };
-            let (path, is_public) = (directory.join(name), setting == "cacert");
+            let path = directory.join(name);
+            let is_public = setting == "cacert";
             if is_public || args.copy_key {
                 settings.push((setting, path.display().to_string().into()));
             }
@@ -69,6 +72,7 @@ impl ProfileTls {
 
 /// Returns only the certificates of a PEM file, which may also have a private key.
 fn extract_certificates(text: &str) -> String {
-    let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
+    let begin = "-----BEGIN CERTIFICATE-----";
+    let end = "-----END CERTIFICATE-----";
     text.split(begin).skip(1).filter_map(|rest| Some(format!("{begin}{}{end}\n", rest.split_once(end)?.0))).collect()
 }

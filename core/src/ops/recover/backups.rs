@@ -197,7 +197,8 @@ pub(super) async fn explain_choice(
         false if backup.is_named => format!("is not ahead of {name}"),
         false => return,
     };
-    let (file, revision) = (backup.file.display(), backup.revision);
+    let file = backup.file.display();
+    let revision = backup.revision;
     ctx.warn(format!("{file} (revision {revision}) {reason}, so it is not used; `restore cluster` restores it"));
 }
 

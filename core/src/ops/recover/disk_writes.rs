@@ -26,7 +26,8 @@ pub(super) async fn find_doubt(
 ) -> Result<Option<&'static str>> {
     let Some((at, copy)) = diagnosis.choose_log().and_then(|it| Some((it.at, it.copy?))) else { return Ok(None) };
     // A WAL that does not continue its database is compared with the backup on its own.
-    let (log, is_continued) = (&copy.log, copy.later_log.is_none());
+    let log = &copy.log;
+    let is_continued = copy.later_log.is_none();
     let database = diagnosis.best.and_then(|best| gathered.files.get(best)?.database.as_deref());
     let wal = gathered.files.get(at).and_then(|files| files.wal.as_deref()).filter(|_| is_continued);
     let is_known = |id| backup.members.iter().any(|member| member.id == id);
@@ -73,7 +74,9 @@ async fn has_disk_writes(
 /// Finds the request behind each change of a backup after a revision. Returns whether each has one, and whether no request that may
 /// change a key remains.
 fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> storage_error::Result<(bool, bool)> {
-    let (mut next, mut revision, mut has_all) = (0, after.0, true);
+    let mut next = 0;
+    let mut revision = after.0;
+    let mut has_all = true;
     for_each_row(image, None, |_, change, pair| {
         if change.rev.main <= after.0 {
             return true;

@@ -21,7 +21,8 @@ use crate::ops::prelude::*;
 /// # Errors
 /// The run of `change resume` was for another cluster.
 pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Result<Option<RunRecord>> {
-    let (runs, found) = (list_runs(&ctx.caller_dirs().state), evidence.view.cluster_id);
+    let runs = list_runs(&ctx.caller_dirs().state);
+    let found = evidence.view.cluster_id;
     let is_own = |id: ClusterId| descends_from(ctx.caller_dirs(), found, id);
     // Between the archive and the new data, no disk may tell the cluster.
     if let Some(planned) = ctx

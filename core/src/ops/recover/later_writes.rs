@@ -108,7 +108,8 @@ impl SnapshotSigns {
             let has_put = |request: &&Vec<u8>| may_put(request, key, value);
             read_store_requests(wal, index).map(|requests| requests.iter().filter(has_put).count())
         };
-        let (all, after) = (count_after(start)?, count_after(start.max(index))?);
+        let all = count_after(start)?;
+        let after = count_after(start.max(index))?;
         Ok((all > after, after > 0))
     }
 }

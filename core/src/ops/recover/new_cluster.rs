@@ -218,7 +218,8 @@ async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) 
         ctx.warn(format!("{name} keeps the peer URLs {}; correct its `peer_urls` in the profile", stored.join(",")));
         return Ok(stored.to_vec());
     }
-    let (to, from) = (new.join(","), stored.join(","));
+    let to = new.join(",");
+    let from = stored.join(",");
     ctx.warn(format!(
         "in the new cluster, {name} has the peer URLs {to} from the profile, instead of {from}. If it does not listen there, the others \
          cannot reach it: correct its `peer_urls` in the profile, and check the result with `doctor`"

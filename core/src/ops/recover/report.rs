@@ -72,7 +72,8 @@ impl RecoveryRun {
             self.advice.push(REBUILD_DROPPED.to_owned());
         }
         self.free_space(round, is_new, &mut last).await?;
-        let (cluster, healthy) = (ctx.name_source(), last.describe_voters());
+        let cluster = ctx.name_source();
+        let healthy = last.describe_voters();
         let has_changed = self.done.is_some();
         let (first, mut report) = match self.done.take() {
             Some(done) => {
@@ -97,7 +98,8 @@ impl RecoveryRun {
         others.extend(warn_of_old_peer_urls(diagnosis));
         let learners = diagnosis.members.iter().filter(|it| it.is_serving && !it.is_voter() && problems.is_empty());
         let learners = learners.filter(|_| recovery.steps.is_empty()).map(|it| {
-            let (name, argument) = (&it.name, quote_argument(&it.name));
+            let name = &it.name;
+            let argument = quote_argument(&it.name);
             format!(
                 "{name} is a learner, whose data were not compared. If it should vote, run `member promote {argument}`, and at once \
                  `cluster recover`, which compares them"
@@ -188,8 +190,8 @@ impl RecoveryRun {
         // A new cluster has none of the old one's alarms.
         let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
         if keeps_alarm(round, AlarmKind::NoSpace) && self.options.dry_run {
-            let (number, reason) =
-                (etcdsh_observe::view::to_i64(last.plan.len() + 1), "the quota is full; `space recover` follows");
+            let number = etcdsh_observe::view::to_i64(last.plan.len() + 1);
+            let reason = "the quota is full; `space recover` follows";
             last.plan.push(PlannedStep {
                 number,
                 step: "recover_space".to_owned(),
@@ -352,7 +354,9 @@ pub(super) fn describe_new_cluster(
     recovery: &RecoveryPlan<'_>,
 ) -> Vec<String> {
     let path = find_final_path(&new.file);
-    let (id, revision, file) = (new.cluster_id, new.revision.get(), path.display());
+    let id = new.cluster_id;
+    let revision = new.revision.get();
+    let file = path.display();
     let origin = match &recovery.new_cluster {
         Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
             format!(

@@ -280,7 +280,9 @@ fn render_growth(facts: &ClusterFacts, options: &str) -> Markup {
 }
 
 fn describe_growth(first: i64, last: i64, elapsed: ElapsedTime) -> String {
-    let (from, to, elapsed) = (ByteSize(first).to_string(), ByteSize(last).to_string(), elapsed.to_words());
+    let from = ByteSize(first).to_string();
+    let to = ByteSize(last).to_string();
+    let elapsed = elapsed.to_words();
     if from == to {
         return format!("The database size in use is {to}, about the same as {elapsed} earlier.");
     }
@@ -352,7 +354,8 @@ fn render_changes(runs: &[ChangeRunRow]) -> Markup {
 }
 
 fn render_backups(backups: &[BackupRow], content: &PageContent) -> Markup {
-    let (options, now) = (content.cluster_options.as_str(), content.time);
+    let options = content.cluster_options.as_str();
+    let now = content.time;
     let hint =
         format!("The files were not read. To check them, run `backup list {} --check`.", content.backup_location);
     let is_valid = |backup: &&BackupRow| backup.verified && backup.error.is_none();

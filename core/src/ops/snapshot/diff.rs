@@ -118,7 +118,8 @@ impl Operation for SnapshotDiff {
     type Report = DiffReport;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<DiffReport> {
-        let (options, other) = (args.parse_query()?, args.choose_target()?);
+        let options = args.parse_query()?;
+        let other = args.choose_target()?;
         args.warn_of_logs(ctx).await;
         match other {
             DiffTarget::File(b) => {
@@ -451,7 +452,8 @@ impl Operation for SnapshotDiffKeys {
     type Report = RowStream<KeyDiffRow>;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<KeyDiffRow>> {
-        let (options, other) = (args.parse_query()?, args.choose_target()?);
+        let options = args.parse_query()?;
+        let other = args.choose_target()?;
         args.warn_of_logs(ctx).await;
         match other {
             DiffTarget::File(b) => {
@@ -465,8 +467,8 @@ impl Operation for SnapshotDiffKeys {
                 .await
             }
             DiffTarget::Cluster => {
-                let (cluster, a) =
-                    (Arc::clone(ctx.require_cluster()?), file_source::locate_database(ctx, "a", &args.a).await?);
+                let cluster = Arc::clone(ctx.require_cluster()?);
+                let a = file_source::locate_database(ctx, "a", &args.a).await?;
                 ctx.stream_rows(move |pages| async move {
                     let list = PagedKeyDiffs { page: Vec::new(), take: move |page| pages.send_page_blocking(page) };
                     compare_with_cluster(cluster, a, options, list).await.map(drop)

@@ -120,7 +120,8 @@ impl Operation for SnapshotDrill {
         let etcd = args.etcd.clone().or_else(|| parse_minor_version(records.applied.detect_storage_version()));
         let version = named_version.map_or_else(|| Sandbox::version_of(ctx.caller_dirs(), etcd.as_deref()), Ok)?;
         let target = find_target_version(&version, records.applied.detect_storage_version());
-        let (file, stopping) = (file_source::locate_database(ctx, "file", &args.file).await?, StopOnDrop::default());
+        let file = file_source::locate_database(ctx, "file", &args.file).await?;
+        let stopping = StopOnDrop::default();
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let image = Arc::new(open_store(file, stopping.read_control())?);
         let sha256 = image.hash_offset().map(|_| stats.sha256.clone());
@@ -271,7 +272,9 @@ impl DrillSeeder {
 
     /// Returns the function that creates a member's data directory.
     fn build_seed(&self) -> DataSeed {
-        let (image, target, running) = (Arc::clone(&self.image), self.target, Arc::clone(&self.running));
+        let image = Arc::clone(&self.image);
+        let target = self.target;
+        let running = Arc::clone(&self.running);
         DataSeed(Arc::new(move |member: &SeedTarget| {
             let spec = RestoreSpec {
                 name: member.name.clone(),
@@ -304,7 +307,8 @@ impl DrillSeeder {
                 done = &mut work => return done,
                 () = sleep(etcdsh_base::wait::PROGRESS_INTERVAL) => {
                     if self.running.load(Ordering::Relaxed) > 0 {
-                        let (what, done) = ("creating data directories".to_owned(), self.image.read_control().bytes_read().min(size));
+                        let what = "creating data directories".to_owned();
+                        let done = self.image.read_control().bytes_read().min(size);
                         ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: Some(ByteSize::new(size)) });
                     }
                 }
@@ -473,7 +477,8 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
 
 /// Compares the leases. Leases that have expired since may be missing.
 async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: Instant) -> Result<ClusterCheck> {
-    let (all, found) = (file.records.leases, live.len() as u64);
+    let all = file.records.leases;
+    let found = live.len() as u64;
     if found == all {
         return Ok(ClusterCheck::compare("leases", all, found));
     }

@@ -624,7 +624,8 @@ fn check_same_cluster(
 
 /// Checks that the WAL has the entry at which an etcd with `.snap` files starts to read.
 fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Option<SnapshotFinding> {
-    let (needed, first) = (snap.map_or(0, |snap| snap.index), log.segments.first()?.index);
+    let needed = snap.map_or(0, |snap| snap.index);
+    let first = log.segments.first()?.index;
     let reason = snap.map_or("there is no .snap file", |_| "the newest .snap file ends at that entry");
     let message =
         format!("the WAL starts with entry {first}, but etcd needs all entries starting at {needed}: {reason}");
@@ -745,17 +746,16 @@ async fn compare_with_file(
     .await?;
     let replaced = own.records.members.iter().any(|member| records.removed.contains(&member.id));
     let is_unrelated = !replaced && own.has_no_common_member(records.members.iter().map(|member| member.id));
-    let (ours, theirs) = (StoreRevisions::from(own.span), StoreRevisions::from(&theirs));
+    let ours = StoreRevisions::from(own.span);
+    let theirs = StoreRevisions::from(&theirs);
     let (revision, compacted) = ours.find_common(theirs);
     let name = other.display().to_string();
     if compacted.is_some_and(|compacted| compacted > revision) {
         return Ok(mark_other_cluster(report_compacted(&name, revision, compacted), is_unrelated));
     }
     let hash = move |image: &etcdsh_storage::format::bolt::BoltFile| compute_hashkv(image, Some(revision), compacted);
-    let (own, other) = (
-        file_source::read_file(ctx, "file", file, hash).await?,
-        file_source::read_file(ctx, "against", other, hash).await?,
-    );
+    let own = file_source::read_file(ctx, "file", file, hash).await?;
+    let other = file_source::read_file(ctx, "against", other, hash).await?;
     Ok(if own.hash == other.hash {
         report_same_history(&name, ours, theirs, revision)
     } else {
@@ -874,7 +874,8 @@ fn report_different(name: &str, revision: i64, is_unrelated: bool) -> SnapshotFi
 
 /// Reports the same history, and which side is newer.
 fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions, revision: i64) -> SnapshotFinding {
-    let (behind, ahead) = (theirs.newest - ours.newest, ours.newest - theirs.newest);
+    let behind = theirs.newest - ours.newest;
+    let ahead = ours.newest - theirs.newest;
     let history = format!("the history is the same as in {name} up to revision {revision}");
     match (behind, ahead) {
         (1.., _) => {

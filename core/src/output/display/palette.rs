@@ -56,7 +56,8 @@ impl ColourRole {
 /// # Errors
 /// Returns the word that is neither a colour nor an attribute.
 pub fn parse_style(text: &str) -> Result<Style, &str> {
-    let (mut style, mut words) = (Style::new(), text.split_whitespace());
+    let mut style = Style::new();
+    let mut words = text.split_whitespace();
     while let Some(word) = words.next() {
         style = match word {
             "plain" => style,

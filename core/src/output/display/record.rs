@@ -20,7 +20,8 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
     let summary = record.get(SUMMARY).and_then(Value::as_text).filter(|text| !text.is_empty());
     let mut parts: Vec<String> =
         summary.map(|text| format_summary(text, record, columns, layout)).into_iter().collect();
-    let (mut lines, mut tables) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut tables = Vec::new();
     let mut is_last_empty = true;
     for column in columns.iter().filter(|column| column.name != SUMMARY) {
         let value = record.get(&column.name).filter(|value| !is_empty(value));
@@ -110,7 +111,8 @@ fn format_field(column: &ShownColumn, value: &Value, width: usize, layout: TextL
         wrap_text(&text, None, indent)
     };
     // A checksum or URL that does not fit beside the name may fit below it.
-    let (columns, terminal) = (count_columns(&text), layout.width.map_or(usize::MAX, usize::from));
+    let columns = count_columns(&text);
+    let terminal = layout.width.map_or(usize::MAX, usize::from);
     let is_below = !text.contains(['\n', ' ']) && columns + indent > terminal && columns + INDENT <= terminal;
     let start = if is_below { format!("{}\n{}", name.trim_end(), " ".repeat(INDENT)) } else { format!("{name}  ") };
     let level = column.declared.filter(|_| layout.colour).and_then(|column| ResultLevel::of_cell(column, value));

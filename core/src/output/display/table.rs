@@ -174,7 +174,8 @@ impl TextTable {
     /// Returns the line of a row, and its messages that do not fit into the line.
     pub fn format_row(&self, row: &Record) -> String {
         let null = Value::Null;
-        let (mut cells, mut below) = (Vec::new(), Vec::new());
+        let mut cells = Vec::new();
+        let mut below = Vec::new();
         for TableColumn { column, width, .. } in &self.columns {
             let value = row.get(&column.name).unwrap_or(&null);
             let Some(width) = *width else {

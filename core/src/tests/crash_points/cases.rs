@@ -114,7 +114,8 @@ pub(super) const REPLACE_CORRUPT: CrashCase =
 pub(super) const REPLACE_BY_CLOSURE: CrashCase = CrashCase {
     access: ModelHostAccess::Closure,
     args: || {
-        let (member, name) = (("member", Value::from("infra2")), ("name", Value::from("infra2")));
+        let member = ("member", Value::from("infra2"));
+        let name = ("name", Value::from("infra2"));
         build_args([member, name, ("peer_urls", build_list(url(2))), ("host", Value::Closure(0)), allow_learners()])
     },
     ..REPLACE_STOPPED
@@ -123,7 +124,8 @@ pub(super) const REPLACE_BY_CLOSURE: CrashCase = CrashCase {
 pub(super) const MOVE_MEMBER: CrashCase = CrashCase {
     access: ModelHostAccess::Drivers,
     ..build_case::<MemberReplace>(|| {
-        let (member, name) = (("member", Value::from("infra2")), ("name", Value::from("infra8")));
+        let member = ("member", Value::from("infra2"));
+        let name = ("name", Value::from("infra8"));
         build_args([member, name, ("peer_urls", build_list(url(8))), allow_learners()])
     })
 };
@@ -233,7 +235,8 @@ pub(super) const DELETE_ROLE: CrashCase =
 
 /// The end of its range is not valid UTF-8, which the journal stores as numbers.
 pub(super) const GRANT_PERMISSION: CrashCase = build_case::<RoleGrant>(|| {
-    let (access, all) = (("access", Value::from("write")), ("all", Value::Bool(true)));
+    let access = ("access", Value::from("write"));
+    let all = ("all", Value::Bool(true));
     name_reader().into_iter().chain([access, all]).collect()
 });
 

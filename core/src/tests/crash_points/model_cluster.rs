@@ -126,7 +126,8 @@ impl ModelCluster {
     /// Sets the number of keys that a change is about.
     pub(super) fn set_key_count(&mut self, count: i64) {
         let first = (1..=count).map(|number| KeyBytes(format!("/app/{number}").into_bytes())).collect();
-        let (revision, mod_revision) = (Revision(100), Some(Revision(90)));
+        let revision = Revision(100);
+        let mod_revision = Some(Revision(90));
         self.state.inputs.keys = Some(ObservedKeys { revision, count, first, mod_revision, kubernetes: None });
         self.state.inputs.new_value = Some(NewValue { value: b"1"[..].into(), lease: None });
     }
@@ -180,7 +181,8 @@ impl ModelCluster {
     pub(super) fn describe(&self) -> Vec<String> {
         let members = self.state.members.iter().map(|m| {
             let kind = if m.member.is_learner { "learner" } else { "voter" };
-            let (verdict, size) = (self.state.assess_member(m), m.known_status().map(|status| status.db_size));
+            let verdict = self.state.assess_member(m);
+            let size = m.known_status().map(|status| status.db_size);
             format!("{kind} {:?} at {:?}: {verdict}, {size:?} bytes", m.member.name, m.member.peer_urls)
         });
         let HostAccess::Drivers(hosts) = &self.state.hosting else { unreachable!() };

@@ -83,7 +83,8 @@ fn read_zip(path: &Path, file: DataFile, control: &ReadControl, take: ChunkHandl
     let wrong = |error| corrupt(io::Error::other::<rawzip::Error>(error));
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
     let archive = ZipArchive::from_seekable(file, &mut buffer).map_err(wrong)?;
-    let (mut entries, mut files) = (archive.entries(&mut buffer), Vec::new());
+    let mut entries = archive.entries(&mut buffer);
+    let mut files = Vec::new();
     while let Some(entry) = entries.next_entry().map_err(wrong)? {
         if !entry.is_dir() {
             files.push((entry.wayfinder(), entry.compression_method()));
@@ -285,7 +286,8 @@ impl DatabaseFile {
     ) -> Result<Self> {
         let copy = Self::create_temporary(&self.path, directory, is_secret)?;
         let limit = if copy.is_in_memory() { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE };
-        let (mut file, mut size) = (copy.open_for_writing()?, 0_u64);
+        let mut file = copy.open_for_writing()?;
+        let mut size = 0_u64;
         read(&mut |piece| {
             size = size.saturating_add(piece.len() as u64);
             if size > limit {
@@ -528,7 +530,8 @@ mod tests {
     #[test]
     fn compressed_snapshot_is_unpacked_while_in_use() {
         let home = tempfile::tempdir().unwrap();
-        let (path, directory) = (home.path().join("backup"), home.path().join("unpacked"));
+        let path = home.path().join("backup");
+        let directory = home.path().join("unpacked");
         let snapshot = fixture::with_hash(fixture::database_file(&[("key", vec![]), ("meta", vec![])]));
         let (first, rest) = snapshot.split_at(1000);
         let two_frames = [zstd(first), zstd(rest)].concat();

@@ -85,7 +85,8 @@ impl FileCheckReport {
 pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
     let length = trailer::hashed_length(image);
     let (sum, checked) = digest_during(image, length, |gate| check_pages(image, gate));
-    let (sum, checked) = (sum?, checked?);
+    let sum = sum?;
+    let checked = checked?;
     let file_sha256 = to_hex(&hash_to_end(image, sum.clone(), length)?);
     build_report(image, checked, finish_digest(sum), file_sha256)
 }
@@ -217,7 +218,8 @@ pub(super) fn check_no_missing_keys(image: &BoltFile, used: &PageSet, gaps: Revi
     if newest > compacted && image.find_bucket(b"meta")?.is_none() {
         return Err(StorageError::new(image.file_location(), RowError::IncompleteCopy));
     }
-    let (hasher, mut keys) = (RandomState::new(), HashSet::new());
+    let hasher = RandomState::new();
+    let mut keys = HashSet::new();
     visit_free_rows(image, used, |key, value| {
         let change = RowKey::parse(key).ok().filter(|change| change.rev.main > newest);
         if let Some(Ok(pair)) = change.map(|change| change.parse_value(value))
@@ -288,7 +290,8 @@ mod tests {
     fn copy_without_meta_bucket_lacks_keys() {
         let pair = StoredKeyValue { key: b"k", created: 2, modified: 2, version: 1, value: b"v", lease: 0 };
         let file = |rows| fixture::database_file(&[("key", rows)]);
-        let (empty, incomplete) = (file(vec![]), file(vec![(row_key(2, 0, false), row_value(&pair))]));
+        let empty = file(vec![]);
+        let incomplete = file(vec![(row_key(2, 0, false), row_value(&pair))]);
         assert_eq!(check_bytes(&incomplete).findings[0].problem.code(), "keys_missing");
         assert!(check_bytes(&empty).is_valid() && !check_bytes(&incomplete).is_valid());
     }
@@ -306,7 +309,8 @@ mod tests {
         let compacted = vec![(b"finishedCompactRev".to_vec(), row_key(50, 0, false))];
         let copied =
             fixture::database_file(&[("key", vec![row(b"kept", 10, 40), row(b"new", 51, 51)]), ("meta", compacted)]);
-        let (root, end) = (write_temp_database(&copied), copied.len() / PAGE);
+        let root = write_temp_database(&copied);
+        let end = copied.len() / PAGE;
         let root = BoltFile::open(&root.path).unwrap().active_meta().root;
         let with_free = |row: (Vec<u8>, Vec<u8>)| {
             // This row fills a page, so that the bucket gets its own page.
@@ -327,10 +331,8 @@ mod tests {
         );
         let file = write_temp_database(&torn);
         let control = Arc::new(ReadControl::new(true, true));
-        let (image, salvaged) = (
-            BoltFile::open(&file.path).unwrap(),
-            BoltFile::open_with_control(&file.path, Arc::clone(&control)).unwrap(),
-        );
+        let image = BoltFile::open(&file.path).unwrap();
+        let salvaged = BoltFile::open_with_control(&file.path, Arc::clone(&control)).unwrap();
         let codes = [read_snapshot_stats(&image).map(drop), read_keys(&image, KeyQuery::default(), |_| true).map(drop)];
         assert_eq!(codes.map(|read| read.unwrap_err().code()), ["keys_missing"; 2]);
         assert!(read_keys(&salvaged, KeyQuery::default(), |_| true).is_ok() && control.has_skipped_corruption());

@@ -51,8 +51,11 @@ fn copy_with_hash(image: &BoltFile, to: &File, path: &Path, gate: &ReadGate) -> 
 
 /// Computes the SHA-256 of a copy while it is written, and of the bytes after the data in the source.
 fn hash_copy(image: &BoltFile, copy: &File, path: &Path, gate: &ReadGate) -> Result<[u8; 32]> {
-    let (data, end) = (image.active_meta().data_length(), trailer::hashed_length(image));
-    let (mut sum, mut buffer, mut offset) = (Digest::new(&SHA256), vec![0; HASH_CHUNK_SIZE], 0);
+    let data = image.active_meta().data_length();
+    let end = trailer::hashed_length(image);
+    let mut sum = Digest::new(&SHA256);
+    let mut buffer = vec![0; HASH_CHUNK_SIZE];
+    let mut offset = 0;
     while offset < end {
         if image.read_control().is_stopped() {
             return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
@@ -87,7 +90,8 @@ pub(crate) fn copy_without_hash(image: &BoltFile, to: &File, path: &Path) -> Res
 
 fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, passed: &dyn Fn(u64)) -> Result<()> {
     let failed = |error| StorageError::new(FileLocation::for_file(path), StorageFileError::Write(error));
-    let (from, data) = (image.reopen_file()?, image.active_meta().data_length());
+    let from = image.reopen_file()?;
+    let data = image.active_meta().data_length();
     let mut offset = 0;
     while offset < data {
         if image.read_control().is_stopped() {

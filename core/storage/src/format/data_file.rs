@@ -29,7 +29,8 @@ impl TemporaryKey {
 
     /// Encrypts or decrypts the bytes at an offset.
     fn apply_cipher(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        let (block, skipped) = (offset / AES_CTR_IV_LEN as u64, usize::from(offset.to_le_bytes()[0]) % AES_CTR_IV_LEN);
+        let block = offset / AES_CTR_IV_LEN as u64;
+        let skipped = usize::from(offset.to_le_bytes()[0]) % AES_CTR_IV_LEN;
         if skipped > 0 {
             let mut aligned = [&vec![0; skipped], &*bytes].concat();
             self.apply_cipher(&mut aligned, offset - skipped as u64)?;

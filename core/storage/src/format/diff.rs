@@ -257,9 +257,12 @@ fn compare_rows(
     let compacted = [a.span.compacted_revision(), b.span.compacted_revision()];
     let finished = [a.span.finished, b.span.finished];
     let mut joint = RowComparer { history: HistoryComparison::default(), compacted, finished, prefix, candidates };
-    let (mut store_a, mut store_b) = (KeyStore::open(a.image)?, KeyStore::open(b.image)?);
-    let (mut rows_a, mut rows_b) = (store_a.iter_rows(Some(gates[0])), store_b.iter_rows(Some(gates[1])));
-    let (upto_a, upto_b) = (a.revision.unwrap_or(i64::MAX), b.revision.unwrap_or(i64::MAX));
+    let mut store_a = KeyStore::open(a.image)?;
+    let mut store_b = KeyStore::open(b.image)?;
+    let mut rows_a = store_a.iter_rows(Some(gates[0]));
+    let mut rows_b = store_b.iter_rows(Some(gates[1]));
+    let upto_a = a.revision.unwrap_or(i64::MAX);
+    let upto_b = b.revision.unwrap_or(i64::MAX);
     let mut one = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
     let mut other = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
     loop {

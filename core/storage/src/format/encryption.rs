@@ -296,7 +296,8 @@ mod tests {
     use crate::format::view::{KeyQuery, KeyView};
 
     fn create_keys(directory: &Path, name: &str) -> (Recipients, Identities) {
-        let (key, path) = (age::x25519::Identity::generate(), directory.join(name));
+        let key = age::x25519::Identity::generate();
+        let path = directory.join(name);
         std::fs::write(&path, format!("\u{feff}# made today\r\n\r\n {} \r\n", key.to_string().expose_secret()))
             .unwrap();
         (Recipients::parse(&[key.to_public().to_string()]).unwrap(), Identities::read_files(&[path]).unwrap())
@@ -329,7 +330,8 @@ mod tests {
 
     #[test]
     fn snapshot_is_read_with_its_key_only_and_without_a_plain_copy_on_disk() {
-        let (home, snapshot) = (tempfile::tempdir().unwrap(), create_snapshot());
+        let home = tempfile::tempdir().unwrap();
+        let snapshot = create_snapshot();
         let (home, (recipients, own)) = (home.path(), create_keys(home.path(), "own"));
         let expected = Ok(crate::file::to_hex(&snapshot[snapshot.len() - 32..]));
         let encrypted = encrypt(&recipients, &snapshot);

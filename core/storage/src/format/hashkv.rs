@@ -79,7 +79,8 @@ pub(super) fn hash_rows<E: From<StorageError>>(
         hash.add_row(key, value, change);
         true
     })?;
-    let (newest, hash) = (span.newest_revision(), hash.crc);
+    let newest = span.newest_revision();
+    let hash = hash.crc;
     match (revision, compacted) {
         (Some(asked), _) if asked > newest => refused(RowError::FutureRevision { asked, newest }),
         (None, Some(compacted)) if compacted > newest => refused(RowError::Compacted { asked: newest, compacted }),
@@ -105,7 +106,8 @@ impl RetainedRows {
         upto: i64,
         compacted: i64,
     ) -> Result<Self, E> {
-        let (mut keys, mut ordinal) = (KeyMap::for_file(image), 0);
+        let mut keys = KeyMap::for_file(image);
+        let mut ordinal = 0;
         walk(&mut |_, _, change, pair| {
             if change.rev.main > upto {
                 return false;
@@ -156,7 +158,8 @@ struct HashKvHasher<'k> {
 
 impl HashKvHasher<'_> {
     fn add_row(&mut self, key: &[u8], value: &[u8], change: RowKey) {
-        let (ordinal, main) = (self.ordinal, change.rev.main);
+        let ordinal = self.ordinal;
+        let main = change.rev.main;
         self.ordinal += 1;
         let is_omitted = self.kept.is_some_and(|kept| {
             let by_compaction = main <= kept.compacted && kept.any_lives && !kept.contains(ordinal);

@@ -102,9 +102,12 @@ impl HistoryDigest {
     /// The file is corrupt.
     pub fn read(image: &BoltFile) -> Result<Self> {
         let range = read_range(image)?;
-        let (newest, mut spans, mut earlier_rows) = (range.newest_revision(), Vec::<RowSpan>::new(), 0);
+        let newest = range.newest_revision();
+        let mut spans = Vec::<RowSpan>::new();
+        let mut earlier_rows = 0;
         // `joined` continues the span before `open`, and replaces both if `open` stays too short.
-        let (mut open, mut joined) = (RowSpan::new(0), RowSpan::new(0));
+        let mut open = RowSpan::new(0);
+        let mut joined = RowSpan::new(0);
         let mut oldest = BTreeSet::<(i64, u32)>::new();
         for_each_put(image, |revision, sum, pair| {
             if pair.created > 0
@@ -176,8 +179,10 @@ impl HistoryDigest {
         let compacted = range.compacted_revision().unwrap_or(0);
         // In one history, the store that is compacted further has only rows that the other has too. Neither holds while a member has
         // not finished the same compaction.
-        let (is_subset, is_superset) = (range.finished.unwrap_or(0) >= self.compacted, compacted < self.compacted);
-        let (mut same_keys, mut is_contradicted) = (BTreeSet::<&(i64, u32)>::new(), false);
+        let is_subset = range.finished.unwrap_or(0) >= self.compacted;
+        let is_superset = compacted < self.compacted;
+        let mut same_keys = BTreeSet::<&(i64, u32)>::new();
+        let mut is_contradicted = false;
         for_each_put(image, |revision, sum, pair| {
             let at = later.partition_point(|span| span.last < revision);
             later.get_mut(at).into_iter().for_each(|span| span.add_row(revision, sum));
@@ -218,7 +223,8 @@ mod tests {
     /// Runs work on a store with a put at each of these revisions. From `fork` on, they have another value.
     fn with_store<T>(revisions: &[i64], fork: i64, compacted: i64, work: impl Fn(&BoltFile) -> Result<T>) -> T {
         let row = |main: &i64| {
-            let (key, value) = (main.to_string(), if *main < fork { b"a" } else { b"b" });
+            let key = main.to_string();
+            let value = if *main < fork { b"a" } else { b"b" };
             let pair =
                 StoredKeyValue { key: key.as_bytes(), created: *main, modified: *main, version: 1, value, lease: 0 };
             (row_key(*main, 0, false), row_value(&pair))
@@ -244,7 +250,8 @@ mod tests {
                 ("meta", meta),
             ]))
         };
-        let (old, new) = (write(old), write(new));
+        let old = write(old);
+        let new = write(new);
         let digest = HistoryDigest::read(&BoltFile::open(&old.path).unwrap()).unwrap();
         digest.compare_with(&BoltFile::open(&new.path).unwrap()).unwrap()
     }
@@ -264,7 +271,9 @@ mod tests {
         (last, compacted): (i64, i64),
         work: impl Fn(&BoltFile) -> Result<T>,
     ) -> T {
-        let (keys, mut live, mut rows) = (1 + seed * 13 % 50, std::collections::BTreeMap::new(), Vec::new());
+        let keys = 1 + seed * 13 % 50;
+        let mut live = std::collections::BTreeMap::new();
+        let mut rows = Vec::new();
         for main in 2..=last {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let key = if main == 2 { 0 } else { (seed >> 33) % keys };

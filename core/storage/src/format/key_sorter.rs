@@ -330,7 +330,8 @@ mod tests {
 
     /// Sorts random records, and compares them with a map. Returns whether the sorter has spilled, and whether it has dropped keys.
     fn compare_with_map(mut sorter: KeySorter, keys: usize) -> io::Result<(bool, bool)> {
-        let (mut rng, mut model) = (NumberGenerator::new(0x5027), BTreeMap::new());
+        let mut rng = NumberGenerator::new(0x5027);
+        let mut model = BTreeMap::new();
         for step in 0..3000_u32 {
             let number = rng.next_below(keys);
             let key = number.to_string().repeat(if number % 200 == 199 { BLOCK_BYTES / 2 } else { 9 }).into_bytes();

@@ -56,7 +56,8 @@ fn read_leases_with(
     })?;
     let leased_keys = keys.count_keys();
     let mut ids = keys.into_sorted_values().peekable();
-    let (mut totals, mut batch) = (LeaseTotals::default(), Vec::new());
+    let mut totals = LeaseTotals::default();
+    let mut batch = Vec::new();
     let mut send = |batch: Vec<_>| image.check_unchanged().map(|()| batch.is_empty() || take(batch));
     let is_complete = for_each_lease(image, |lease| {
         if batch.len() == most && !send(std::mem::take(&mut batch))? {

@@ -291,7 +291,8 @@ impl StoreRows<'_> {
     /// Returns the next row. Only its revision is decoded.
     pub(in crate::format) fn next_row(&mut self) -> Result<Option<StoreRow<'_>>> {
         let Some(walk) = &mut self.walk else { return self.image.check_nothing_skipped().map(|()| None) };
-        let (image, checks_values) = (self.image, self.image.read_control().skips_corruption());
+        let image = self.image;
+        let checks_values = self.image.read_control().skips_corruption();
         if self.is_first && walk.is_at_end() {
             self.is_first = false;
             let whole = self.gaps.map_or(Ok(()), |gaps| check_no_missing_keys(image, walk.visited_pages(), gaps));
@@ -519,7 +520,9 @@ mod tests {
         assert_eq!(change.parse_value(b""), Ok(StoredKeyValue::default()));
         let deleted = RowKey { is_tombstone: true, ..change };
         assert_eq!(deleted.parse_value(b"\x0a\x01a"), Ok(StoredKeyValue { key: b"a", ..StoredKeyValue::default() }));
-        let (rev, created, found) = (change.rev, 8, 8);
+        let rev = change.rev;
+        let created = 8;
+        let found = 8;
         let wrong = [
             (StoredKeyValue { modified: 8, ..GOOD }, RowError::OtherRevision { rev, found }),
             (StoredKeyValue { created, ..GOOD }, RowError::CreateRevision { rev, created }),
@@ -543,7 +546,8 @@ mod tests {
             fixture::database_file(&[("key", vec![(row_key(2, 0, false), row_value(&pair))]), ("meta", vec![])]);
         let file = write_temp_database(&whole);
         let image = BoltFile::open(&file.path).unwrap();
-        let (root, store) = (image.active_meta().root, image.find_bucket(KEY_BUCKET).unwrap().unwrap().root);
+        let root = image.active_meta().root;
+        let store = image.find_bucket(KEY_BUCKET).unwrap().unwrap().root;
         let crate::format::bolt::BucketRoot::Page(store) = store else { panic!("it is inline") };
         let read = |lost: Option<u64>| {
             let mut bytes = whole.clone();

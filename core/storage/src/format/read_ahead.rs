@@ -144,7 +144,8 @@ pub(super) fn digest_during<T>(
 /// Like [`hash_during`], for the CRC-32C of the whole file.
 pub(super) fn compute_crc_during<T>(image: &BoltFile, work: impl FnOnce(&ReadGate) -> T) -> (Result<u32>, T) {
     read_during(image, work, |gate| {
-        let (mut crc, reader) = (0, SequentialReader::new(image, image.file_length()));
+        let mut crc = 0;
+        let reader = SequentialReader::new(image, image.file_length());
         reader.read_remaining(gate, |piece| crc = crc32c::crc32c_append(crc, piece)).map(|()| crc)
     })
 }
@@ -276,7 +277,8 @@ impl<'i> SequentialReader<'i> {
 
     /// Fills the buffer, or as much of it as is left. An empty result is the end.
     pub(super) fn read_next<'b>(&mut self, buffer: &'b mut [u8]) -> Result<&'b [u8]> {
-        let (image, offset) = (self.image, self.offset);
+        let image = self.image;
+        let offset = self.offset;
         if image.read_control().is_stopped() {
             return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
         }

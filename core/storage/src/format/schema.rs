@@ -297,7 +297,8 @@ struct MemberJson {
 /// Decodes the JSON of a member.
 pub(crate) fn decode_member(bytes: &[u8]) -> Result<Member, RecordError> {
     let MemberJson { id, peer_urls, client_urls, name, is_learner } = parse_json("the member", bytes)?;
-    let (peer_urls, client_urls) = (peer_urls.unwrap_or_default(), client_urls.unwrap_or_default());
+    let peer_urls = peer_urls.unwrap_or_default();
+    let client_urls = client_urls.unwrap_or_default();
     Ok(Member { id: MemberId(id), name, peer_urls, client_urls, is_learner })
 }
 
@@ -360,7 +361,8 @@ pub struct Alarm {
 /// # Errors
 /// The row is not an alarm.
 pub fn parse_alarm(key: &[u8]) -> Result<Alarm, RecordError> {
-    let (mut member, mut kind) = (0, 0);
+    let mut member = 0;
+    let mut kind = 0;
     let mut fields_of = || -> Result<(), ProtobufError> {
         for field in read_fields(key) {
             let field = field?;
@@ -526,7 +528,9 @@ impl RoleRecord {
 }
 
 fn parse_permission(value: &[u8]) -> Result<PermissionRecord, RecordError> {
-    let (mut access, mut key, mut range_end) = (KeyAccess::Read, Vec::new(), Vec::new());
+    let mut access = KeyAccess::Read;
+    let mut key = Vec::new();
+    let mut range_end = Vec::new();
     for_each_field("the permission", value, |field| {
         match field.number {
             1 => {
@@ -602,7 +606,9 @@ impl LeaseRecord {
     /// The row is corrupt, or its value belongs to another lease.
     pub fn parse(key: &[u8], value: &[u8]) -> Result<Self, RecordError> {
         let id = LeaseId(parse_u64("the lease ID", key)?);
-        let (mut found, mut ttl, mut remaining) = (0, 0, 0);
+        let mut found = 0;
+        let mut ttl = 0;
+        let mut remaining = 0;
         let mut read = || -> Result<(), ProtobufError> {
             for field in read_fields(value) {
                 let field = field?;

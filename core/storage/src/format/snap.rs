@@ -115,7 +115,8 @@ impl SnapFile {
     /// # Errors
     /// The content is corrupt.
     pub fn parse(bytes: &[u8]) -> Result<Self, SnapFileError> {
-        let (mut crc, mut data) = (0, &[][..]);
+        let mut crc = 0;
+        let mut data = &[][..];
         visit_fields(bytes, |field| {
             match field.number {
                 1 => crc = u32::try_from(field.as_u64()?).map_err(|_| ProtobufError::TooLong)?,

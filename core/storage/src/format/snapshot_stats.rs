@@ -89,7 +89,9 @@ pub(super) struct StatsCollector {
 
 impl StatsCollector {
     pub(super) fn new(image: &BoltFile, depth: RowCheckLevel) -> Self {
-        let (span, records, live) = (StoreRevisionRange::default(), ClusterRecords::default(), KeyMap::for_file(image));
+        let span = StoreRevisionRange::default();
+        let records = ClusterRecords::default();
+        let live = KeyMap::for_file(image);
         let gaps = read_compactions(image).ok().map(RevisionGaps::after_compaction);
         StatsCollector { depth, hash: 0, rows: 0, changes: 0, leased: 0, live, span, gaps, records, rancher: None }
     }
@@ -106,7 +108,9 @@ impl StatsCollector {
         let StatsCollector { hash, rows, changes, leased, mut live, span, records, rancher, .. } = self;
         let span = StoreRevisionRange { last: span.last, ..records.applied.compacted_range() };
         let revision = span.last.map_or(0, |rev| rev.main);
-        let (keys, size, sha256) = (live.count_keys(), image.active_meta().data_length(), to_hex(sum));
+        let keys = live.count_keys();
+        let size = image.active_meta().data_length();
+        let sha256 = to_hex(sum);
         (SnapshotStats { hash, revision, keys, changes, leased, rows, size, sha256, rancher }, records, span)
     }
 

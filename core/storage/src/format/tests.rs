@@ -64,7 +64,9 @@ fn check_bytes(bytes: &[u8]) -> Result<FileCheckReport> {
 /// Returns the severity, the code and the location of each finding, without its wording.
 fn list_findings(checked: &FileCheckReport) -> String {
     let finding = |finding: &super::check::FileFinding| {
-        let (severity, problem, place) = (finding.severity, &finding.problem, finding.problem.file_location());
+        let severity = finding.severity;
+        let problem = &finding.problem;
+        let place = finding.problem.file_location();
         let location = (place.bucket.as_deref(), place.page, place.element, place.offset);
         format!("{severity:?} {} {location:?}\n", problem.code())
     };
@@ -138,7 +140,8 @@ fn every_flipped_bit_of_a_snapshot_is_refused() {
     let file = write_temp_database(&whole);
     let mut rng = NumberGenerator::new(0xF11B);
     for _ in 0..2000 {
-        let (at, bit) = (rng.next_below(whole.len()), rng.next_below(8));
+        let at = rng.next_below(whole.len());
+        let bit = rng.next_below(8);
         let before = file.replace_bytes(&[(at, whole[at] ^ 1 << bit)]);
         let refused = BoltFile::open(&file.path).and_then(|image| {
             let status = read_snapshot_stats(&image).map(|_| ());
@@ -270,7 +273,8 @@ fn walk_ends_in_any_bucket() {
         let bucket = BoltBucket { name: b"key"[..].into(), root: BucketRoot::Page(root), entry_offset: 0 };
         let mut visited = PageSet::new(image.active_meta().pages);
         let mut walk = TreeWalk::new(&image, &bucket, &mut visited, None);
-        let (mut rows, mut problems) = (0, 0);
+        let mut rows = 0;
+        let mut problems = 0;
         loop {
             match walk.next_row() {
                 Ok(None) => break,

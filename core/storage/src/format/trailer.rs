@@ -64,7 +64,9 @@ pub(crate) fn hashed_length(image: &BoltFile) -> u64 {
 /// # Errors
 /// The file has none: it is a member's database, or it was truncated or extended.
 pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
-    let (length, page, data) = (image.file_length(), image.active_meta().page_size, image.active_meta().data_length());
+    let length = image.file_length();
+    let page = image.active_meta().page_size;
+    let data = image.active_meta().data_length();
     image.stored_hash().ok_or_else(|| {
         let needed = data.saturating_add(SHA256_LENGTH as u64);
         let whole = length.is_multiple_of(u64::from(page));
@@ -80,7 +82,8 @@ pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
 pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
     let wrong = |cause: SnapshotHashError| Err(StorageError::new(image.file_location(), cause));
     let expected = get_stored_hash(image)?;
-    let (data, trailer) = (image.active_meta().data_length(), hashed_length(image));
+    let data = image.active_meta().data_length();
+    let trailer = hashed_length(image);
     if expected != *sum {
         image.database_file().mark_corrupt();
         wrong(SnapshotHashError::Mismatch { expected: to_hex(&expected), found: to_hex(sum) })

@@ -151,7 +151,8 @@ impl<'i> KeyView<'i> {
         if (self.left == 0 && !self.is_first) || !self.has_more()? {
             return Ok(None);
         }
-        let (mut page, mut bytes) = (Vec::new(), 0_usize);
+        let mut page = Vec::new();
+        let mut bytes = 0_usize;
         while self.left > 0 && bytes < PAGE_BYTES {
             let Some((key, data)) = self.found.peek_record() else { break };
             let (newest, item) = decode_record(key, data);
@@ -223,7 +224,8 @@ impl<'i> KeyView<'i> {
     }
 
     fn read_rows(&self, gate: Option<&ReadGate>, from: &[u8], sorter: &mut KeySorter) -> Result<StoreRevisionRange> {
-        let (mut span, mut data) = (self.span, Vec::new());
+        let mut span = self.span;
+        let mut data = Vec::new();
         let upto = self.wanted.revision.unwrap_or(i64::MAX);
         let mut store = KeyStore::open(self.image)?;
         let mut rows = store.iter_rows(gate);
@@ -349,7 +351,8 @@ pub fn select_keys<T>(
     revision: Option<i64>,
     mut select: impl FnMut(&StoredKeyValue<'_>) -> Option<T>,
 ) -> Result<BTreeMap<Vec<u8>, T>> {
-    let (mut span, upto) = (read_compactions(image)?, revision.unwrap_or(i64::MAX));
+    let mut span = read_compactions(image)?;
+    let upto = revision.unwrap_or(i64::MAX);
     let locate = |cause| StorageError::new(image.file_location(), cause);
     if let Some(asked) = revision {
         span.check_not_compacted(asked).map_err(locate)?;
@@ -410,7 +413,8 @@ fn read_key_history_with(
     budget: usize,
     mut take: impl FnMut(RowKey, StoredKeyValue<'_>) -> bool,
 ) -> Result<()> {
-    let (mut kept, mut left) = (Vec::new(), budget);
+    let mut kept = Vec::new();
+    let mut left = budget;
     let is_all = run_with_read_ahead(image, |gate| {
         for_each_retained_row(image, key, Some(gate), None, |change, value| {
             kept.push((change, Box::<[u8]>::from(value)));

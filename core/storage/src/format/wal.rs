@@ -285,7 +285,8 @@ impl WalReader {
                 self.next_segment += 1;
                 continue;
             };
-            let (segment, offset) = (self.next_segment.saturating_sub(1), open.offset);
+            let segment = self.next_segment.saturating_sub(1);
+            let offset = open.offset;
             let is_last = self.next_segment == self.segments.len();
             let problem = |cause: WalError| StorageError::new(record_location(&self.segments, segment, offset), cause);
             let failed = |source| {

@@ -136,7 +136,8 @@ impl MessageDecoder {
         content: FieldContent<'_>,
         depth: usize,
     ) -> Result<(String, Value)> {
-        let (mut name, mut value) = (String::new(), None);
+        let mut name = String::new();
+        let mut value = None;
         for part in read_fields(expect_bytes(content)?) {
             let part = part?;
             match part.number {
@@ -273,7 +274,8 @@ fn decode_time(message: &[u8], precision: chrono::SecondsFormat) -> Result<Value
     if message.is_empty() {
         return Ok(Value::Null);
     }
-    let (seconds, nanoseconds) = (find_number(message, 1)?.unwrap_or(0), find_number(message, 2)?.unwrap_or(0));
+    let seconds = find_number(message, 1)?.unwrap_or(0);
+    let nanoseconds = find_number(message, 2)?.unwrap_or(0);
     let time = u32::try_from(nanoseconds).ok().and_then(|rest| chrono::DateTime::from_timestamp(seconds, rest));
     Ok(Value::Text(time.ok_or(DecodeError::Time)?.to_rfc3339_opts(precision, true)))
 }

@@ -113,7 +113,8 @@ fn describe_removed_version(version: &str, kind: &str) -> Option<String> {
 
 /// Removes the addresses and ports that were allocated to a service: by now they may be taken, or out of range.
 fn remove_addresses(service: &mut Record) -> Option<String> {
-    let (stored, mut removed) = (service.clone(), Vec::new());
+    let stored = service.clone();
+    let mut removed = Vec::new();
     let spec = service.get_record_mut("spec")?;
     let mut remove = |record: &mut Record, name: &str| {
         let old = record.remove(name).and_then(|old| serde_json::to_string(&old).ok());

@@ -123,7 +123,8 @@ fn decode_protobuf(
             let metadata = find_bytes(message, 1)?.unwrap_or_default();
             let id = schema.metadata_type().ok_or(DecodeError::FieldType)?;
             let metadata = Value::Record(decoder.decode_message(id, metadata)?);
-            let (api_version, kind) = (api_version.to_owned(), kind.to_owned());
+            let api_version = api_version.to_owned();
+            let kind = kind.to_owned();
             ([("metadata", metadata)].into_iter().collect(), Some(OmittedFields::UnknownKind { api_version, kind }))
         }
     };

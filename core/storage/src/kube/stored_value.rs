@@ -115,7 +115,8 @@ pub fn describe_storage_format(value: &[u8]) -> String {
 /// Returns the name of the key or KMS plugin in `k8s:enc:PROVIDER:VERSION:NAME:`. A name with a colon is cut there.
 pub fn find_encryption_key(value: &[u8]) -> Option<&str> {
     let mut parts = value.strip_prefix(ENCRYPTION_PREFIX)?.split(|byte| *byte == b':');
-    let (name, _data) = (parts.nth(2)?, parts.next()?);
+    let name = parts.nth(2)?;
+    let _data = parts.next()?;
     std::str::from_utf8(name).ok()
 }
 

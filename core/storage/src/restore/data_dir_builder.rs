@@ -230,7 +230,8 @@ fn find_leftovers(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf
         let is_temporary = prefix.is_some_and(|prefix| name.as_encoded_bytes().starts_with(prefix));
         wal_dir.is_some_and(|wal| parent_dir(wal) == data_dir && (wal.file_name() == Some(name) || is_temporary))
     };
-    let (mut leftovers, mut others) = (Vec::new(), Vec::new());
+    let mut leftovers = Vec::new();
+    let mut others = Vec::new();
     for entry in std::fs::read_dir(data_dir).map_err(io_error("read", data_dir, DATA_DIR))? {
         let name = entry.map_err(io_error("read", data_dir, DATA_DIR))?.file_name();
         if name.to_str().and_then(|name| name.strip_prefix(TEMPORARY_PREFIX)).is_some_and(is_random_suffix) {
@@ -330,7 +331,8 @@ mod tests {
     fn remains_of_a_killed_restore_are_removed() {
         let home = tempfile::tempdir().unwrap();
         for (name, wal) in [("a", None), ("b", Some("wal")), ("c", Some("c/log"))] {
-            let (data, wal) = (home.path().join(name), wal.map(|wal| home.path().join(wal)));
+            let data = home.path().join(name);
+            let wal = wal.map(|wal| home.path().join(wal));
             let wal = wal.as_deref();
             // Killed before the first rename, between both, and again with the remains of those.
             begin_restore(&data, wal).leave_unfinished();
@@ -359,7 +361,8 @@ mod tests {
     #[test]
     fn wal_dir_in_use_is_not_removed() {
         let home = tempfile::tempdir().unwrap();
-        let (data, wal) = (home.path().join("data"), home.path().join("wal"));
+        let data = home.path().join("data");
+        let wal = home.path().join("wal");
         let mut builder = begin_restore(&data, Some(&wal));
         builder.rename_wal_dir().unwrap();
         builder.leave_unfinished();
@@ -373,7 +376,8 @@ mod tests {
     #[test]
     fn failed_restore_leaves_nothing_and_second_one_is_refused() {
         let home = tempfile::tempdir().unwrap();
-        let (data, wal) = (home.path().join("a/data"), home.path().join("wal"));
+        let data = home.path().join("a/data");
+        let wal = home.path().join("wal");
         let mut builder = begin_restore(&data, Some(&wal));
         let busy = DataDirBuilder::prepare(&data, None, 1).unwrap_err();
         let full = DataDirBuilder::prepare(&home.path().join("b"), None, u64::MAX / 2).unwrap_err();

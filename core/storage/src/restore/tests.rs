@@ -45,10 +45,12 @@ fn check_database(db: &Path) -> FileCheckReport {
 
 /// Returns the paths below a directory with their modes.
 fn list_files(directory: &Path) -> Vec<String> {
-    let (mut found, mut directories) = (Vec::new(), vec![directory.to_owned()]);
+    let mut found = Vec::new();
+    let mut directories = vec![directory.to_owned()];
     while let Some(below) = directories.pop() {
         for entry in std::fs::read_dir(below).unwrap().flatten() {
-            let (path, meta) = (entry.path(), entry.metadata().unwrap());
+            let path = entry.path();
+            let meta = entry.metadata().unwrap();
             let shown = path.strip_prefix(directory).unwrap().display().to_string();
             found.push(format!(
                 "{shown} {:o} {}",
@@ -88,7 +90,8 @@ fn restore_changes_only_the_members() {
                 format!("member/wal/{} 600 64000000", FIRST_WAL_NAME)
             ]
         );
-        let (mut old, mut new) = (rows(&source.path), rows(&restored.db));
+        let mut old = rows(&source.path);
+        let mut new = rows(&restored.db);
         for changed in ["members", "members_removed", "meta"] {
             old.remove(changed);
             new.remove(changed);
@@ -165,7 +168,8 @@ fn target_version_and_alarms_are_applied() {
 #[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn refused_restore_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
-    let (data, wal) = (home.path().join("data"), home.path().join("wal"));
+    let data = home.path().join("data");
+    let wal = home.path().join("wal");
     let source = small_snapshot(3);
     let defaults = default_spec(&data);
     let no_sum = write_temp_database(&fixture::database_file(&buckets(3)));
@@ -277,7 +281,8 @@ fn restore_with_changed_leaf(
         page[8..10] == [2, 0] && page.get(16 + position..).is_some_and(|row| row.starts_with(key))
     };
     change(bytes.chunks_mut(fixture::PAGE).find(|page| is_leaf_of_key(page)).unwrap());
-    let (source, home) = (write_temp_database(&fixture::with_hash(bytes)), tempfile::tempdir().unwrap());
+    let source = write_temp_database(&fixture::with_hash(bytes));
+    let home = tempfile::tempdir().unwrap();
     restore_from(&source, &default_spec(&home.path().join("data"))).err().map(|error| error.code())
 }
 

@@ -12,7 +12,8 @@ const SECOND: i64 = 1_000_000_000;
 pub(super) fn flatten_row(row: Value, columns: Option<&'static [Column]>) -> Vec<Value> {
     let Value::Record(record) = &row else { return vec![row] };
     let columns = columns.map_or_else(|| find_columns(record), list_columns);
-    let (mut shared, mut inner) = (Record::new(), Vec::new());
+    let mut shared = Record::new();
+    let mut inner = Vec::new();
     add_cells(&mut shared, &mut inner, "", &columns, &row);
     if inner.is_empty() {
         return vec![Value::Record(shared)];
@@ -28,10 +29,12 @@ fn add_cells(cells: &mut Record, rows: &mut Vec<Record>, prefix: &str, columns: 
         match (column.kind(), value) {
             (Kind::Record(inner), _) => add_cells(cells, rows, &format!("{name}."), &list_columns(inner), value),
             (Kind::List(&Kind::Record(inner)), _) => {
-                let (prefix, inner) = (format!("{name}."), list_columns(inner));
+                let prefix = format!("{name}.");
+                let inner = list_columns(inner);
                 add_cells(cells, rows, &prefix, &inner, &Value::Null);
                 for item in value.as_list().unwrap_or_default() {
-                    let (mut own, mut deeper) = (Record::new(), Vec::new());
+                    let mut own = Record::new();
+                    let mut deeper = Vec::new();
                     add_cells(&mut own, &mut deeper, &prefix, &inner, item);
                     deeper.resize(deeper.len().max(1), Record::new());
                     rows.extend(deeper.into_iter().map(|row| overlay_cells(&own, row)));

@@ -149,7 +149,8 @@ impl<'a> FlowChecker<'a> {
         let takes_map =
             |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
         let mut positional: Vec<_> = args.iter().collect();
-        let (mut named, mut may_have) = (Vec::new(), Some(Vec::new()));
+        let mut named = Vec::new();
+        let mut may_have = Some(Vec::new());
         // The map may come before or after a closure.
         let map_at = args.iter().enumerate().rposition(|(at, arg)| arg.value.name() == Some("map") && !takes_map(at));
         if let Some(TypedExpr { expr, value: ScriptType::Map(map) }) = map_at.map(|at| positional.remove(at)) {

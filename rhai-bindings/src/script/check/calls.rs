@@ -332,7 +332,8 @@ impl<'a> FlowChecker<'a> {
         let is_stream = matches!(site.args.first()?.value, ScriptType::Rows(_));
         let collect =
             |item: ScriptType| if is_stream { ScriptType::Rows(Rc::new(item)) } else { ScriptType::list_of(item) };
-        let (mut answer, mut changed) = (ScriptType::Any, None);
+        let mut answer = ScriptType::Any;
+        let mut changed = None;
         if let Some(closure) = args.first().filter(|first| first.name().is_none_or(|name| name == "closure")) {
             let has_params = !matches!(closure, ScriptType::Closure(ClosureType { params: 0, .. }));
             let sum = self.call_closure(closure, &[], None).0.join(args.get(1).copied().unwrap_or(&ScriptType::Unit));
@@ -497,7 +498,8 @@ pub(super) fn merge_maps(map: &MapType, other: &ScriptType) -> ScriptType {
 /// Calls that no function takes.
 impl FlowChecker<'_> {
     fn report_wrong_call(&mut self, site: &CallSite<'_>) -> ScriptType {
-        let (name, types) = (site.name, site.types());
+        let name = site.name;
+        let types = site.types();
         let receiver = types.get(..usize::from(site.is_method)).unwrap_or_default();
         let arities = self.functions.list_arities(name, receiver);
         let own = self.script.find_functions(name).next();
@@ -528,7 +530,8 @@ impl FlowChecker<'_> {
     }
 
     fn report_unknown_function(&mut self, site: &CallSite<'_>) -> ScriptType {
-        let (name, types) = (site.name, site.types());
+        let name = site.name;
+        let types = site.types();
         let receiver = types.get(..usize::from(site.is_method)).unwrap_or_default();
         let own = self.script.functions.iter().filter(|function| !function.is_closure());
         let mut known = self.functions.list_names(receiver);

@@ -147,7 +147,8 @@ impl<'a> FlowChecker<'a> {
             return (receiver.value, stored);
         };
         let is_replaced = rest.is_empty() && assignment.is_some_and(|assignment| assignment.operator.is_none());
-        let (expr, value) = (receiver.expr, receiver.value.clone());
+        let expr = receiver.expr;
+        let value = receiver.value.clone();
         let (name, part, pos) = match *link {
             ChainLink::Method(call, pos) => {
                 let is_method = !(ends_with_function && rest.is_empty());
@@ -168,7 +169,8 @@ impl<'a> FlowChecker<'a> {
             ChainLink::Field(name, pos) if is_replaced => (Some(name.to_owned()), ScriptType::Never, pos),
             ChainLink::Field(name, pos) => (Some(name.to_owned()), self.read_field(&value, name, pos), pos),
             ChainLink::Index(index) => {
-                let (key, pos) = (self.read_value(index), index.start_position());
+                let key = self.read_value(index);
+                let pos = index.start_position();
                 let part = if is_replaced { ScriptType::Never } else { self.read_index(&value, &key, pos) };
                 // The name may still become known.
                 if key == ScriptType::Never {

@@ -261,7 +261,8 @@ impl<'a> FlowChecker<'a> {
     /// Walks a function. A closure sees the variables around it, so its first parameters, which capture them, are
     /// skipped.
     fn walk_function(&mut self, function: &'a ScriptFunction, captured: usize) -> ScriptType {
-        let (id, variables) = (address_of(function), self.scope.len());
+        let id = address_of(function);
+        let variables = self.scope.len();
         let params = function.params.get(captured..).unwrap_or_default();
         for (index, name) in params.iter().enumerate() {
             self.slots.entry(ValueSlot::Parameter(id, index)).or_default();
@@ -299,8 +300,10 @@ impl<'a> FlowChecker<'a> {
         {
             return closure;
         }
-        let (variables, mut result) = (self.scope.len(), ScriptType::Nothing(None));
-        let (was_guarded, taken) = (self.traps.is_guarded, self.traps.taken.len());
+        let variables = self.scope.len();
+        let mut result = ScriptType::Nothing(None);
+        let was_guarded = self.traps.is_guarded;
+        let taken = self.traps.taken.len();
         for (index, statement) in statements.iter().enumerate() {
             result = self.walk_statement(statement);
             self.traps.is_guarded |= is_dry_run_exit(statement);
@@ -430,7 +433,8 @@ impl<'a> FlowChecker<'a> {
     }
 
     fn walk_try(&mut self, flow: &'a FlowControl) -> ScriptType {
-        let (tried, variables) = (self.walk_block(flow.body.statements()), self.scope.len());
+        let tried = self.walk_block(flow.body.statements());
+        let variables = self.scope.len();
         if let Expr::Variable(variable, ..) = &flow.expr {
             self.declare(&variable.1, address_of(&flow.expr), &self.describe_caught());
         }

@@ -107,7 +107,9 @@ impl EngineFunctions {
     /// Returns the signatures of a function whose first parameters may take these values, without these parameters.
     pub(super) fn describe_signatures(&self, name: &str, args: &[&ScriptType]) -> String {
         let closure = ScriptType::Closure(ClosureType { function: 0, params: 0 });
-        let (list, rows, map) = (ScriptType::list_of(TEXT), ScriptType::Rows(TEXT.into()), ScriptType::open_map(TEXT));
+        let list = ScriptType::list_of(TEXT);
+        let rows = ScriptType::Rows(TEXT.into());
+        let map = ScriptType::open_map(TEXT);
         let others =
             [ScriptType::Float(None), ScriptType::Char, ScriptType::Blob, ScriptType::Range, ScriptType::Cluster];
         let types = [&[TEXT, INTEGER, BOOLEAN, list, rows, map, closure][..], &others].concat();

@@ -125,8 +125,10 @@ impl<'a> FlowChecker<'a> {
         right: &TypedExpr<'a>,
         pos: Position,
     ) -> ScriptType {
-        let (a, b) = (&left.value, &right.value);
-        let (lefts, rights) = (list_samples(a), list_samples(b));
+        let a = &left.value;
+        let b = &right.value;
+        let lefts = list_samples(a);
+        let rights = list_samples(b);
         match (operator, a, b) {
             ("+", ScriptType::List(_), ScriptType::List(_)) => return a.join(b),
             ("+", ScriptType::Map(map), ScriptType::Map(_)) => return merge_maps(map, b),
@@ -139,8 +141,10 @@ impl<'a> FlowChecker<'a> {
             _ => {}
         }
         let is_exact = a.is_literal() && b.is_literal() && lefts.len() * rights.len() == 1;
-        let (expression, mut result, mut failure, mut has_worked) =
-            (format!("a {operator} b"), ScriptType::Never, None, false);
+        let expression = format!("a {operator} b");
+        let mut result = ScriptType::Never;
+        let mut failure = None;
+        let mut has_worked = false;
         // Among many literals, some show what the operator does.
         for (a, b) in lefts.iter().take(4).flat_map(|a| rights.iter().take(4).map(move |b| (a, b))) {
             match self.evaluate_sample(&expression, a, b) {
@@ -211,7 +215,8 @@ impl<'a> FlowChecker<'a> {
     }
 
     fn report_never_equal(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, verb: &str, pos: Position) {
-        let (left, right) = (left.value.name().unwrap_or_default(), right.value.name().unwrap_or_default());
+        let left = left.value.name().unwrap_or_default();
+        let right = right.value.name().unwrap_or_default();
         let has = |names: &[&str]| names.contains(&left) || names.contains(&right);
         let help = match (has(&["int", "float"]), has(&["string"])) {
             (true, true) => Some(

@@ -86,7 +86,8 @@ fn find_wrong_literal(
     result: &TypedExpr<'_>,
     literal: &ScriptType,
 ) -> Option<(&'static str, &'static str, &'static str)> {
-    let (name, is_order) = (find_last_name(result.expr)?, matches!(operator, "<" | "<=" | ">" | ">="));
+    let name = find_last_name(result.expr)?;
+    let is_order = matches!(operator, "<" | "<=" | ">" | ">=");
     let is_share =
         || CATALOGUE.iter().flat_map(|entry| entry.shape.columns()).any(|it| it.name == name && it.kind == Kind::Share);
     let is_above_one = matches!(literal, ScriptType::Int(Some(2..), None) | ScriptType::Float(Some(2.0..)));

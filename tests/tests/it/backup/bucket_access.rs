@@ -81,7 +81,8 @@ fn start_proxy(target: u16) -> (u16, Receiver<String>) {
 fn storage_with_a_private_ca_is_reached_directly_and_through_a_proxy() {
     let server = S3Server::start_with_tls();
     put_snapshot(&server);
-    let (variables, cacert) = (server.variables(), format!("cacert = {:?}", server.cacert.as_ref().unwrap()));
+    let variables = server.variables();
+    let cacert = format!("cacert = {:?}", server.cacert.as_ref().unwrap());
     let without_ca = with(&variables, "AWS_CA_BUNDLE", "");
     assert_eq!([read(None, "", &without_ca), read(None, &cacert, &without_ca)], ["store_tls", "ok"]);
 
@@ -104,7 +105,8 @@ fn storage_with_a_private_ca_is_reached_directly_and_through_a_proxy() {
 
 #[test]
 fn credentials_come_from_files_or_a_web_identity() {
-    let (server, home) = (S3Server::start(), TestHome::new());
+    let server = S3Server::start();
+    let home = TestHome::new();
     put_snapshot(&server);
     let endpoint = vec![("AWS_ENDPOINT_URL", server.endpoint())];
     assert_eq!(read(Some(&home), "", &endpoint), "store_credentials_missing");
@@ -141,8 +143,10 @@ fn credentials_come_from_files_or_a_web_identity() {
 
 #[test]
 fn server_side_encryption_is_requested_in_headers() {
-    let (server, home) = (S3Server::start(), TestHome::new());
-    let (proxy, directory) = (S3Proxy::start(&server), work_tree_root().join(BACKUPS));
+    let server = S3Server::start();
+    let home = TestHome::new();
+    let proxy = S3Proxy::start(&server);
+    let directory = work_tree_root().join(BACKUPS);
     home.write_file("key", &"k".repeat(32));
     for (number, (store, header)) in [
         ("sse = 'AES256'", "encryption: AES256"),
@@ -163,7 +167,9 @@ fn server_side_encryption_is_requested_in_headers() {
 
 #[test]
 fn unresponsive_storage_times_out_and_a_copy_corrupted_in_transit_is_not_kept() {
-    let (server, home, unresponsive) = (S3Server::start(), TestHome::new(), UnresponsiveServer::new());
+    let server = S3Server::start();
+    let home = TestHome::new();
+    let unresponsive = UnresponsiveServer::new();
     put_snapshot(&server);
     let variables = with(&server.variables(), "AWS_ENDPOINT_URL", &unresponsive.endpoint);
     assert_eq!(read(None, "timeout = '200ms'", &variables), "store_unreachable");

@@ -170,7 +170,9 @@ fn locked_backups_stay_and_machines_do_not_overwrite_each_other() {
 #[test]
 fn copies_reach_other_locations_once() {
     let setup = BucketSetup::start();
-    let (server, home, key) = (&setup.server, setup.cluster.home(), setup.create_key("key.txt"));
+    let server = &setup.server;
+    let home = setup.cluster.home();
+    let key = setup.create_key("key.txt");
     let old = setup.save("local");
     for end in ["db", "json"] {
         std::fs::rename(Path::new(&old).with_extension(end), home.join("local/before-upgrade").with_extension(end))

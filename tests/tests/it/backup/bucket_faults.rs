@@ -88,14 +88,15 @@ fn list_whole_backups(setup: &BucketSetup, address: &str) -> Vec<String> {
 #[test]
 fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
     let setup = BucketSetup::start();
-    let (server, key) = (&setup.server, setup.create_key("key.txt"));
+    let server = &setup.server;
+    let key = setup.create_key("key.txt");
     let old = setup.save("s3://bucket/first");
     // The upload has two parts. The number of free pages would depend on the timing of the commits.
     put_megabytes(&setup, 6);
     setup.cluster.run_etcdctl(&["defrag", "--command-timeout=60s"]);
     let address = "s3://bucket/prod";
-    let (line, copy) =
-        (format!("backup run {address} --keep-last 1 --encrypt-to {key}"), old.replace("/first/", "/prod/"));
+    let line = format!("backup run {address} --keep-last 1 --encrypt-to {key}");
+    let copy = old.replace("/first/", "/prod/");
     let cli_line = "backup run s3://bucket/prod --keep-last 1";
     let reset = || {
         for name in server.list_names(address) {
@@ -143,14 +144,16 @@ fn a_backup_is_whole_or_absent_after_a_fault_at_any_request() {
 #[test]
 fn a_restore_is_right_or_fails_after_a_fault_at_any_request() {
     let setup = BucketSetup::start();
-    let (home, file) = (setup.cluster.home(), setup.save("s3://bucket/prod"));
+    let home = setup.cluster.home();
+    let file = setup.save("s3://bucket/prod");
     let line = format!("snapshot restore plan {file} --initial-cluster a=http://127.0.0.1:2380 --data-dirs restored");
     let read_restored =
         || setup.cluster.caller.call_on_file(&home.join("restored/a.etcd"), "get", json!({ "key": "/counter" }));
     let remove = |directory: &str| drop(std::fs::remove_dir_all(home.join(directory)));
     setup.proxy.clear();
     setup.call(&line);
-    let (requests, expected) = (setup.proxy.requests(), read_restored().unwrap());
+    let requests = setup.proxy.requests();
+    let expected = read_restored().unwrap();
     for number in 1..=requests.len() {
         for case in list_cases(number) {
             ["restored", "state/etcdsh/fetched"].into_iter().for_each(remove);

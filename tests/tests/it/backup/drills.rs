@@ -288,7 +288,9 @@ fn ctrl_c_leaves_nothing() {
             seen(&|path| log(path).contains("serving client traffic"))
         }];
     for point in points {
-        let (cancel, profile, caller) = (CancelToken::new(), cluster.profile(), &cluster.caller);
+        let cancel = CancelToken::new();
+        let profile = cluster.profile();
+        let caller = &cluster.caller;
         let args = json_to_record(json!({ "file": file }));
         let ended = std::thread::scope(|scope| {
             let given = cancel.clone();

@@ -98,7 +98,8 @@ impl<'c> FollowSetup<'c> {
     #[track_caller]
     fn check_hash(&self, live: LiveHash) {
         let file = self.cluster.home().join("extracted.db");
-        let (name, revision) = (file.to_str().unwrap(), live.revision.to_string());
+        let name = file.to_str().unwrap();
+        let revision = live.revision.to_string();
         let output = self.run(&["backup", "extract", &self.address, name, "--revision", &revision]);
         assert!(output.status.success(), "{live:?}: {output:?}");
         let own = compute_hashkv(&open_store(&file, Default::default()).unwrap(), None, live.compacted).unwrap();
@@ -153,7 +154,8 @@ fn read_revision(cluster: &TestCluster) -> i64 {
 }
 
 fn read_hash(cluster: &TestCluster, revision: i64) -> LiveHash {
-    let (runner, profile) = (shared_runner(), cluster.profile());
+    let runner = shared_runner();
+    let profile = cluster.profile();
     let connected = runner.get_or_connect(profile).unwrap();
     let answer = wait_until("a member hashes", || {
         let deadline = connected.call_deadline();
@@ -230,8 +232,9 @@ fn compaction_is_a_gap_only_after_the_last_revision() {
 #[test]
 fn cluster_restored_in_place_starts_a_new_history() {
     let cluster = start_without_tls(1);
-    let (setup, copy, data) =
-        (FollowSetup::for_dir(&cluster), cluster.home().join("copy"), cluster.member("infra1").data_dir());
+    let setup = FollowSetup::for_dir(&cluster);
+    let copy = cluster.home().join("copy");
+    let data = cluster.member("infra1").data_dir();
     cluster.kill(&["infra1"]);
     copy_dir(&data, &copy);
     restart(&cluster, "infra1");
@@ -314,8 +317,10 @@ fn old_segments_are_merged_and_deleted() {
 
 #[test]
 fn encrypted_changes_outlast_the_store_the_follower_and_the_cluster() {
-    let (cluster, server) = (start_without_tls(1), S3Server::start());
-    let (proxy, key) = (S3Proxy::start(&server), cluster.home().join("key.txt"));
+    let cluster = start_without_tls(1);
+    let server = S3Server::start();
+    let proxy = S3Proxy::start(&server);
+    let key = cluster.home().join("key.txt");
     run_command(Command::new(find_tool("age-keygen")).arg("-o").arg(&key), "").unwrap();
     let recipient = run_command(Command::new(find_tool("age-keygen")).arg("-y").arg(&key), "").unwrap();
     let flags = ["--encrypt-to", recipient.trim()];

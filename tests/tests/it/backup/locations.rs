@@ -77,7 +77,8 @@ fn is_conditional(request: &S3Request) -> bool {
 #[test]
 fn listing_after_a_name_takes_one_request() {
     let setup = LocationSetup::start();
-    let (address, names) = ("s3://bucket/a b+c&ü", number_names(1_200));
+    let address = "s3://bucket/a b+c&ü";
+    let names = number_names(1_200);
     setup.add_files(address, &names);
     setup.add_files(address, &["0000-directory/file"]);
     let bucket = setup.open(address);
@@ -152,7 +153,8 @@ fn archived_object_is_marked_and_has_its_own_error() {
 #[test]
 fn objects_are_deleted_in_bulk_or_else_one_at_a_time() {
     let setup = LocationSetup::start();
-    let (location, names) = (setup.open(PROD), number_names(1_005));
+    let location = setup.open(PROD);
+    let names = number_names(1_005);
     setup.add_files(PROD, &names[2..]);
     setup.add_files(PROD, &["kept"]);
     run(location.delete_all(&names)).unwrap();
@@ -182,7 +184,8 @@ fn objects_are_deleted_in_bulk_or_else_one_at_a_time() {
 fn locked_object_stops_a_deletion_and_deleted_versions_are_counted() {
     let setup = LocationSetup::start();
     setup.server.create_bucket("locked", true);
-    let (location, names) = (setup.open("s3://locked/prod"), number_names(3));
+    let location = setup.open("s3://locked/prod");
+    let names = number_names(3);
     for name in &names {
         assert!(run(location.create(name, "x")).unwrap());
     }
@@ -262,7 +265,8 @@ fn only_one_of_concurrent_writers_creates_a_file() {
     let location = Location::open(&home.path().join("backups"), None, &home.caller_dirs()).unwrap();
     assert!(run(location.has_conditional_create()).unwrap());
     for name in number_names(10) {
-        let (location, name) = (&location, &name);
+        let location = &location;
+        let name = &name;
         let created = std::thread::scope(|scope| {
             let writers = [0, 1, 2, 3].map(|byte| scope.spawn(move || run(location.create(name, [byte])).unwrap()));
             writers.map(|writer| writer.join().unwrap())
@@ -338,7 +342,8 @@ fn every_request_survives_a_network_fault() {
     use S3Fault::{CutAfter, CutAnswer, CutBefore, CutRequest, Double, RefuseAfter};
     let check = |fault: S3Fault| {
         let setup = LocationSetup::start();
-        let (location, mut is_retry) = (setup.open(PROD), false);
+        let location = setup.open(PROD);
+        let mut is_retry = false;
         setup.proxy.set_rule(move |_| {
             let is_hit = !is_retry;
             is_retry = is_hit;
@@ -365,7 +370,8 @@ fn every_request_survives_a_network_fault() {
 #[test]
 fn retries_end_after_a_time_and_not_after_a_count() {
     let setup = LocationSetup::start();
-    let (location, start) = (setup.open(PROD), Instant::now());
+    let location = setup.open(PROD);
+    let start = Instant::now();
     setup.fail_if(S3Fault::Refuse(503), |_| true);
     let error = run(location.replace("a", "x")).unwrap_err();
     assert_eq!((error.code(), error.is_retryable()), ("store_unreachable", true));
@@ -395,7 +401,8 @@ fn denied_request_names_its_permission() {
 
 #[test]
 fn request_hook_sees_and_refuses_requests() {
-    let (home, seen) = (TestHome::new(), Arc::new(Mutex::new(Vec::new())));
+    let home = TestHome::new();
+    let seen = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&seen);
     let hook: RequestHook = Arc::new(move |kind, path| {
         log.lock().unwrap().push(format!("{kind} {}", path.file_name().unwrap().display()));

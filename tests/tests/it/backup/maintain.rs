@@ -33,7 +33,8 @@ fn list_unsteady_findings() -> Vec<&'static str> {
 
 /// Returns the settings of a cluster as a profile with backups and rules.
 fn format_profile(cluster: &TestCluster, name: &str, backups: &str, rules: &str) -> String {
-    let (profile, ignored) = (cluster.profile(), list_unsteady_findings());
+    let profile = cluster.profile();
+    let ignored = list_unsteady_findings();
     let endpoints: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();
     let files = [("cacert", profile.tls.cacert), ("cert", profile.tls.cert), ("key", profile.tls.key)];
     let files: String = files.into_iter().filter_map(|(name, path)| Some(format!("{name} = {:?}\n", path?))).collect();
@@ -92,8 +93,9 @@ fn start_run(home: &TestHome) -> Child {
 fn of_two_runs_one_works_and_a_killed_one_blocks_nothing() {
     let cluster = start_single(&[]);
     let read_revision = || cluster.call("quorum", serde_json::json!({})).unwrap()["revision"].clone();
-    let (slow, other, revision) =
-        (create_machine(&cluster, "sample = \"10min\""), create_machine(&cluster, ""), read_revision());
+    let slow = create_machine(&cluster, "sample = \"10min\"");
+    let other = create_machine(&cluster, "");
+    let revision = read_revision();
     let mut holder = start_run(&slow);
     wait_until("it has the lock", || {
         let leases = cluster.run_etcdctl(&["lease", "list"]);
@@ -143,7 +145,8 @@ fn full_cluster_gets_its_backup_without_a_lock_and_no_defragmentation() {
 
 #[test]
 fn report_says_how_far_an_encrypted_backup_in_a_bucket_was_checked() {
-    let (cluster, store) = (start_single(&[]), S3Server::start());
+    let cluster = start_single(&[]);
+    let store = S3Server::start();
     let home = create_machine(&cluster, "");
     let created = ProgramOutput::run(home.command(find_tool("age-keygen")).args(["-o", "key.txt"]));
     let key = created.stderr.split_whitespace().last().unwrap();

@@ -109,7 +109,8 @@ fn follow_accident(user: &PastUser<'_>, address: &str, options: &str) -> Recover
     etcdctl("del hundred/5 --prefix");
     etcdctl(&format!("put /registry/configmaps/default/app {CONFIG_MAP}"));
     etcdctl("put /k/a second");
-    let (keys, revision) = (user.read_keys()["kvs"].clone(), user.read_revision());
+    let keys = user.read_keys()["kvs"].clone();
+    let revision = user.read_revision();
     // Changes that arrive together have the same time.
     let time = user.wait_for_revision(address, revision);
     etcdctl("del /k/ --prefix");
@@ -137,13 +138,15 @@ fn point_in_time_is_read_and_restored() {
 
 /// etcd's own tool restores the files, and the server has the keys and the lease.
 fn check_extracted_files(user: &PastUser<'_>, good: &RecoveryTarget) {
-    let (cluster, at) = (user.cluster, &good.time);
+    let cluster = user.cluster;
+    let at = &good.time;
     for (name, option) in [("whole", ""), ("compacted", " --compact")] {
         let report = user.call(&format!("backup extract backups --at {at} {name}.db{option}"));
         assert_eq!((report["revision"].as_i64(), &report["changes"]), (Some(good.revision), &json!(114)), "{report}");
         assert!(!report["advice"].to_string().contains("user"), "the cluster has no users: {report}");
         let configs = MemberConfig::for_members(1, &cluster.home().join(name), false);
-        let (member, is_old) = (&configs[0], cluster.tools.version.to_string().starts_with("3.4"));
+        let member = &configs[0];
+        let is_old = cluster.tools.version.to_string().starts_with("3.4");
         let mut restore = cluster.command(cluster.tools.program(if is_old { "etcdctl" } else { "etcdutl" }));
         restore
             .args(["snapshot", "restore", &format!("{name}.db"), "--name", "m1", "--data-dir"])
@@ -191,7 +194,8 @@ fn decode_with_protoc(content: &[u8]) -> String {
 }
 
 fn check_reads(user: &PastUser<'_>, good: &RecoveryTarget) {
-    let (at, time_of_day) = (&good.time, good.time.split_once('T').unwrap().1.trim_end_matches('Z'));
+    let at = &good.time;
+    let time_of_day = good.time.split_once('T').unwrap().1.trim_end_matches('Z');
     for source in [format!("backups --at {at}"), format!("backups/ --at {time_of_day}"), format!("backups@{at}")] {
         assert_eq!(user.call(&format!("get /k/a --db {source}"))["value"], "second");
     }
@@ -261,8 +265,10 @@ fn check_history(user: &PastUser<'_>, good: &RecoveryTarget) {
 
 /// With `backups` in the profile, no command needs the address.
 fn check_profile(user: &PastUser<'_>, good: &RecoveryTarget) {
-    let (cluster, at) = (user.cluster, &good.time);
-    let (endpoint, backups) = (&cluster.profile().endpoints[0], cluster.home().join("backups"));
+    let cluster = user.cluster;
+    let at = &good.time;
+    let endpoint = &cluster.profile().endpoints[0];
+    let backups = cluster.home().join("backups");
     let config = format!("[profiles.prod]\nendpoints = [\"{endpoint}\"]\nbackups = {backups:?}\n");
     cluster.write_config(&config);
     let call = |line: &str| user.call(&format!("{line} --profile prod"));
@@ -281,7 +287,8 @@ fn check_profile(user: &PastUser<'_>, good: &RecoveryTarget) {
 }
 
 fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
-    let (cluster, at) = (user.cluster, &good.time);
+    let cluster = user.cluster;
+    let at = &good.time;
     let refuse = |time: &str, reason: &str| {
         let error = user.fail(&format!("get /k/a --db backups --at {time}"), "not_restorable");
         assert!(error.contains(reason) && error.contains("recovery window from"), "{error}");
@@ -322,7 +329,8 @@ fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
 
 #[test]
 fn encrypted_point_in_time_is_read_from_a_bucket() {
-    let (cluster, server) = (start_single("3.6"), S3Server::start());
+    let cluster = start_single("3.6");
+    let server = S3Server::start();
     let key = cluster.home().join("key.txt");
     run_command(Command::new(find_tool("age-keygen")).arg("-o").arg(&key), "").unwrap();
     let recipient = run_command(Command::new(find_tool("age-keygen")).arg("-y").arg(&key), "").unwrap();

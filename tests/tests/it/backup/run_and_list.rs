@@ -100,7 +100,8 @@ fn check_metadata_file(saved: &Json) {
 fn a_killed_run_leaves_no_corrupt_backup_and_no_lock() {
     let cluster = start_plain_member("3.6");
     let directory = cluster.home().join("backups");
-    let (log, args) = (cluster.home().join("strace.log"), json!({ "folder": directory, "keep_last": 2 }));
+    let log = cluster.home().join("strace.log");
+    let args = json!({ "folder": directory, "keep_last": 2 });
     let mut killed = 0;
     for calls in ["fsync", "?rename,?renameat", "renameat2", "?unlink,?unlinkat"] {
         // strace counts the calls of each thread.
@@ -161,7 +162,8 @@ fn concurrent_runs_save_a_backup_or_report_the_other_run() {
 
 #[test]
 fn clusters_in_one_directory_keep_each_others_backups() {
-    let (one, other) = (start_plain_member("3.6"), start_plain_member("3.5"));
+    let one = start_plain_member("3.6");
+    let other = start_plain_member("3.5");
     let directory = one.home().join("backups");
     let first = run_backup(&one, &directory, json!({ "keep_last": 1 }));
     let theirs = run_backup(&other, &directory, json!({ "keep_last": 1 }));
@@ -310,7 +312,8 @@ fn other_files_with_the_name_of_a_backup_are_listed_last() {
 #[test]
 fn a_failed_backup_removes_no_file() {
     let cluster = start_with_data("3.6", SandboxOptions::default());
-    let (file, directory) = (save_snapshot(&cluster, "file.db"), cluster.home().join("b"));
+    let file = save_snapshot(&cluster, "file.db");
+    let directory = cluster.home().join("b");
     let link = cluster.home().join("link");
     std::os::unix::fs::symlink("/no/such/folder", &link).unwrap();
     let mut table = CaseTable::default();

@@ -130,7 +130,8 @@ fn the_time_of_a_backup_is_not_before_its_data() {
 
 #[test]
 fn an_interrupted_backup_leaves_no_file() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     let pieces = snapshot_messages();
     server.set_answer(
         "Snapshot",
@@ -152,8 +153,11 @@ fn send_database(data: &[u8]) -> Vec<AnswerStep> {
 
 #[test]
 fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
-    let (etcd, store, mut caller) = (FakeEtcd::new(), S3Server::start(), TestCaller::new());
-    let (proxy, rest) = (S3Proxy::start(&store), std::sync::Arc::new(tokio::sync::Notify::new()));
+    let etcd = FakeEtcd::new();
+    let store = S3Server::start();
+    let mut caller = TestCaller::new();
+    let proxy = S3Proxy::start(&store);
+    let rest = std::sync::Arc::new(tokio::sync::Notify::new());
     let variables = proxy.variables();
     let read = move |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
     caller.dirs = caller.dirs.clone().with_variables(read);
@@ -182,7 +186,8 @@ fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
 
 #[test]
 fn corrupt_snapshots_replace_no_valid_backup_and_do_not_accumulate() {
-    let (server, caller) = (FakeEtcd::new(), TestCaller::new());
+    let server = FakeEtcd::new();
+    let caller = TestCaller::new();
     let directory = caller.home().join("backups");
     let mut data = std::fs::read(save_snapshot(&start_with_data("3.6", SandboxOptions::default()), "good.db")).unwrap();
     data.truncate(data.len() - 32);

@@ -169,7 +169,8 @@ fn count_steps(report: &Json, word: &str) -> usize {
 
 fn check_renewal_and_outage(version: &str, key: &str) {
     let cluster = CertCluster::start(version, 3, key);
-    let (described, processes) = (cluster.describe_certificates(), cluster.list_processes());
+    let described = cluster.describe_certificates();
+    let processes = cluster.list_processes();
     let writer = LoadWriter::start(&cluster, 50);
     writer.wait_for_writes();
     std::thread::scope(|scope| {
@@ -226,7 +227,8 @@ fn renewal_keeps_links_and_modes_and_can_be_undone() {
         "{ echo comment; cat certs/infra1.key certs/infra1.crt ca/ca.crt; } > real; chmod 440 real; ln real hard-link; \
          ln -sf ../real certs/infra1.crt",
     );
-    let (described, old) = (cluster.describe_certificates(), cluster.read_files());
+    let described = cluster.describe_certificates();
+    let old = cluster.read_files();
     assert_eq!(cluster.renew(json!({ "within": "30d" }))["changed"], false);
     assert!(cluster.run_etcdsh("cert renew --dry-run").stderr.contains("hard-link"));
     cluster.write_file("renew.rhai", "etcd.cert_renew();");
@@ -474,7 +476,8 @@ fn timer_fails_for_a_due_ca_and_finishes_its_interrupted_extension() {
 fn extension_after_an_undone_one_restarts_every_member() {
     let cluster = CertCluster::start("3.5", 3, EC);
     cluster.set_expiry(CA, 10 * 86_400);
-    let (args, first) = (json!({ "ca": true }), cluster.list_processes());
+    let args = json!({ "ca": true });
+    let first = cluster.list_processes();
     let outcome = cluster.run_until_crash("sandbox", &["outcome restart_member"], Some(1), "cert renew", &args);
     assert!(matches!(outcome, CrashOutcome::Crashed));
     let second = cluster.list_processes();

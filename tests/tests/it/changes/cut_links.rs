@@ -145,7 +145,9 @@ fn a_partitioned_member_does_not_delay_operations() {
 fn run_with_partition(proxied: &ProxiedPeers, operation: &str, member: &str, both: bool) -> Option<String> {
     let cluster = &proxied.cluster;
     wait_until_healthy(cluster, 3);
-    let (before, cut, fired) = (list_process_ids(cluster), Cell::new(false), proxied.fault_counts(member, both));
+    let before = list_process_ids(cluster);
+    let cut = Cell::new(false);
+    let fired = proxied.fault_counts(member, both);
     let after_one = |event: &OperationEvent| {
         if matches!(event, OperationEvent::Outcome { .. }) && !cut.replace(true) {
             crate::changes::procedure_faults::run_on_other_thread(|| proxied.cut_member(member, both));

@@ -107,7 +107,8 @@ fn flags_that_the_older_version_lacks_are_reported(#[case] version: &str, #[case
         .caller
         .call_for_value_with_closures(&cluster.profile(), "downgrade enable", args, &note, &[], CancelToken::new())
         .unwrap();
-    let (name, warnings) = (flag.split('=').next().unwrap(), warnings.into_inner().unwrap());
+    let name = flag.split('=').next().unwrap();
+    let warnings = warnings.into_inner().unwrap();
     assert!(warnings.iter().any(|warning| warning.contains(name)), "{warnings:?}");
     wait_until("the data is ready", || match downgrade_status(cluster) {
         status if status["stage"] == "ready" => Ok(()),

@@ -17,7 +17,8 @@ use etcdsh_tests::failures::error_text;
 
 /// Cancels an operation at the start of this step. Returns the text of its error, and the warnings.
 fn interrupt_at_step(cluster: &TestCluster, step: &str, name: &str, args: serde_json::Value) -> (String, Vec<String>) {
-    let (cancel, warnings) = (CancelToken::new(), RefCell::new(Vec::new()));
+    let cancel = CancelToken::new();
+    let warnings = RefCell::new(Vec::new());
     let events = |event: &OperationEvent| match event {
         OperationEvent::Intent { step: begun, .. } if begun == step => cancel.cancel(),
         OperationEvent::Warning { message } => warnings.borrow_mut().push(message.clone()),

@@ -68,7 +68,8 @@ impl ProxiedClients {
         args: Json,
         calls: &[(&str, &str)],
     ) -> (Json, Vec<(String, usize, String)>) {
-        let (before, hit) = (Cell::new(None), RefCell::new(Vec::new()));
+        let before = Cell::new(None);
+        let hit = RefCell::new(Vec::new());
         let events = |event: &OperationEvent| match event {
             OperationEvent::Intent { step, .. } => {
                 let Some((_, path)) = calls.iter().find(|(of, _)| of == step) else { return };
@@ -196,7 +197,8 @@ fn write_with_lost_answers(setup: VersionSetup) {
 fn a_failed_defragmentation_is_not_done() {
     run_on_versions(&["3.6"], |setup| {
         let proxied = ProxiedClients::start(setup, &[]);
-        let (cluster, profile) = (&proxied.cluster, proxied.profile_through_proxies());
+        let cluster = &proxied.cluster;
+        let profile = proxied.profile_through_proxies();
         let follower = cluster.list_followers().remove(0);
         let files = cluster.member(&follower).data_dir().join("member");
         std::fs::rename(files.join("snap"), files.join("moved")).unwrap();

@@ -59,7 +59,9 @@ fn run_during_restart(cluster: &TestCluster, down: bool, meanwhile: impl FnOnce(
             let allow: &[&str] = if down { &[] } else { &["not_restarted"] };
             let mut args = json_to_record(json!({ "members": [follower], "settle": "1s", "allow": allow }));
             args.insert("restart", Value::Closure(0));
-            let (caller, profile, cancel) = (&cluster.caller, cluster.profile(), CancelToken::new());
+            let caller = &cluster.caller;
+            let profile = cluster.profile();
+            let cancel = CancelToken::new();
             caller.call_for_value_with_closures(&profile, "rolling-restart", args, &|_| {}, &[Box::new(hold)], cancel)
         });
         has_begun.recv_timeout(Duration::from_secs(60)).unwrap();
@@ -189,7 +191,8 @@ fn take_over_lock(cluster: &TestCluster) {
     assert!(cluster.run_etcdctl(&["get", "etcdsh/change"]).contains("rolling-restart"), "the lock outlives its holder");
     wait_until_healthy(cluster, 3);
     let (caller, profile) = make_other_user(cluster);
-    let (start, first) = (Instant::now(), Cell::new(None));
+    let start = Instant::now();
+    let first = Cell::new(None);
     let report = caller.call_for_value_with_events(&profile, "defrag", json_to_record(json!({})), &|event| {
         if let (OperationEvent::Step { .. }, None) = (event, first.get()) {
             first.set(Some(start.elapsed()));
@@ -205,7 +208,8 @@ fn take_over_lock(cluster: &TestCluster) {
 
 #[test]
 fn resume_on_another_cluster_is_refused() {
-    let (mine, other) = (start_without_tls(3), start_without_tls(3));
+    let mine = start_without_tls(3);
+    let other = start_without_tls(3);
     let crashed = mine.run_until_crash("sandbox", &["step"], Some(2), "rolling-restart", &json!({ "settle": "1s" }));
     assert_eq!(crashed, CrashOutcome::Crashed);
     let id = mine.call("change list", json!({})).unwrap()[0]["id"].clone();
@@ -235,7 +239,8 @@ fn concurrent_resumes_run_once() {
     let id = cluster.call("change list", json!({})).unwrap()[0]["id"].clone();
     let resume = || cluster.call("change resume", json!({ "id": id }));
     let (first, second) = std::thread::scope(|scope| {
-        let (first, second) = (scope.spawn(resume), scope.spawn(resume));
+        let first = scope.spawn(resume);
+        let second = scope.spawn(resume);
         (first.join().unwrap(), second.join().unwrap())
     });
     let refused = match (first, second) {
@@ -265,7 +270,8 @@ fn step_for_a_removed_member_is_refused() {
 
 fn remove_planned_member(cluster: &TestCluster) {
     for operation in ["rolling-restart", "defrag"] {
-        let (members, before) = (list_member_ids(cluster), list_process_ids(cluster));
+        let members = list_member_ids(cluster);
+        let before = list_process_ids(cluster);
         let target = cluster.list_followers().into_iter().find(|name| members.contains_key(name)).unwrap();
         let id = members[&target].clone();
         let is_removed = Cell::new(false);

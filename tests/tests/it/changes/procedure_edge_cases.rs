@@ -110,7 +110,8 @@ fn closure_without_restart_stops_the_run() {
     let mut args = json_to_record(json!({ "wait": "2s" }));
     args.insert("restart", Value::Closure(0));
     let run = |args| {
-        let (caller, profile) = (&cluster.caller, cluster.profile());
+        let caller = &cluster.caller;
+        let profile = cluster.profile();
         caller.call_for_value_with_closures(
             &profile,
             "rolling-restart",

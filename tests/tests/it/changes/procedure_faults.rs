@@ -90,7 +90,8 @@ fn run_and_kill_leader(
     name: &str,
     args: Json,
 ) -> (Option<String>, Result<Json, Error>) {
-    let (step_count, killed) = (Cell::new(0), RefCell::new(None));
+    let step_count = Cell::new(0);
+    let killed = RefCell::new(None);
     let kill = |event: &OperationEvent| {
         if let OperationEvent::Outcome { .. } = event {
             step_count.set(step_count.get() + 1);
@@ -118,7 +119,8 @@ fn kill_leader_after_each_step(
     after: impl Fn(),
 ) -> (Vec<usize>, Vec<String>) {
     let members = cluster.sandbox.members().unwrap().len();
-    let (mut steps, mut stopped) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut stopped = Vec::new();
     loop {
         let at = numbers.next().expect("there is always another number");
         wait_until_healthy(cluster, members);
@@ -153,7 +155,8 @@ fn replace_completes_when_the_leader_dies_after_any_step() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let numbers = setup.own_numbers();
         let cluster = start_cluster(setup.version, SandboxOptions { members: 5, ..setup.options });
-        let (victim, old) = (RefCell::new(String::new()), RefCell::new(BTreeMap::new()));
+        let victim = RefCell::new(String::new());
+        let old = RefCell::new(BTreeMap::new());
         let before = || {
             let follower = cluster.list_followers().remove(0);
             old.replace(list_member_ids(&cluster));
@@ -162,7 +165,9 @@ fn replace_completes_when_the_leader_dies_after_any_step() {
             json!({ "member": follower, "wait": "30s" })
         };
         let after = || {
-            let (victim, old, new) = (victim.borrow(), old.borrow(), list_member_ids(&cluster));
+            let victim = victim.borrow();
+            let old = old.borrow();
+            let new = list_member_ids(&cluster);
             let changed: Vec<_> =
                 new.iter().filter(|(name, id)| old.get(*name) != Some(id)).map(|(name, _)| name).collect();
             assert_eq!(changed, [&*victim], "{old:?} {new:?}");
@@ -177,7 +182,8 @@ fn replace_completes_when_the_leader_dies_after_any_step() {
 
 #[test]
 fn rolling_restart_completes_when_the_leader_dies_after_any_step() {
-    let (boundaries, stops) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let boundaries = AtomicUsize::new(0);
+    let stops = AtomicUsize::new(0);
     run_on_versions(ETCD_VERSIONS, |setup| {
         let numbers = setup.own_numbers();
         let cluster = start_cluster(setup.version, setup.options);
@@ -187,7 +193,8 @@ fn rolling_restart_completes_when_the_leader_dies_after_any_step() {
             json!({ "settle": "1s", "wait": "30s" })
         };
         let after = || {
-            let (old, new) = (old.borrow(), list_process_ids(&cluster));
+            let old = old.borrow();
+            let new = list_process_ids(&cluster);
             assert!(new.iter().all(|(name, pid)| old[name] != *pid), "{old:?} {new:?}");
         };
         let (steps, stopped) = kill_leader_after_each_step(&cluster, numbers, "rolling-restart", before, after);
@@ -266,7 +273,9 @@ fn freeze_members(cluster: &TestCluster) {
     // The leader freezes after the first step, and stays frozen until the wait is over unless it thaws.
     let freeze = |thaws: bool| {
         let wait = if thaws { "1min" } else { "8s" };
-        let (fired, thawed, steps) = (RefCell::new(None::<String>), Cell::new(false), Cell::new(0));
+        let fired = RefCell::new(None::<String>);
+        let thawed = Cell::new(false);
+        let steps = Cell::new(0);
         let events = |event: &OperationEvent| match event {
             OperationEvent::Outcome { .. } => {
                 steps.set(steps.get() + 1);

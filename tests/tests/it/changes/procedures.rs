@@ -77,7 +77,8 @@ fn replace_recovers_a_member_with_stale_data_in_one_call(#[values("nu", "rhai")]
 fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first")] front_end: &str) {
     let cluster = TestCluster::start_three("3.6");
     wait_until_healthy(&cluster, 3);
-    let (leader, before) = (cluster.wait_for_leader(), list_process_ids(&cluster));
+    let leader = cluster.wait_for_leader();
+    let before = list_process_ids(&cluster);
     let report = match front_end {
         "nu" => run_nu(&cluster, "etcd rolling-restart {|m| etcd sandbox restart $m.name | ignore } --settle 1sec"),
         "rhai" => run_rhai(&cluster, "etcd.rolling_restart(|m| etcd.sandbox_restart(m.name), #{ settle: \"1s\" })"),
@@ -152,7 +153,8 @@ fn failing_closure_stops_the_run(#[values("nu", "rhai")] front_end: &str) {
 fn resume_repeats_a_restart_that_failed() {
     let cluster = TestCluster::start_three("3.7");
     wait_until_healthy(&cluster, 3);
-    let (down, calls) = (std::cell::Cell::new(true), std::cell::RefCell::new(Vec::new()));
+    let down = std::cell::Cell::new(true);
+    let calls = std::cell::RefCell::new(Vec::new());
     let restart = |member: Value| {
         let name = etcdsh_tests::value_to_json(&member)["name"].as_str().unwrap().to_owned();
         calls.borrow_mut().push(name.clone());

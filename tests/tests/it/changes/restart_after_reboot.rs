@@ -32,7 +32,8 @@ fn two_of_three_stopped_members_are_started() {
         let left = json!({ "path": cluster.home().join("left.db"), "member": "infra2" });
         assert_eq!(cluster.call("snapshot save", left).unwrap()["member"], "infra2");
 
-        let (start, warnings) = (Instant::now(), RefCell::new(Vec::new()));
+        let start = Instant::now();
+        let warnings = RefCell::new(Vec::new());
         let events = |event: &OperationEvent| {
             if let OperationEvent::Warning { message } = event {
                 warnings.borrow_mut().push(message.clone());

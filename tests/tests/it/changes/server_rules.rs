@@ -186,7 +186,8 @@ fn check_three_members(version: &str) {
 }
 
 fn check_two_members(cluster: &TestCluster, follower: &str) {
-    let (new, newer) = (cluster.find_free_peer_url(), cluster.find_free_peer_url());
+    let new = cluster.find_free_peer_url();
+    let newer = cluster.find_free_peer_url();
     assert!(check_prediction(cluster, &add_learner(&new)) && remove_member(cluster, &new));
     // The third never starts.
     assert!(check_prediction(cluster, &add_voter(&new)));

@@ -24,7 +24,8 @@ use etcdsh_tests::failures::error_text;
 /// Writes a program that runs etcd and delays one of its system calls. The tracer is a grandchild, so the process itself is etcd.
 fn write_slow_etcd(directory: &Path, etcd: &Path, call: &str, delay: Duration) -> PathBuf {
     let strace = etcdsh_tests::find_strace();
-    let (script, trace) = (directory.join("slow-etcd"), directory.join("trace"));
+    let script = directory.join("slow-etcd");
+    let trace = directory.join("trace");
     let text = format!(
         "#!/bin/sh\ncase \"$1\" in --version) exec '{etcd}' --version;; esac\n\
          exec '{strace}' -D -f -qq -A -e signal=none -e trace={call} -e inject={call}:delay_enter={delay} -o '{trace}' '{etcd}' \"$@\"\n",
@@ -68,7 +69,8 @@ fn check_procedures(setup: VersionSetup) {
         ("member replace", json!({ "member": "infra2", "allow": ["member_healthy"] })),
     ];
     for (operation, args) in calls {
-        let (slowed, start) = (count_delays(&trace), Instant::now());
+        let slowed = count_delays(&trace);
+        let start = Instant::now();
         let report = cluster
             .call(operation, args)
             .unwrap_or_else(|error| panic!("{} {:?}", error_text(&error), error.partial_report()));
@@ -103,7 +105,8 @@ fn doctor_finds_a_slow_disk() {
 /// At 300 ms a write, the default sample of 4 s has room for 13 writes.
 #[test]
 fn doctor_finds_a_slow_disk_from_few_writes() {
-    let (directory, tools) = (tempfile::tempdir().unwrap(), etcdsh_tests::find_etcd("3.6"));
+    let directory = tempfile::tempdir().unwrap();
+    let tools = etcdsh_tests::find_etcd("3.6");
     let slow = write_slow_etcd(directory.path(), &tools.program("etcd"), "fdatasync", Duration::from_millis(300));
     let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra1".to_owned(), only)]);
@@ -137,7 +140,8 @@ fn defragmentation_completes_when_the_leader_dies() {
 
 /// A member does not serve while it copies its database. Without the leader there is no quorum until the copy is complete.
 fn defragment_without_leader(setup: VersionSetup) {
-    let (directory, version) = (tempfile::tempdir().unwrap(), setup.version);
+    let directory = tempfile::tempdir().unwrap();
+    let version = setup.version;
     let (cluster, trace) = start_with_slow_disk(setup, directory.path(), "pwrite64", Duration::from_millis(20));
     wait_until_healthy(&cluster, 3);
     if cluster.wait_for_leader() == "infra2" {
@@ -153,8 +157,11 @@ fn defragment_without_leader(setup: VersionSetup) {
     });
     wait_until_healthy(&cluster, 3);
     let (intent, begun) = mpsc::channel();
-    let (waited, is_copying, start) = (Cell::new(0), Cell::new(false), Instant::now());
-    let (cluster, trace) = (&cluster, &trace);
+    let waited = Cell::new(0);
+    let is_copying = Cell::new(false);
+    let start = Instant::now();
+    let cluster = &cluster;
+    let trace = &trace;
     let (ended, killed) = std::thread::scope(|scope| {
         let kill = scope.spawn(move || {
             begun.recv().ok()?;
@@ -182,7 +189,8 @@ fn defragment_without_leader(setup: VersionSetup) {
     });
     let report = ended.unwrap_or_else(|error| panic!("{version}: {} {:?}", error_text(&error), error.partial_report()));
     let killed = killed.expect("the defragmentation has begun");
-    let (waited, took) = (waited.get(), start.elapsed());
+    let waited = waited.get();
+    let took = start.elapsed();
     eprintln!("{version}: {killed} was killed, {waited} waiting events in {took:?}");
     assert_eq!((&report["ok"], &report["steps"][0]["outcome"]), (&json!(true), &json!("done")), "{report}");
     assert!(waited > 0, "there was no waiting event");

@@ -80,7 +80,8 @@ struct LoadedCluster<'c> {
 
 impl<'c> LoadedCluster<'c> {
     fn start(cluster: &'c TestCluster) -> Self {
-        let (sampler, writer) = (AvailabilitySampler::start(cluster), LoadWriter::start(cluster, RATE));
+        let sampler = AvailabilitySampler::start(cluster);
+        let writer = LoadWriter::start(cluster, RATE);
         LoadedCluster { cluster, writer, sampler }
     }
 

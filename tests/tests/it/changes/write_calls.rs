@@ -77,7 +77,8 @@ fn probe_write_detects_a_nospace_alarm(#[values("3.4", "3.5", "3.6", "3.7")] ver
     while cluster.run_etcdctl_with_input(&["put", "big"], &big).is_ok() {}
     assert_eq!(probe().unwrap_err().code(), "nospace");
     let view = cluster.observe().unwrap();
-    let (id, newest) = (view.members[0].member.id, view.newest_revision().unwrap());
+    let id = view.members[0].member.id;
+    let newest = view.newest_revision().unwrap();
     assert!(view.has_alarm(id, AlarmKind::NoSpace));
     let recovered = call_first_member(&cluster, async |node| {
         let writer = node.cluster_writer();
@@ -119,7 +120,10 @@ fn downgrade_calls_return_known_codes(#[case] version: &str, #[case] older: &str
             node.cluster_writer().enable_downgrade(older, make_deadline()).await
         }))
     };
-    let (first, idle, enabled, again) = (validate(older), cancel(), enable(), enable());
+    let first = validate(older);
+    let idle = cancel();
+    let enabled = enable();
+    let again = enable();
     assert_eq!([first, idle, enabled, again, validate(older), cancel(), cancel()], expected);
     if version != "3.4" {
         assert_eq!((validate("3.1.0"), validate("oldest")), ("bad_downgrade_target", "bad_downgrade_target"));

@@ -33,7 +33,8 @@ fn run_stops_when_its_endpoints_lead_to_another_cluster() {
         wait_until_healthy(&proxied.cluster, 3);
         for operation in ["defrag", "rolling-restart"] {
             let before = read_state(&other);
-            let (theirs, led) = (other.profile().endpoints[0].port(), Cell::new(false));
+            let theirs = other.profile().endpoints[0].port();
+            let led = Cell::new(false);
             let events = |event: &OperationEvent| {
                 if matches!(event, OperationEvent::Outcome { .. }) && !led.replace(true) {
                     proxied.redirect_to(|_| theirs);
@@ -70,7 +71,8 @@ fn run_stops_when_its_endpoints_lead_to_another_cluster() {
 /// The profile has the endpoints of one cluster and the hosts of another, one member of which is down.
 #[test]
 fn hosts_of_another_cluster_are_not_changed() {
-    let (mine, other) = (start_without_tls(3), start_without_tls(3));
+    let mine = start_without_tls(3);
+    let other = start_without_tls(3);
     wait_until_healthy(&mine, 3);
     wait_until_healthy(&other, 3);
     mine.kill(&["infra2"]);

@@ -181,7 +181,8 @@ fn an_empty_result_says_so() {
 #[test]
 fn etcdctl_runs_with_our_settings_and_without_warnings() {
     let cluster = start_cluster(1);
-    let (etcdsh, etcdctl) = (find_program("etcdsh"), cluster.etcdctl_for_profile(&cluster.profile()));
+    let etcdsh = find_program("etcdsh");
+    let etcdctl = cluster.etcdctl_for_profile(&cluster.profile());
     let script = format!(
         "export ETCDCTL_USER=other; eval \"$('{}' profile env -o raw)\"; '{}' put a b",
         etcdsh.display(),

@@ -177,7 +177,8 @@ fn events_are_json_lines(#[values("eval", "run")] front_end: &str) {
     let elapsed = |event: &Json| Duration::from_nanos(event["elapsed"].as_u64().unwrap());
     assert!(elapsed(waited[0]) < elapsed(waited[1]), "{waited:?}");
     assert_eq!(events.len(), of("warning").len() + waited.len() + 1, "{output:?}");
-    let (last, message) = (events.last().unwrap(), events.last().unwrap()["message"].as_str().unwrap());
+    let last = events.last().unwrap();
+    let message = events.last().unwrap()["message"].as_str().unwrap();
     assert_eq!((&last["event"], &last["code"]), (&json!("failed"), &json!("wait_timeout")), "{output:?}");
     assert!(message.contains("infra1") && !message.contains(['\x1b', '\n']), "{output:?}");
 
@@ -195,8 +196,8 @@ fn snapshot_shows_its_progress(#[values("eval", "nu")] front_end: &str) {
     for number in 0..20 {
         cluster.run_etcdctl_with_input(&["put", &format!("big/{number}")], &value).unwrap();
     }
-    let (rhai, nushell) =
-        ("etcd.snapshot_save(\"a.db\").member", "etcd snapshot save a.db --profile sandbox | get member");
+    let rhai = "etcd.snapshot_save(\"a.db\").member";
+    let nushell = "etcd snapshot save a.db --profile sandbox | get member";
     let mut terminal = TestTerminal::start(&call_command(&cluster, front_end, &[], rhai, nushell), 24, 80);
     assert_eq!(terminal.wait_for_exit(), 0);
     let written = terminal.read_output();

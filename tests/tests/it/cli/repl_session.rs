@@ -22,8 +22,8 @@ fn start_without_cluster(home: &TestHome, editor: &str) -> TestTerminal {
 #[test]
 fn each_pasted_line_is_a_command() {
     let shell = ClusterShell::start(1);
-    let (terminal, read) =
-        (&shell.terminal, |key: &str| shell.cluster.run_etcdctl(&["get", key, "--print-value-only"]));
+    let terminal = &shell.terminal;
+    let read = |key: &str| shell.cluster.run_etcdctl(&["get", key, "--print-value-only"]);
     paste(
         terminal,
         "# it's a note\r\nput /a 1\r\n\r\nput /b \\\r\n  2\r\n[20,\r\n 22]\r\n  .reduce(|a, b| a + b, 0)\r\n",

@@ -88,7 +88,9 @@ fn members_are_broken_without_a_quorum(#[values("3.4", "3.7")] version: &str) {
     let state_after = |name, how, leave_stopped| break_member(name, how, leave_stopped).unwrap()["state"].clone();
     cluster.run_etcdctl(&["put", "key", "value"]);
     let followers = cluster.list_followers();
-    let (first, second, last) = (followers[0].as_str(), followers[1].as_str(), &cluster.wait_for_leader());
+    let first = followers[0].as_str();
+    let second = followers[1].as_str();
+    let last = &cluster.wait_for_leader();
     assert_eq!(break_member(first, "killed", false).unwrap()["exit_code"], 137);
     assert_eq!(break_member(second, "stale-data", false).unwrap_err().code(), "no_quorum");
     assert_eq!(state_after(second, "stale-data", true), "stopped");

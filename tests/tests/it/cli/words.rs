@@ -224,7 +224,8 @@ fn upgrade_stops_at_an_old_program_and_is_resumed_as_the_message_says() {
 
 #[test]
 fn profile_without_its_password_is_shown_but_not_used() {
-    let (home, server) = (TestHome::new(), FakeEtcd::new());
+    let home = TestHome::new();
+    let server = FakeEtcd::new();
     home.write_file(
         "config/etcdsh/config.toml",
         &format!("[profiles.prod]\nendpoints = ['{}']\nuser = 'ann'", server_url(&server)),
@@ -247,7 +248,8 @@ fn unused_certificates_are_reported_for_other_machines() {
     assert!(!warns(&[("endpoints", "http://a.example")]));
     // 0.0.0.0 leads to the test's own server, but is no loopback address.
     let cluster = start_without_tls(1);
-    let (url, tls) = (cluster.member("infra1").client_url().replace("127.0.0.1", "0.0.0.0"), SandboxOptions::default());
+    let url = cluster.member("infra1").client_url().replace("127.0.0.1", "0.0.0.0");
+    let tls = SandboxOptions::default();
     let issuer = TestCluster::start("3.6", SandboxOptions { members: 1, ..tls });
     let words = format!("member list --endpoints {url} --cacert {}", issuer.profile().tls.cacert.unwrap().display());
     for output in [run(&cluster, 0, &format!("etcdsh {words}")), cluster.run_nu(&format!("etcd {words}"))] {
@@ -257,7 +259,8 @@ fn unused_certificates_are_reported_for_other_machines() {
 
 #[test]
 fn plugin_logs_to_a_file_without_a_level() {
-    let (home, server) = (TestHome::new(), FakeEtcd::new());
+    let home = TestHome::new();
+    let server = FakeEtcd::new();
     let mut nu = home.nu_command("nu_plugin_etcd", &format!("etcd member list --endpoints {}", server_url(&server)));
     ProgramOutput::run(nu.env("ETCDSH_LOG_FILE", home.path().join("log")));
     assert!(std::fs::read_to_string(home.path().join("log")).unwrap().contains("MemberList"));

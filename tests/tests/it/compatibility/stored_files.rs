@@ -134,7 +134,8 @@ fn compact_to_an_age_knows_the_revisions_by_time() {
 
 #[test]
 fn files_of_10ea7a7_are_read() {
-    let (stored, user) = (work_tree_root().join("tests/stored/10ea7a7"), TestCaller::new());
+    let stored = work_tree_root().join("tests/stored/10ea7a7");
+    let user = TestCaller::new();
     copy_dir(&stored.join("state"), &user.dirs.state);
     copy_dir(&stored.join("config"), &user.dirs.config);
     copy_dir(&stored.join("backups"), &user.home().join("backups"));
@@ -209,7 +210,9 @@ fn change_log_opens_at_every_time(#[values("d5d7a3e", "c63ae7b")] release: &str)
 #[case::d5d7a3e("d5d7a3e", 6)]
 #[case::c63ae7b("c63ae7b", 2)]
 fn encrypted_change_log_opens_with_its_unsent_events(#[case] release: &str, #[case] snapshots: usize) {
-    let (home, server, location) = (TestHome::new(), S3Server::start(), "s3://bucket/prod");
+    let home = TestHome::new();
+    let server = S3Server::start();
+    let location = "s3://bucket/prod";
     copy_dir(&find_stored(release, "encrypted/backups"), &server.path_of(location));
     let run = |words: &[&str]| {
         let mut command = home.command(find_program("etcdsh"));
@@ -252,8 +255,8 @@ fn recording_member_list_and_maintenance_state_of_d5d7a3e_are_read() {
     assert_eq!((members.cluster_id.to_string(), members.members.len()), ("f5db40a752155b19".to_owned(), 1));
 
     // The stored problem stays open, because a run without a cluster cannot check it.
-    let (endpoint, backups) =
-        (format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port()), home.path().join("backups"));
+    let endpoint = format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port());
+    let backups = home.path().join("backups");
     let config = format!("[profiles.prod]\nendpoints = [{endpoint:?}]\nbackups = {backups:?}\n");
     std::fs::write(dirs.config.join("config.toml"), config).unwrap();
     let report = run(&["maintain", "--profile", "prod", "--fail-on", "never"]).parse_json();

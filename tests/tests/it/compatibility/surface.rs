@@ -93,7 +93,8 @@ impl SurfaceList {
         for command in commands.as_array().unwrap() {
             for param in command["params"].as_array().unwrap() {
                 let text = |field: &str| param[field].as_str().unwrap_or_default().to_owned();
-                let (name, kind) = (command["name"].as_str().unwrap(), text("type"));
+                let name = command["name"].as_str().unwrap();
+                let kind = text("type");
                 // The short form of a flag follows in parentheses.
                 let full = text("name");
                 let long = full.split('(').next().unwrap();
@@ -223,7 +224,8 @@ impl WordScan {
             _ => String::new(),
         };
         let name_before = |index: usize, back: usize| index.checked_sub(back).map(name_at).unwrap_or_default();
-        let (mut function, mut is_test) = (String::new(), false);
+        let mut function = String::new();
+        let mut is_test = false;
         for (index, token) in tokens.iter().enumerate() {
             match token {
                 TokenTree::Group(group) if name_before(index, 1) == "#" => {

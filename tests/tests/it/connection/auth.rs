@@ -189,7 +189,8 @@ fn an_expired_token_is_renewed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
     let read = || cluster.call("get", json!({ "key": "a" })).unwrap();
     let fetched = |made: &[String]| made.iter().filter(|made| *made == "Authenticate").count();
     // The tokens of etcdctl expire first, so that the log shows only those of this program later.
-    let (mut count, mut since) = (expired(), Instant::now());
+    let mut count = expired();
+    let mut since = Instant::now();
     wait_until("no token has expired for three seconds", || {
         if expired() != count {
             (count, since) = (expired(), Instant::now());

@@ -57,7 +57,8 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
 #[test]
 fn endpoints_of_two_clusters_are_rejected_before_any_change() {
     let one = || TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
-    let (first, second) = (one(), one());
+    let first = one();
+    let second = one();
     let caller = &first.caller;
     let ids: Vec<Value> =
         [&first, &second].map(|cluster| cluster.call("quorum", json!({})).unwrap()["cluster_id"].clone()).to_vec();

@@ -27,9 +27,11 @@ fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) {
 #[test]
 fn new_connection_uses_renewed_files_and_ignores_incomplete_ones() {
     let cluster = start_member("3.6", true, false);
-    let (home, valid) = (cluster.home(), cluster.profile().tls);
+    let home = cluster.home();
+    let valid = cluster.profile().tls;
     let other = CertAuthority::new(home, "other", CertValidity::Current);
-    let (cacert, files) = (other.write_cacert(), other.issue_client("client", CertValidity::Current));
+    let cacert = other.write_cacert();
+    let files = other.issue_client("client", CertValidity::Current);
     let next = other.issue_client("next", CertValidity::Current);
     let tls = TlsSettings {
         cacert: Some(cacert.clone()),

@@ -167,7 +167,8 @@ fn check_defrag(home: &TestHome) {
 
 #[test]
 fn wrong_selections_are_refused_before_any_connection() {
-    let (home, server) = (TestHome::new(), StubServer::start_unresponsive());
+    let home = TestHome::new();
+    let server = StubServer::start_unresponsive();
     let endpoint = [format!("http://127.0.0.1:{}", server.port)];
     home.write_file(
         "config/etcdsh/config.toml",
@@ -209,7 +210,8 @@ fn wrong_selections_are_refused_before_any_connection() {
 #[test]
 fn ctrl_c_ends_the_calls_on_all_clusters() {
     for command in [&["health"][..], &["backup", "run", "backups"], &["defrag"]] {
-        let (home, server) = (TestHome::new(), UnresponsiveServer::new());
+        let home = TestHome::new();
+        let server = UnresponsiveServer::new();
         let describe = |name| describe_endpoints(name, std::slice::from_ref(&server.endpoint));
         home.write_file("config/etcdsh/config.toml", &["a", "b"].map(describe).concat());
         let mut program = home.command(find_program("etcdsh"));
@@ -226,7 +228,9 @@ fn ctrl_c_ends_the_calls_on_all_clusters() {
 #[cfg(target_os = "linux")]
 fn measure_command(home: &TestHome, line: &str) -> (Vec<Value>, Duration, u64) {
     let script = format!("ulimit -n 1024 && exec \"$0\" {line} --profiles all -o json > rows.json 2> errors.txt");
-    let (start, mut memory, mut code) = (Instant::now(), 0, 0);
+    let start = Instant::now();
+    let mut memory = 0;
+    let mut code = 0;
     let mut child = home.command("sh".into()).args(["-c", &script]).arg(find_program("etcdsh")).spawn().unwrap();
     wait_until_within(Duration::from_secs(120), "the command has ended", || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
@@ -240,7 +244,8 @@ fn measure_command(home: &TestHome, line: &str) -> (Vec<Value>, Duration, u64) {
     });
     // The code of an unoptimized build alone takes over 50 MB. That of a release build counts.
     let memory = if cfg!(debug_assertions) { memory - code } else { memory };
-    let (took, read) = (start.elapsed(), |name| std::fs::read_to_string(home.path().join(name)).unwrap());
+    let took = start.elapsed();
+    let read = |name| std::fs::read_to_string(home.path().join(name)).unwrap();
     (serde_json::from_str(&read("rows.json")).unwrap_or_else(|_| panic!("{}", read("errors.txt"))), took, memory)
 }
 
@@ -248,7 +253,8 @@ fn measure_command(home: &TestHome, line: &str) -> (Vec<Value>, Duration, u64) {
 #[test]
 #[cfg(target_os = "linux")]
 fn hundred_profiles_take_ten_seconds_and_100_mb_by_the_clock() {
-    let (home, frozen) = (TestHome::new(), start_cluster(3));
+    let home = TestHome::new();
+    let frozen = start_cluster(3);
     let mut live = vec![start_cluster(3)];
     live.extend((1..if is_full_run() { 20 } else { 1 }).map(|_| start_cluster(1)));
     let dead: Vec<_> = (0..3).map(|_| reserve_dead_port()).collect();

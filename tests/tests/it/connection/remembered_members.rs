@@ -69,7 +69,8 @@ fn cluster_is_maintained_while_its_only_endpoint_is_unreachable() {
 
 #[test]
 fn remembered_members_never_lead_to_another_cluster() {
-    let (cluster, other) = (start_without_tls(3), start_without_tls(1));
+    let cluster = start_without_tls(3);
+    let other = start_without_tls(1);
     let read_id = |of: &TestCluster| of.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     let port_of = |profile: Profile| profile.endpoints[0].port();
     let forward = FaultProxy::start_to(port_of(cluster.profile()));

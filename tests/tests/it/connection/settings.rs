@@ -68,7 +68,8 @@ fn etcdctl_variables_work_without_tls(#[values("3.4", "3.5", "3.6", "3.7")] vers
     let url = cluster.member("infra1").client_url().to_owned();
     let address = url.strip_prefix("http://").unwrap();
     let authority = CertAuthority::new(cluster.home(), "other", CertValidity::Current);
-    let (ca, client) = (authority.write_cacert(), authority.issue_client("client", CertValidity::Current));
+    let ca = authority.write_cacert();
+    let client = authority.issue_client("client", CertValidity::Current);
     let files = [
         ("ETCDCTL_CACERT", path_text(&ca)),
         ("ETCDCTL_CERT", path_text(&client.cert)),
@@ -117,7 +118,8 @@ fn etcdctl_variables_work_with_tls() {
 #[test]
 fn a_jwt_token_replaces_the_user() {
     let directory = tempfile::tempdir().unwrap();
-    let (private, public) = (directory.path().join("jwt.key"), directory.path().join("jwt.pub"));
+    let private = directory.path().join("jwt.key");
+    let public = directory.path().join("jwt.pub");
     let openssl = |args: &[&str]| {
         run_command(std::process::Command::new(etcdsh_tests::find_tool("openssl")).args(args), "").unwrap()
     };
@@ -128,7 +130,8 @@ fn a_jwt_token_replaces_the_user() {
     let options = SandboxOptions { members: 1, tls: false, auth: true, flags, ..SandboxOptions::default() };
     let cluster = TestCluster::start("3.7", options);
     cluster.run_etcdctl(&["put", "a", "1"]);
-    let (profile, url) = (cluster.profile(), cluster.member("infra1").client_url().to_owned());
+    let profile = cluster.profile();
+    let url = cluster.member("infra1").client_url().to_owned();
     let user = profile.user.unwrap();
     let token = shared_runner().block_on(async {
         let client = etcd_client::Client::connect([&url], None).await.unwrap();
@@ -243,7 +246,8 @@ fn a_password_without_tls_causes_one_warning() {
 #[test]
 fn request_without_time_left_is_not_sent() {
     let cluster = SharedCluster::join(true);
-    let (runner, profile) = (etcdsh_tests::shared_runner(), cluster.profile());
+    let runner = etcdsh_tests::shared_runner();
+    let profile = cluster.profile();
     let client = runner.get_or_connect(profile.clone()).unwrap();
     let status = async { client.node(&profile.endpoints[0])?.member_status(std::time::Instant::now()).await };
     let error = runner.block_on(status).unwrap_err();

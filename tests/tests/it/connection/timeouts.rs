@@ -42,7 +42,8 @@ fn check_failure_time(caller: &TestCaller, profile: &Profile, call: (&str, Value
 #[test]
 fn connections_end_at_their_timeout_by_the_clock() {
     let caller = TestCaller::new();
-    let (unresponsive, hole) = (StubServer::start_unresponsive(), BlackHole::new());
+    let unresponsive = StubServer::start_unresponsive();
+    let hole = BlackHole::new();
     let connect_timeout = Duration::from_secs(1);
     for (scheme, port, code) in [
         ("http", unresponsive.port, "handshake_timeout"),
@@ -57,7 +58,8 @@ fn connections_end_at_their_timeout_by_the_clock() {
 
 #[test]
 fn requests_end_at_their_timeout_by_the_clock() {
-    let (caller, server) = (TestCaller::new(), FakeEtcd::new());
+    let caller = TestCaller::new();
+    let server = FakeEtcd::new();
     let timeout = Duration::from_millis(1500);
     let profile = test_profile(&caller, &server_url(&server), &[]).with_timeout(timeout);
 
@@ -77,7 +79,8 @@ fn requests_end_at_their_timeout_by_the_clock() {
 /// Each of the two attempts to connect has a probe.
 #[test]
 fn probe_for_tls_takes_a_quarter_of_the_shorter_timeout_by_the_clock() {
-    let (caller, server) = (TestCaller::new(), StubServer::start_closing_unless_tls());
+    let caller = TestCaller::new();
+    let server = StubServer::start_closing_unless_tls();
     let timeout = Duration::from_secs(5);
     let profile = test_profile(&caller, &format!("http://127.0.0.1:{}", server.port), &[]).with_timeout(timeout);
     check_failure_time(&caller, &profile, ("member list", json!({})), "connection_lost", timeout / 2);

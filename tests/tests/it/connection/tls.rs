@@ -30,7 +30,8 @@ fn invalid_tls_files_are_refused_without_a_connection() {
     let home = caller.home();
     let file = |name: &str, content: &str| write_file(home, name, content);
     let good = CertAuthority::new(home, "good", CertValidity::Current);
-    let (ca, client) = (good.write_cacert(), good.issue_client("client", CertValidity::Current));
+    let ca = good.write_cacert();
+    let client = good.issue_client("client", CertValidity::Current);
     let other = good.issue_client("other", CertValidity::Current);
     let pem = std::fs::read_to_string(&ca).unwrap();
     let corrupt = file("damaged.crt", &pem.replacen("\nM", "\nX", 1));
@@ -53,8 +54,8 @@ fn invalid_tls_files_are_refused_without_a_connection() {
         ])
         .status();
     assert!(status.unwrap().success());
-    let (expired, future) =
-        (good.issue_client("expired", CertValidity::Expired), good.issue_client("future", CertValidity::NotYetValid));
+    let expired = good.issue_client("expired", CertValidity::Expired);
+    let future = good.issue_client("future", CertValidity::NotYetValid);
     let old = CertAuthority::new(home, "old", CertValidity::Expired).write_cacert();
     let with = |files: &CertFiles| vec![("cert", files.cert.clone()), ("key", files.key.clone())];
     let cases: Vec<(&str, Vec<(&str, PathBuf)>)> = vec![
@@ -300,7 +301,8 @@ fn rejected_certificates_have_their_own_codes() {
 fn self_signed_certificate_is_its_own_ca() {
     let server = TlsServer::start();
     let directory = server.cluster.sandbox.directory().join("certs");
-    let (cert, key) = (directory.join("infra1.crt"), directory.join("infra1.key"));
+    let cert = directory.join("infra1.crt");
+    let key = directory.join("infra1.key");
     let shows = |name: &str| {
         let name = format!("subjectAltName={name}");
         let mut openssl = std::process::Command::new(etcdsh_tests::find_tool("openssl"));

@@ -146,7 +146,8 @@ fn revoked_lease_takes_its_keys() {
             cluster.run_etcdctl(&["put", key, "v", "--lease", &lease]);
             lease
         };
-        let (lease, kubernetes) = (grant("/session/1"), grant("/registry/events/x"));
+        let lease = grant("/session/1");
+        let kubernetes = grant("/registry/events/x");
         let plan = cluster.call("lease revoke", json!({ "lease": lease, "dry_run": true })).unwrap();
         assert_eq!(plan["plan"][0]["reason"], "1 key is deleted with the lease: /session/1");
         assert_eq!(cluster.call("lease revoke", json!({ "lease": lease })).unwrap()["ok"], true);

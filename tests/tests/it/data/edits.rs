@@ -151,7 +151,8 @@ fn check_leases(cluster: &TestCluster) {
         let granted = cluster.run_etcdctl(&["lease", "grant", "600"]);
         granted.split_whitespace().nth(1).unwrap().to_owned()
     };
-    let (kept, gone) = (grant(), grant());
+    let kept = grant();
+    let gone = grant();
     run(cluster, "put", json!({ "key": "/lease/kept", "value": "1", "lease": kept }));
     cluster.run_etcdctl(&["put", "/lease/gone", "1", "--lease", &gone]);
     run(cluster, "delete", json!({ "prefix": "/lease/" }));

@@ -107,7 +107,8 @@ fn history_has_all_changes_of_a_key() {
 
 /// Writes during a read are not part of the history. Earlier ones are.
 fn check_concurrent_writes(cluster: &TestCluster) {
-    let (done, written) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let done = AtomicBool::new(false);
+    let written = AtomicUsize::new(0);
     let reads = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(Ordering::SeqCst) {
@@ -118,7 +119,8 @@ fn check_concurrent_writes(cluster: &TestCluster) {
             }
         });
         let mut reads = Vec::new();
-        let (mut of_deleted, mut of_living) = (0, 0);
+        let mut of_deleted = 0;
+        let mut of_living = 0;
         while of_deleted < 5 || of_living < 5 {
             let before = written.load(Ordering::SeqCst);
             let rows = change_lines(&read_history(cluster, "/raced"));
@@ -229,7 +231,8 @@ fn check_compaction(cluster: &TestCluster) {
     // Compact to the revision of a deletion. Some versions keep it. Cluster and snapshot agree.
     compact(12);
     let [k, leased] = check_same_history(cluster, "d.db", ["/k", "/leased"]);
-    let (k, leased) = (k.join(","), leased.join(","));
+    let k = k.join(",");
+    let leased = leased.join(",");
     assert!(["", "12 delete"].contains(&leased.as_str()), "{leased}");
     assert!(k.ends_with("18 put 1 five,19 put 2 six") && k.starts_with(&leased), "{k}");
     let limited = || cluster.call("history", json!({ "key": "/z", "limit": 5 })).unwrap();
@@ -274,7 +277,8 @@ fn check_put_and_delete_in_one_revision(cluster: &TestCluster) {
 
 /// Reads a key and a value that are not text.
 fn check_binary_values(cluster: &TestCluster) {
-    let (key, value) = (b"\x80bin\xff", b"\xff\xfe\x1b");
+    let key = b"\x80bin\xff";
+    let value = b"\xff\xfe\x1b";
     let mut etcdctl = cluster.etcdctl_for_profile(&cluster.profile());
     run_command(etcdctl.arg("put").arg("--").args([&key[..], value].map(OsStr::from_bytes)), "").unwrap();
     let args: Record = [("key".to_owned(), Value::Blob(key.to_vec()))].into_iter().collect();

@@ -35,7 +35,8 @@ fn build_rows(keys: impl IntoIterator<Item = usize>, value: &str) -> Json {
 
 #[rstest]
 fn pipe_copies_a_prefix_and_undo_reverts_it(#[values("3.4", "3.6")] version: &str) {
-    let (from, to) = (start_one("3.6"), start_one(version));
+    let from = start_one("3.6");
+    let to = start_one(version);
     from.call("import", json!({ "rows": build_rows(0..300, "new") })).unwrap();
     let binary = "etcd.put(\"/app/\".to_blob() + blob(1, 255), blob(3, 254)); etcd.put(\"/app/empty\", \"\")";
     assert!(ProgramOutput::run(&mut etcdsh(&from, &["eval", binary])).status.success());
@@ -99,7 +100,8 @@ fn writes_depend_on_the_revision_that_was_read() {
     let read = || cluster.call("keys", json!({ "prefix": "/app/" })).unwrap();
     let rows = read();
     cluster.run_etcdctl(&["put", "/app/1", "of another client"]);
-    let (before, old) = (read_pairs(&cluster, "/"), &rows[0]["mod_revision"]);
+    let before = read_pairs(&cluster, "/");
+    let old = &rows[0]["mod_revision"];
     let delete = |args| cluster.call("delete", args);
     for refused in [
         put(&json!(0)),

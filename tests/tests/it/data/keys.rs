@@ -145,7 +145,8 @@ fn keys_are_the_same_as_with_etcdctl(#[values("3.4", "3.5", "3.6", "3.7")] versi
 
 /// Checks `prefix`, `from`, `limit` and the other parameters.
 fn check_parameters(cluster: &TestCluster, all: &[Record]) {
-    let (text, blob) = (|text: &str| Value::from(text), |bytes: &[u8]| Value::Blob(bytes.to_vec()));
+    let text = |text: &str| Value::from(text);
+    let blob = |bytes: &[u8]| Value::Blob(bytes.to_vec());
     let pick = |wanted: &dyn Fn(&[u8]) -> bool| -> Vec<Record> {
         all.iter().filter(|row| wanted(&value_bytes(row.get("key").unwrap()))).cloned().collect()
     };
@@ -188,7 +189,8 @@ fn all_pages_of_a_read_have_one_revision(#[values("3.4", "3.5", "3.6", "3.7")] v
     let number =
         |row: &Record| String::from_utf8(value_bytes(row.get("value").unwrap())).unwrap().parse::<usize>().unwrap();
     cluster.put_together(keys, |_| false);
-    let (done, written) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let done = AtomicBool::new(false);
+    let written = AtomicUsize::new(0);
     // A failed assertion ends the writer too.
     struct StopOnDrop<'a>(&'a AtomicBool);
     impl Drop for StopOnDrop<'_> {
@@ -210,7 +212,8 @@ fn all_pages_of_a_read_have_one_revision(#[values("3.4", "3.5", "3.6", "3.7")] v
             let before = written.load(Ordering::SeqCst);
             let rows = read_keys(&cluster, &[]);
             overtaken += usize::from(written.load(Ordering::SeqCst) > before + 1);
-            let (first, last) = (number(&rows[0]), number(rows.last().unwrap()));
+            let first = number(&rows[0]);
+            let last = number(rows.last().unwrap());
             // The first key, the last one and the number of keys belong to the same write.
             assert_eq!((last, rows.len()), (first, MANY + 2 + first));
         }

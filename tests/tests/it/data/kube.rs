@@ -204,7 +204,8 @@ fn published_samples_of_all_kinds_are_equal() {
     let output = go.output().expect("Go runs");
     let module: Json = serde_json::from_slice(&output.stdout).unwrap();
     let directory = module["Dir"].as_str().unwrap_or_else(|| panic!("{module}")).to_owned() + "/testdata/HEAD";
-    let (mut equal, mut different) = (0, Vec::new());
+    let mut equal = 0;
+    let mut different = Vec::new();
     for entry in std::fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         if path.extension().is_none_or(|end| end != "pb") {

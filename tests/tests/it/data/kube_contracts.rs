@@ -113,7 +113,8 @@ fn read_manifest(user: &CliUser<'_>, version: &str, kind: &str, mut object: Json
 fn check_manifests(user: &CliUser<'_>) {
     let annotations =
         json!({ "pv.kubernetes.io/bind-completed": "yes", "pv.kubernetes.io/bound-by-controller": "yes", "own": "1" });
-    let (metadata, left) = (json!({ "annotations": annotations }), json!({ "annotations": { "own": "1" } }));
+    let metadata = json!({ "annotations": annotations });
+    let left = json!({ "annotations": { "own": "1" } });
     let read_claim = || {
         read_manifest(
             user,

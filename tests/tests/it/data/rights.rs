@@ -154,7 +154,8 @@ fn long_history_of_own_keys_is_complete() {
 fn denial_names_the_grant_that_ends_it() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { auth: true, ..build_options(&[]) });
-        let (root, mon) = (CliUser(cluster, ""), CliUser(cluster, "--user mon:pw"));
+        let root = CliUser(cluster, "");
+        let mon = CliUser(cluster, "--user mon:pw");
         put_value(cluster, "/a b", b"1");
         put_value(cluster, "/registry/configmaps/a/x", b"{}");
         root.run("user add mon");
@@ -203,7 +204,8 @@ fn user_without_a_password_gets_none() {
 fn api_servers_and_the_caller_keep_their_access() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
         let cluster = &TestCluster::start(setup.version, SandboxOptions { tls: true, ..build_options(&[]) });
-        let (root, by_certificate) = (CliUser(cluster, "--user root:pw"), CliUser(cluster, ""));
+        let root = CliUser(cluster, "--user root:pw");
+        let by_certificate = CliUser(cluster, "");
         add_user(cluster, "root", &[]);
         put_value(cluster, "/registry/shop/instance-1", b"no object");
         by_certificate.fail("auth enable --allow login_unverified,own_access", "locked_out");
@@ -348,7 +350,8 @@ fn check_causes(user: &CliUser<'_>) {
     }
     let revision = user.run("history /leader")[1]["revision"].as_i64().unwrap();
     let samples = format!("state/etcdsh/beacons/{}.txt", user.run("quorum")["cluster_id"].as_str().unwrap());
-    let (early, late) = ("2020-01-01T10:00:00", "2020-01-01T11:00:00");
+    let early = "2020-01-01T10:00:00";
+    let late = "2020-01-01T11:00:00";
     user.0.write_file(&samples, &format!("{early}Z {}\n{late}Z {revision}\n", revision - 1));
     let rows = user.run("history /leader --deleted");
     let times = [0, 1]

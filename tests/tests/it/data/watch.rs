@@ -54,9 +54,12 @@ fn read_until_end(rows: ValueStream) -> JoinHandle<Vec<Json>> {
 /// Checks that each write is there once and in order. Each put of a key increases its version by one, so no change is missing, not even a
 /// write without an answer.
 fn check_changes(rows: &[Json], log: &WriteLog) {
-    let (mut last, mut versions, mut revisions) = (0, HashMap::new(), HashMap::new());
+    let mut last = 0;
+    let mut versions = HashMap::new();
+    let mut revisions = HashMap::new();
     for row in rows {
-        let (revision, version) = (row["revision"].as_i64().unwrap(), row["version"].as_i64().unwrap());
+        let revision = row["revision"].as_i64().unwrap();
+        let version = row["version"].as_i64().unwrap();
         assert!(revision > last, "revision {revision} follows {last}");
         last = revision;
         let before = versions.insert(row["key"].as_str().unwrap(), version).unwrap_or_default();
@@ -82,7 +85,8 @@ fn check_watch_under_load(setup: VersionSetup) {
     // The watch prefers the first endpoint that serves.
     let profile = cluster.profile_of_members(&["infra1", "infra2", "infra3"]);
     let reader = read_until_end(start_watch(&cluster, profile, json!({ "prefix": "load/" })).unwrap());
-    let (writer, start) = (LoadWriter::start(&cluster, RATE), Instant::now());
+    let writer = LoadWriter::start(&cluster, RATE);
+    let start = Instant::now();
     let duration = LOAD[usize::from(is_full_run())];
     for (number, member) in ["infra1", "infra2"].into_iter().enumerate() {
         let at = duration / 3 * u32::try_from(number + 1).unwrap();

@@ -79,7 +79,9 @@ fn check_member_names(cluster: &TestCluster, name: &str) {
     let members = cluster.call("member list", json!({})).unwrap();
     let member = get_row(&members, name);
     let text = |value: &Json| value.as_str().unwrap().to_owned();
-    let (id, peer, client) = (text(&member["member_id"]), cluster.member(name), text(&member["client_urls"][0]));
+    let id = text(&member["member_id"]);
+    let peer = cluster.member(name);
+    let client = text(&member["client_urls"][0]);
     let whole = format!("{name} ({id})");
     let more = [format!("0x{id}"), id.to_uppercase(), format!("{client}/")];
     for given in [name.to_owned(), id, peer.peer_url().to_owned(), client].into_iter().chain(more) {

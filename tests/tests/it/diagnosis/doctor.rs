@@ -34,7 +34,8 @@ pub(crate) fn find<'r>(rows: &'r [Json], code: &str) -> &'r Json {
 #[test]
 fn healthy_cluster_has_no_finding_by_the_clock() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let (version, cluster) = (setup.version, start_cluster(setup.version, setup.options));
+        let version = setup.version;
+        let cluster = start_cluster(setup.version, setup.options);
         let before = cluster.observe().unwrap();
         let rows = examine(&cluster, json!({}));
         let wrong: Vec<_> = rows

@@ -93,7 +93,9 @@ fn hashes_are_not_comparable_after_a_compaction_to_the_newest_revision() {
 #[rstest]
 fn members_are_consistent_during_writes_and_compactions(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let cluster = start_plain_cluster(version, 3);
-    let (cluster, done, written) = (&cluster, AtomicBool::new(false), AtomicU32::new(0));
+    let cluster = &cluster;
+    let done = AtomicBool::new(false);
+    let written = AtomicU32::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {

@@ -56,7 +56,9 @@ fn read_both_statuses(cluster: &TestCluster) -> (Json, Json) {
     let list_sizes =
         |status: &Json| get_column(status, "Status").iter().map(|it| it["dbSize"].clone()).collect::<Json>();
     wait_until("the databases keep their sizes", || {
-        let (theirs, ours, later) = (read(), call_operation(cluster, "status"), read());
+        let theirs = read();
+        let ours = call_operation(cluster, "status");
+        let later = read();
         if list_sizes(&theirs) == list_sizes(&later) { Ok((ours, theirs)) } else { Err(format!("{theirs}, {later}")) }
     })
 }
@@ -277,7 +279,8 @@ fn unreachable_client_url_is_reported(#[values("3.4", "3.5", "3.6", "3.7")] vers
     let cluster = TestCluster::start(version, SandboxOptions { tls: false, only, ..SandboxOptions::default() });
     // An endpoint of the caller is preferred to the advertised URL.
     let health = call_operation(&cluster, "health");
-    let (verdict, endpoint) = (&get_row(&health, "infra2")["verdict"], &get_row(&health, "infra2")["endpoint"]);
+    let verdict = &get_row(&health, "infra2")["verdict"];
+    let endpoint = &get_row(&health, "infra2")["endpoint"];
     assert_eq!((verdict.as_str(), endpoint.as_str()), (Some("healthy"), Some(cluster.member("infra2").client_url())));
     let health = call_and_check_columns(&cluster, &cluster.profile_of_members(&["infra1"]), "health");
     let lost = get_row(&health, "infra2");

@@ -101,7 +101,8 @@ impl Drop for EtcdProcess {
 
 #[test]
 fn name_of_a_member_stays_text() {
-    let (home, name) = (TestHome::new(), format!("{MARKUP}\u{202e}"));
+    let home = TestHome::new();
+    let name = format!("{MARKUP}\u{202e}");
     let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", find_free_port()));
     let mut etcd = home.command(find_etcd("3.6").program("etcd"));
     etcd.args(["--name", &name, "--initial-cluster", &format!("{name}={peer}")])

@@ -18,7 +18,8 @@ use etcdsh_tests::failures::error_text;
 
 /// Restores a member as a cluster of one, which is the default of `etcdctl snapshot restore`, and starts it.
 fn restore_alone(cluster: &TestCluster, name: &str) {
-    let (member, snapshot) = (cluster.member(name), cluster.home().join("before.db"));
+    let member = cluster.member(name);
+    let snapshot = cluster.home().join("before.db");
     cluster.call("snapshot save", json!({ "path": snapshot })).unwrap();
     cluster.kill(&[name]);
     shared_runner().block_on(member.archive_data()).unwrap();

@@ -149,12 +149,14 @@ fn unsupported_flags_prevent_the_upgrade(#[case] version: &str, #[case] next: &s
     assert_eq!((&report["ok"], errors), (&json!(false), vec!["unsupported_flag".to_owned()]), "{report}");
     assert_eq!(report["findings"][0]["member"], "infra1");
     // Without hosts, the flag is on the command line that etcd publishes.
-    let (cluster, args) = (&upgradable.cluster, json!({ "version": next }));
+    let cluster = &upgradable.cluster;
+    let args = json!({ "version": next });
     let remote = Profile { hosts: None, ..cluster.profile() };
     let report = cluster.call_with_profile(&remote, "cluster upgrade-check", args).unwrap();
     assert_eq!(list_codes(&report, "error"), ["unsupported_flag"], "{report}");
     let plan = cluster.call("rolling-restart", json!({ "expect_version": next, "dry_run": true })).unwrap();
-    let (name, first) = (flag.split('=').next().unwrap(), &plan["refusals"][0]);
+    let name = flag.split('=').next().unwrap();
+    let first = &plan["refusals"][0];
     assert!(first["code"] == "upgrade_blocked" && first["message"].as_str().unwrap().contains(name), "{plan}");
     assert!(upgradable.restart_with_version("infra1", next).is_err());
 }

@@ -181,7 +181,8 @@ fn check_diff(cluster: &TestCluster, file: &Path) {
     let expected = [("/k/03/x", "changed"), ("/k/04/x", "touched"), ("/k/05/x", "removed"), ("/k/new", "added")];
     for args in [json!({ "a": file, "live": true }), json!({ "a": file, "b": newest })] {
         let keys = cluster.call("snapshot diff keys", args.clone()).unwrap();
-        let (names, kinds) = (text_column(&keys, "key"), text_column(&keys, "kind"));
+        let names = text_column(&keys, "key");
+        let kinds = text_column(&keys, "kind");
         let found: Vec<_> = names.iter().map(String::as_str).zip(kinds.iter().map(String::as_str)).collect();
         assert_eq!(found, expected, "{keys}");
         let report = cluster.call("snapshot diff", args).unwrap();
@@ -251,7 +252,8 @@ fn check_data_dir(cluster: &TestCluster) {
 fn verify_recognizes_a_snapshot_of_another_cluster() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let options = || SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
-        let (one, other) = (TestCluster::start(setup.version, options()), TestCluster::start(setup.version, options()));
+        let one = TestCluster::start(setup.version, options());
+        let other = TestCluster::start(setup.version, options());
         for round in 0..5 {
             one.run_etcdctl(&["put", "/k", &format!("one {round}")]);
             other.run_etcdctl(&["put", "/k", &format!("other {round}")]);
@@ -259,7 +261,8 @@ fn verify_recognizes_a_snapshot_of_another_cluster() {
         let result_fields = |report: &Json| {
             (report["ok"] == true, report["verdict"].clone(), text_column(&report["findings"], "code").join(" "))
         };
-        let (ours, theirs) = (save_snapshot(&one, "ours.db"), save_snapshot(&other, "theirs.db"));
+        let ours = save_snapshot(&one, "ours.db");
+        let theirs = save_snapshot(&other, "theirs.db");
         for args in [json!({ "file": theirs, "live": true }), json!({ "file": theirs, "against": ours })] {
             let report = one.call("snapshot verify", args).unwrap();
             assert_eq!(result_fields(&report), (false, json!("other"), "other_cluster".to_owned()), "{report}");

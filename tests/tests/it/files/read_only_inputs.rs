@@ -75,7 +75,8 @@ fn input_files_are_only_read() {
     let snapshot = save_snapshot(&cluster, "whole.db");
     let member = cluster.sandbox.members().unwrap().remove(0);
     cluster.kill(&[member.name()]);
-    let (data_dir, made) = (member.data_dir(), cluster.home().join("made"));
+    let data_dir = member.data_dir();
+    let made = cluster.home().join("made");
     fs::create_dir(&made).unwrap();
     let before = read_content(&[&snapshot, &data_dir]);
 

@@ -70,7 +70,8 @@ impl KilledMember {
 
     /// Replaces the directory that is repaired by an undamaged copy.
     fn copy_files(&self) -> PathBuf {
-        let (from, to) = (self.cluster.member("infra1").data_dir().to_owned(), self.locate("m1.etcd"));
+        let from = self.cluster.member("infra1").data_dir().to_owned();
+        let to = self.locate("m1.etcd");
         drop(std::fs::remove_dir_all(&to));
         std::fs::create_dir_all(to.join("member/wal")).unwrap();
         std::fs::copy(from.join(WAL), to.join(WAL)).unwrap();

@@ -41,7 +41,8 @@ fn change_succeeds_when_the_server_stops_afterwards() {
     let url = &format!("http://127.0.0.1:{}", etcdsh_tests::find_free_port());
     let before = server.correct_members();
     // The member has another name after the update, so the report shows which list it used.
-    let (name, peer_urls) = ("renamed".to_owned(), vec![url.to_owned()]);
+    let name = "renamed".to_owned();
+    let peer_urls = vec![url.to_owned()];
     let only = MemberMessage { name, peer_urls, ..before.members[0].clone() };
     let after = MemberListMessage { members: vec![only], ..before.clone() };
     // Every read of the cluster requests the list twice, once confirmed by a quorum: before the plan, with the lock, before the step, and

@@ -72,7 +72,8 @@ impl FailingCall {
 
     /// Calls core, and returns the code and the message.
     fn call_core(&self, caller: &TestCaller) -> (String, String) {
-        let (endpoints, user) = (self.endpoints.join(","), format!("{}:{CANARY}", self.user));
+        let endpoints = self.endpoints.join(",");
+        let user = format!("{}:{CANARY}", self.user);
         let [short, long] = self.format_timeouts("s");
         let mut flags =
             vec![("endpoints", endpoints.as_str()), ("user", &user), ("timeout", &long), ("connect_timeout", &short)];
@@ -133,13 +134,19 @@ impl FailingCall {
 
 fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster) -> Vec<FailingCall> {
     let right = secure.profile().tls;
-    let (ca, cert, key) = (right.cacert.unwrap(), right.cert.unwrap(), right.key.unwrap());
+    let ca = right.cacert.unwrap();
+    let cert = right.cert.unwrap();
+    let key = right.key.unwrap();
     let endpoint = secure.profile().endpoints[0].to_string();
-    let (secure_port, plain_port) = (secure.profile().endpoints[0].port(), plain.proxy.port);
+    let secure_port = secure.profile().endpoints[0].port();
+    let plain_port = plain.proxy.port;
     let other = CertAuthority::new(caller.home(), "other", CertValidity::Current);
     let garbage = write_file(caller.home(), "garbage.crt", "garbage");
-    let (unresponsive, hole, fake) = (StubServer::start_unresponsive(), BlackHole::new(), FakeEtcd::new());
-    let (stalled, full) = (FakeEtcd::new(), FakeEtcd::new());
+    let unresponsive = StubServer::start_unresponsive();
+    let hole = BlackHole::new();
+    let fake = FakeEtcd::new();
+    let stalled = FakeEtcd::new();
+    let full = FakeEtcd::new();
     stalled.set_answer("Snapshot", snapshot_messages().iter().take(2).map(send_step).chain([AnswerStep::Silence]));
     full.set_answer(
         "Snapshot",
@@ -149,8 +156,8 @@ fn make_cases(caller: &TestCaller, secure: &TestCluster, plain: &ProxiedCluster)
         FailingCall::new(name, &[&endpoint]).with_files(&[("cacert", ca), ("cert", cert), ("key", key)])
     };
     let client = |name, CertFiles { cert, key }: &CertFiles| secure_with(name, &ca, cert, key);
-    let (expired, foreign) =
-        (other.issue_client("expired", CertValidity::Expired), other.issue_client("foreign", CertValidity::Current));
+    let expired = other.issue_client("expired", CertValidity::Expired);
+    let foreign = other.issue_client("foreign", CertValidity::Current);
     vec![
         secure_with("wrong CA", &other.write_cacert(), &cert, &key),
         secure_with("garbage CA", &garbage, &cert, &key),

@@ -92,8 +92,10 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
 #[test]
 fn wiped_host_with_the_name_of_another_member_does_not_act_as_that() {
     let fleet = start_cluster("3.6", HostKind::Script);
-    let (old, path) = (fleet.member_ids(), fleet.script("infra3"));
-    let (valid, inner) = (std::fs::read_to_string(&path).unwrap(), path.with_file_name("inner"));
+    let old = fleet.member_ids();
+    let path = fleet.script("infra3");
+    let valid = std::fs::read_to_string(&path).unwrap();
+    let inner = path.with_file_name("inner");
     let launch = valid.lines().find(|line| line.ends_with('&')).unwrap();
     let misnamed = format!("ETCD_NAME=infra1 {}", launch.trim_start());
     let recover = || fleet.call("cluster recover", json!({}));
@@ -131,7 +133,8 @@ fn rebuild_keeps_the_member_whose_replacement_has_failed() {
     write_program(&path, &valid);
     wipe("infra2");
 
-    let (state, aside) = (&fleet.cluster.caller.dirs.state, fleet.cluster.home().join("journals"));
+    let state = &fleet.cluster.caller.dirs.state;
+    let aside = fleet.cluster.home().join("journals");
     std::fs::rename(state.join("changes"), &aside).unwrap();
     let refusal = fleet.call("cluster recover", json!({})).unwrap_err();
     assert!(refusal.help().unwrap().contains("Set `peer_urls = [\"http://127."), "{refusal:?}");
@@ -149,7 +152,8 @@ fn rebuild_keeps_the_member_whose_replacement_has_failed() {
 fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
     let fleet = start_cluster("3.5", HostKind::RemoteScript);
     fleet.member_names().for_each(|name| write_program(&fleet.machine_dir(name).join("sudo"), SUDO));
-    let (old, pids) = (fleet.member_ids(), fleet.process_ids());
+    let old = fleet.member_ids();
+    let pids = fleet.process_ids();
     let path = fleet.script("infra2");
     let valid = std::fs::read_to_string(&path).unwrap();
     let launch = valid.lines().find(|line| line.ends_with('&')).unwrap();

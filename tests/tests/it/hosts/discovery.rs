@@ -224,7 +224,8 @@ fn machine_with_static_pods_needs_no_configuration() {
 
 fn check_other_processes(nodes: &EtcdNodes) {
     let start = |prefix: &str, name: &str, port: u16| {
-        let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 10));
+        let client = format!("http://127.0.0.1:{port}");
+        let peer = format!("http://127.0.0.1:{}", port + 10);
         let flags = format!(
             "--name {name} --data-dir /tmp/{name} --listen-client-urls {client} --advertise-client-urls {client} \
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {name}={peer}"

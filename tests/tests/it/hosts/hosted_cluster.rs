@@ -131,7 +131,8 @@ impl HostedCluster {
 
     /// Prepares a machine for another member. Its unit or manifest has the flags of the first member of the new cluster.
     pub(crate) fn add_spare_machine(&mut self, name: &str) {
-        let (client_url, peer_url) = (self.cluster.find_free_peer_url(), self.cluster.find_free_peer_url());
+        let client_url = self.cluster.find_free_peer_url();
+        let peer_url = self.cluster.find_free_peer_url();
         let data_dir = self.cluster.home().join(format!("{name}.data"));
         let words = self.dirs["infra1"].words.iter().map(|word| {
             let (flag, value) = word.split_once('=').unwrap_or((word, ""));
@@ -170,7 +171,8 @@ impl HostedCluster {
     /// Returns the profile's settings for the host of a member.
     pub(crate) fn host_settings(&self, name: &str) -> String {
         let place = &self.dirs[name];
-        let (data_dir, run_by) = (place.data_dir.display(), place.unit_or_manifest.display());
+        let data_dir = place.data_dir.display();
+        let run_by = place.unit_or_manifest.display();
         let mut entry = format!("data_dir = \"{data_dir}\"\n");
         if self.kind.is_unit() {
             let unit = std::fs::read_to_string(place.unit_or_manifest.join("name")).unwrap();
@@ -376,7 +378,8 @@ impl HostedMember {
         let command_line = std::fs::read_to_string(format!("/proc/{}/cmdline", row.pid.unwrap())).unwrap();
         let words = command_line.split_terminator('\0').map(str::to_owned).collect();
         let (machine, run_by) = machine_paths(cluster, &row.name, kind);
-        let (data_dir, peer_url) = (row.data_dir.clone(), row.peer_url.clone());
+        let data_dir = row.data_dir.clone();
+        let peer_url = row.peer_url.clone();
         HostedMember { unit_or_manifest: run_by, machine, data_dir, wal_dir: None, peer_url, words }
     }
 

@@ -51,9 +51,11 @@ fn a_crashed_replacement_is_completed() {
 fn a_crashed_restart_is_resumed() {
     run_on_versions(select_versions("3.7", &["3.4", "3.7"]), |setup| {
         let fleet = HostedCluster::start_for_version(&setup, 1);
-        let (before, leader, followers) =
-            (fleet.process_ids(), fleet.cluster.wait_for_leader(), fleet.cluster.list_followers());
-        let (first, args) = (&followers[0], json!({ "settle": "0s", "members": followers }));
+        let before = fleet.process_ids();
+        let leader = fleet.cluster.wait_for_leader();
+        let followers = fleet.cluster.list_followers();
+        let first = &followers[0];
+        let args = json!({ "settle": "0s", "members": followers });
         let ended = fleet.cluster.run_until_crash("prod", &["intent"], Some(1), "rolling-restart", &args);
         assert_eq!(ended, CrashOutcome::Crashed);
         // Stop the member, as the program could have done after the intent.
@@ -78,8 +80,10 @@ fn a_new_member_is_not_started_without_a_start_configuration() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
     fleet.corrupt_database("infra2");
-    let (machine, caller) = (fleet.machine_dir("infra2"), &fleet.cluster.caller);
-    let (parked, away) = (machine.join("etcdsh-parked/etcd.yaml"), machine.join("manifests/.etcd.yaml"));
+    let machine = fleet.machine_dir("infra2");
+    let caller = &fleet.cluster.caller;
+    let parked = machine.join("etcdsh-parked/etcd.yaml");
+    let away = machine.join("manifests/.etcd.yaml");
     let report = caller.call_for_value_with_events(
         &fleet.profile(),
         "member replace",
@@ -105,7 +109,8 @@ fn crash_and_complete(fleet: &HostedCluster, name: &str, point: &str, left: Rema
         _ => fleet.host_settings(name),
     });
     fleet.corrupt_database(name);
-    let (old, args) = (fleet.member_ids(), json!({ "member": name }));
+    let old = fleet.member_ids();
+    let args = json!({ "member": name });
     let dry = fleet.call("member replace", json!({ "member": name, "dry_run": true })).unwrap();
     let steps = dry["plan"].as_array().unwrap();
     let at = steps.iter().position(|step| step["step"] == point).unwrap_or_else(|| panic!("no {point}: {dry}")) + 1;
@@ -167,7 +172,8 @@ fn replace_unknown_member(fleet: &HostedCluster, name: &str, point: &str) -> Jso
     if point == "start_member" {
         return answer.unwrap();
     }
-    let (error, pids) = (answer.unwrap_err(), fleet.process_ids());
+    let error = answer.unwrap_err();
+    let pids = fleet.process_ids();
     assert_eq!(error.code(), "member_not_found", "{error:?}");
     let help = error.help().unwrap_or_default();
     assert!(help.contains("peer_urls") || help.contains("peer-urls"), "{help}");

@@ -83,7 +83,8 @@ impl<'c> KubeletHost<'c> {
     /// Mounts the data directory at another path in the container. The machine has an empty directory at that path.
     pub(crate) fn mount_data_at(&self, inside: &str) {
         etcdsh_tests::require_success("unshare --mount true");
-        let (home, parked) = (self.home.display(), self.home.join("etcdsh-parked/etcd.yaml"));
+        let home = self.home.display();
+        let parked = self.home.join("etcdsh-parked/etcd.yaml");
         std::fs::create_dir_all(self.home.join(inside)).unwrap();
         let text = std::fs::read_to_string(&parked).unwrap();
         let text = text.replace(&format!("--data-dir={home}/data"), &format!("--data-dir={home}/{inside}"));
@@ -126,7 +127,8 @@ impl KubeletLoop {
     /// Runs the manifests in the directory `manifests` of a machine. The log and the process id of each pod are in files beside that directory,
     /// with the name of its manifest.
     pub(crate) fn start(home: &Path) -> Self {
-        let (ends, home) = (Arc::new(AtomicBool::new(false)), home.to_owned());
+        let ends = Arc::new(AtomicBool::new(false));
+        let home = home.to_owned();
         let flag = Arc::clone(&ends);
         KubeletLoop { ends, runs: Some(std::thread::spawn(move || run_pods(&home, &flag))) }
     }

@@ -15,7 +15,8 @@ pub(super) fn carry_out(machines: &RealMachines, line: &str) -> Json {
 /// Runs a change that has to fail with these words before it has touched the member.
 fn expect_refusal(machines: &RealMachines, machine: usize, line: &str, words: &[&str]) {
     let read_state = || machines.run_shell(machine, "pgrep -x etcd; ls -A /var/lib/etcd");
-    let (before, output) = (read_state(), machines.run_etcdsh(line));
+    let before = read_state();
+    let output = machines.run_etcdsh(line);
     assert!(!output.status.success() && words.iter().all(|word| output.stderr.contains(word)), "{line}: {output:?}");
     assert_eq!(read_state(), before, "{line}");
 }

@@ -13,7 +13,8 @@ const CORRUPT_BYTES: usize = 128 * 1024;
 impl HostedCluster {
     /// Replaces the data of a member with an old copy, as when a virtual machine is reset to a snapshot. Waits until its process ends.
     pub(crate) fn make_stale(&self, name: &str) {
-        let (data, old) = (self.data_dir(name).join("member"), self.data_dir(name).with_extension("old"));
+        let data = self.data_dir(name).join("member");
+        let old = self.data_dir(name).with_extension("old");
         self.stop_by_hand(name);
         run_command(Command::new("cp").args(["-a", "--"]).args([&data, &old]), "").unwrap();
         self.start_by_hand(name);

@@ -54,7 +54,8 @@ fn certificates_of_running_and_stopped_members_are_renewed(
 
 /// Restarts all members, each one only while the others are healthy.
 pub(super) fn check_rolling_restart(fleet: &HostedCluster) {
-    let (before, leader) = (fleet.process_ids(), fleet.cluster.wait_for_leader());
+    let before = fleet.process_ids();
+    let leader = fleet.cluster.wait_for_leader();
     let everybody_serves = |event: &OperationEvent| {
         if matches!(event, OperationEvent::Intent { step, .. } if step == "restart_member") {
             let view = run_on_other_thread(|| fleet.cluster.observe_with_profile(&fleet.profile()).unwrap());
@@ -62,7 +63,8 @@ pub(super) fn check_rolling_restart(fleet: &HostedCluster) {
         }
     };
     let (report, most) = count_stopped_during(fleet, || {
-        let (args, caller) = (json_to_record(json!({ "settle": "0s" })), &fleet.cluster.caller);
+        let args = json_to_record(json!({ "settle": "0s" }));
+        let caller = &fleet.cluster.caller;
         to_json(
             &caller.call_for_value_with_events(&fleet.profile(), "rolling-restart", args, &everybody_serves).unwrap(),
         )
@@ -110,7 +112,8 @@ fn check_replacement(fleet: &HostedCluster, setup: &VersionSetup, why: &str) {
         let error = get_row(&health, name)["error"].as_str().unwrap_or_default();
         if error.contains(why) { Ok(()) } else { Err(health.to_string()) }
     });
-    let (old, pids) = (fleet.member_ids(), fleet.process_ids());
+    let old = fleet.member_ids();
+    let pids = fleet.process_ids();
     let dry = fleet.call("member replace", json!({ "member": name, "dry_run": true })).unwrap();
     assert_eq!((&dry["ok"], &dry["executed"]), (&json!(true), &json!(false)), "{dry}");
     assert_eq!(fleet.member_ids(), old);
@@ -140,7 +143,8 @@ fn a_member_moves_to_another_machine() {
         let kind = if setup.index == 0 { HostKind::RemotePod } else { HostKind::Unit };
         let mut fleet = HostedCluster::start(setup.version, setup.options, kind);
         fleet.add_spare_machine("infra4");
-        let (leader, before) = (fleet.cluster.wait_for_leader(), fleet.process_ids());
+        let leader = fleet.cluster.wait_for_leader();
+        let before = fleet.process_ids();
         let args = json!({ "member": leader, "name": "infra4", "peer_urls": [fleet.peer_url("infra4")] });
         let report = fleet.call("member replace", args).unwrap();
         let expected = [

@@ -40,7 +40,8 @@ fn a_cluster_is_restored_on_its_machines() {
         assert_eq!(report["ok"], true, "{report}");
         let members = report["members"].as_array().unwrap();
         for member in members {
-            let (name, aside) = (member["name"].as_str().unwrap(), member["data_dir_aside"].as_str().unwrap());
+            let name = member["name"].as_str().unwrap();
+            let aside = member["data_dir_aside"].as_str().unwrap();
             assert_eq!((aside.contains(" and "), &member["outcome"]), (apart, &json!("restored")), "{report}");
             assert!(aside.split(" and ").all(|aside| Path::new(aside).exists()), "{aside}");
             assert_eq!(Path::new(member["data_dir"].as_str().unwrap()), fleet.data_dir(name), "{report}");
@@ -187,7 +188,8 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
     );
     let mut args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"] });
     let error = fleet.call("snapshot restore plan", args.clone()).unwrap_err();
-    let (outcome, help) = (error.outcome_text().unwrap(), error.help().unwrap());
+    let outcome = error.outcome_text().unwrap();
+    let help = error.help().unwrap();
     let dirs: Vec<_> = fleet.member_names().map(|name| fleet.data_dir(name).display().to_string()).collect();
     assert!(dirs.iter().all(|dir| outcome.contains(&format!("{dir}/member."))), "{outcome}");
     std::fs::remove_file(programs.join("mv")).unwrap();

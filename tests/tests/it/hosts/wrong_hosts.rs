@@ -173,7 +173,8 @@ fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
 fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
     let fleet =
         HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
-    let (blind, pid) = (fleet.machine_dir("infra2").join("blind"), fleet.process_id("infra2"));
+    let blind = fleet.machine_dir("infra2").join("blind");
+    let pid = fleet.process_id("infra2");
     std::fs::write(&blind, "").unwrap();
     let parked = fleet.machine_dir("infra2").join("etcdsh-parked/etcd.yaml");
     std::fs::write(blind.with_file_name("kubelet_ends"), parked.to_str().unwrap()).unwrap();
@@ -194,8 +195,10 @@ fn an_etcd_in_another_container_is_not_the_member() {
     etcdsh_tests::require_mounts();
     let cluster = start_plain_cluster("3.6");
     let kubelet = KubeletHost::new(&cluster);
-    let (host, home) = (kubelet.blocking_host(""), kubelet.machine_dir());
-    let (own, other) = (home.join("data"), home.join("other"));
+    let host = kubelet.blocking_host("");
+    let home = kubelet.machine_dir();
+    let own = home.join("data");
+    let other = home.join("other");
     for directory in [&own, &other] {
         std::fs::create_dir_all(directory).unwrap();
     }

@@ -34,7 +34,8 @@ fn list_commands(program: &Path) -> Vec<String> {
 
 #[test]
 fn each_command_of_etcdctl_and_etcdutl_has_a_row_that_agrees_with_the_suggestion() {
-    let (page, mut wrong) = (read_page("docs/getting-started/etcdctl.md"), Vec::new());
+    let page = read_page("docs/getting-started/etcdctl.md");
+    let mut wrong = Vec::new();
     for program in ["etcdctl", "etcdutl"] {
         let section = page.split("\n## ").find(|section| section.starts_with(program)).unwrap();
         let tools = list_etcd_releases().into_iter().filter(|tools| (program, tools.minor()) != ("etcdutl", "3.4"));

@@ -30,7 +30,8 @@ fn format_colour(colour: Color) -> Option<String> {
 
 fn draw_screen(screen: &Screen) -> String {
     let rows = screen.cursor_position().0;
-    let (width, height) = (usize::from(COLUMNS + 4) * WIDTH, usize::from(rows + 2) * HEIGHT);
+    let width = usize::from(COLUMNS + 4) * WIDTH;
+    let height = usize::from(rows + 2) * HEIGHT;
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
          font-family='Menlo, DejaVu Sans Mono, monospace' font-size='13.3'>\n\
@@ -39,9 +40,11 @@ fn draw_screen(screen: &Screen) -> String {
     let style = |cell: &vt100::Cell| (cell.fgcolor(), cell.bgcolor(), cell.bold(), cell.has_contents());
     for row in 0..rows {
         let cells: Vec<_> = (0..COLUMNS).filter_map(|column| screen.cell(row, column)).collect();
-        let (mut x, y) = (2 * WIDTH, usize::from(row + 1) * HEIGHT);
+        let mut x = 2 * WIDTH;
+        let y = usize::from(row + 1) * HEIGHT;
         for run in cells.chunk_by(|a, b| style(a) == style(b)) {
-            let (text, length) = (run.iter().map(|cell| cell.contents()).collect::<String>(), run.len() * WIDTH);
+            let text = run.iter().map(|cell| cell.contents()).collect::<String>();
+            let length = run.len() * WIDTH;
             if let Some(fill) = format_colour(run[0].bgcolor()) {
                 svg += &format!("<rect x='{x}' y='{y}' width='{length}' height='{HEIGHT}' fill='{fill}'/>\n");
             }

@@ -131,7 +131,8 @@ fn files_complete_for_paths_only() {
 
 #[test]
 fn completion_does_not_wait_for_frozen_cluster_by_the_clock() {
-    let (home, unresponsive) = (TestHome::new(), UnresponsiveServer::new());
+    let home = TestHome::new();
+    let unresponsive = UnresponsiveServer::new();
     let line = format!("etcd member remove --endpoints {} ", unresponsive.endpoint);
     let begin = Instant::now();
     assert_eq!(list_values(&complete_line(&home, "", &line)), Vec::<&str>::new());

@@ -27,7 +27,8 @@ fn send_ctrl_c(child: &Child) {
 #[case("etcd keys")]
 #[case("etcd member remove infra1")]
 fn ctrl_c_ends_call_to_frozen_cluster_by_the_clock(#[case] command: &str) {
-    let (home, unresponsive) = (TestHome::new(), UnresponsiveServer::new());
+    let home = TestHome::new();
+    let unresponsive = UnresponsiveServer::new();
     let call = format!("{command} --endpoints {} --timeout 5min --connect-timeout 5min", unresponsive.endpoint);
     let child = spawn_nu(&home, "nu_plugin_etcd", &format!("{call} | to json"));
     unresponsive.wait_for_client();

@@ -17,7 +17,8 @@ fn check_pipelines(cluster: &TestCluster, cases: &[(&str, Value)]) {
 
 #[test]
 fn piped_keys_are_used_or_refused() {
-    let (cluster, refused) = (TestCluster::start_three("3.6"), || json!("etcd::invalid_input"));
+    let cluster = TestCluster::start_three("3.6");
+    let refused = || json!("etcd::invalid_input");
     check_pipelines(
         &cluster,
         &[
@@ -66,7 +67,8 @@ fn piped_keys_are_used_or_refused() {
 
 #[test]
 fn piped_members_and_backups_are_the_target() {
-    let (cluster, refused) = (TestCluster::start_three("3.6"), || json!("etcd::invalid_input"));
+    let cluster = TestCluster::start_three("3.6");
+    let refused = || json!("etcd::invalid_input");
     let restarted = |input: &str| {
         format!(
             "{input} | etcd rolling-restart -n | get plan | where step == restart_member | get target | each {{ split row ' ' | first }} | sort"

@@ -128,7 +128,8 @@ impl FutureNushell {
 #[test]
 fn unknown_messages_fail_their_own_call_and_write_nothing() {
     let cluster = TestCluster::start_three("3.6");
-    let (mut nushell, sandbox) = (FutureNushell::start(&cluster, "0.900.0"), text("sandbox"));
+    let mut nushell = FutureNushell::start(&cluster, "0.900.0");
+    let sandbox = text("sandbox");
     let put = json!({"Run": {"name": "etcd put", "call": {"head": SPAN(), "positional": [text("/k"), text("v")], "named": []}, "input": "Empty"}});
     let change = |edit: &dyn Fn(&mut Value)| {
         let mut call = put.clone();

@@ -29,7 +29,8 @@ pub(super) fn read_summary(report: &Json) -> &str {
 fn healthy_cluster_gets_an_empty_plan() {
     let broken = break_cluster("3.6", &[Nothing; 3]);
     let revision = || broken.cluster.call("quorum", json!({})).unwrap()["revision"].take();
-    let (before, report) = (revision(), broken.recover(json!({})).unwrap());
+    let before = revision();
+    let report = broken.recover(json!({})).unwrap();
     assert_eq!((&report["ok"], list_steps(&report).len(), revision()), (&json!(true), 0, before), "{report:#}");
     assert_eq!(get_column(&broken.cluster.call("health", json!({})).unwrap(), "state"), ["healthy"; 3]);
 }
@@ -37,15 +38,16 @@ fn healthy_cluster_gets_an_empty_plan() {
 #[test]
 fn health_doctor_and_the_dry_run_show_one_diagnosis() {
     let broken = break_cluster("3.5", &[Killed, Frozen, Wiped, CorruptWal, CorruptDatabase]);
-    let (cluster, pids) =
-        (&broken.cluster, || broken.cluster.sandbox.member_rows().unwrap().into_iter().map(|it| it.pid));
+    let cluster = &broken.cluster;
+    let pids = || broken.cluster.sandbox.member_rows().unwrap().into_iter().map(|it| it.pid);
     let check = |name: &str| {
         let result = cluster.call(name, json!({})).unwrap();
         let text = result.to_string();
         assert!(text.contains("corrupt_wal") || text.contains("WAL is corrupt"), "{result:#}");
         result
     };
-    let (before, health) = (pids().collect::<Vec<_>>(), check("health"));
+    let before = pids().collect::<Vec<_>>();
+    let health = check("health");
     let states = ["stopped", "frozen", "no_data", "corrupt_wal", "corrupt_database"];
     let dry = broken.recover(json!({ "dry_run": true })).unwrap();
     for (number, state) in (1..).zip(states) {
@@ -90,7 +92,8 @@ const EVENTS: [&str; 3] = ["intent", "acted", "outcome"];
 fn recovery_is_resumed_after_each_event(#[case] version: &str, #[case] faults: &[Fault]) {
     for at in 1.. {
         let broken = break_cluster(version, faults);
-        let (cluster, args) = (&broken.cluster, json!({ "backup": broken.backups }));
+        let cluster = &broken.cluster;
+        let args = json!({ "backup": broken.backups });
         let outcome = cluster.run_until_crash("sandbox", &EVENTS, Some(at), "cluster recover", &args);
         if outcome != CrashOutcome::Crashed {
             return assert!(at > 6 && matches!(outcome, CrashOutcome::Completed { .. }), "{outcome:#?}");
@@ -227,7 +230,8 @@ fn learner_beside_a_diverged_member_is_not_promoted() {
 #[test]
 fn restore_refuses_to_drop_newer_users() {
     let broken = break_cluster("3.6", &[Nothing]);
-    let (cluster, file) = (&broken.cluster, broken.cluster.home().join("a.db"));
+    let cluster = &broken.cluster;
+    let file = broken.cluster.home().join("a.db");
     cluster.call("snapshot save", json!({ "path": file })).unwrap();
     cluster.run_etcdctl(&["role", "add", "reader"]);
     cluster.call("sandbox stop", json!({ "keep": true })).unwrap();
@@ -267,7 +271,8 @@ fn wal_of_a_restored_cluster_is_dropped_only_with_the_override() {
 #[test]
 fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
     let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
-    let (backups, extracted) = (cluster.home().join("backups"), cluster.home().join("state.db"));
+    let backups = cluster.home().join("backups");
+    let extracted = cluster.home().join("state.db");
     let mut follow = cluster.command(etcdsh_tests::find_program("etcdsh"));
     let mut follow = follow.args(["backup", "follow", "--profile", "sandbox"]).arg(&backups).spawn().unwrap();
     let wait_for = |key: &str| {
@@ -331,7 +336,8 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] versio
 #[rstest]
 fn empty_database_beside_the_wal_of_a_restored_cluster_is_no_copy(#[values("3.4", "3.5", "3.7")] version: &str) {
     let broken = BrokenCluster::start(version, 0, &[CorruptWal.into()]);
-    let (cluster, backups) = (&broken.cluster, broken.cluster.home().join("later"));
+    let cluster = &broken.cluster;
+    let backups = broken.cluster.home().join("later");
     broken.recover(json!({})).unwrap();
     cluster.call("backup run", json!({ "folder": backups })).unwrap();
     cluster.run_etcdctl(&["put", "/new", "v"]);
@@ -360,8 +366,10 @@ fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
 #[rstest]
 fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same_history: bool) {
     let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
-    let (data, call) = (cluster.member("infra1").data_dir(), |name| cluster.call(name, json!({ "member": "infra1" })));
-    let (wal, backup) = (data.join(super::faults::WAL), cluster.home().join("backup.db"));
+    let data = cluster.member("infra1").data_dir();
+    let call = |name| cluster.call(name, json!({ "member": "infra1" }));
+    let wal = data.join(super::faults::WAL);
+    let backup = cluster.home().join("backup.db");
     cluster.run_etcdctl(&["put", "/first", "v"]);
     let short = std::fs::read(&wal).unwrap();
     (0..10).for_each(|number| drop(cluster.run_etcdctl(&["put", "/old", &number.to_string()])));
@@ -386,7 +394,8 @@ fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::P
     let rows = cluster.sandbox.member_rows().unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", rows[0].pid.unwrap())).unwrap();
     move |name, file| {
-        let (data, row) = (cluster.member(name).data_dir(), rows.iter().find(|row| row.name == name).unwrap());
+        let data = cluster.member(name).data_dir();
+        let row = rows.iter().find(|row| row.name == name).unwrap();
         std::fs::remove_dir_all(&data).unwrap();
         let mut restore = std::process::Command::new(cluster.tools.program("etcdutl"));
         restore.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(data);
@@ -406,7 +415,8 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
     #[case] source: Option<&str>,
 ) {
     let cluster = TestCluster::start_three("3.6");
-    let (file, restore) = (cluster.home().join("backup.db"), prepare_restore_by_hand(&cluster));
+    let file = cluster.home().join("backup.db");
+    let restore = prepare_restore_by_hand(&cluster);
     let put = |value| cluster.run_etcdctl_on("infra1", &["put", "/key", value]);
     cluster.wait_for_storage_version();
     cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
@@ -445,7 +455,8 @@ fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[ca
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned).into();
     let cluster = TestCluster::start("3.6", SandboxOptions { flags, ..SandboxOptions::default() });
     let data = |name: &str| cluster.member(name).data_dir().join("member");
-    let (database, backups) = (data("infra1").join("snap/db"), cluster.home().join("backups"));
+    let database = data("infra1").join("snap/db");
+    let backups = cluster.home().join("backups");
     cluster.wait_for_storage_version();
     cluster.run_etcdctl_on("infra1", &["put", "/first", "v"]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
@@ -482,7 +493,8 @@ fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[ca
 
 #[test]
 fn backup_of_another_cluster_in_the_profile_is_not_restored() {
-    let (broken, other) = (break_cluster("3.6", &[Wiped]), TestCluster::start_three("3.6"));
+    let broken = break_cluster("3.6", &[Wiped]);
+    let other = TestCluster::start_three("3.6");
     let backups = other.home().join("backups");
     other.call("backup run", json!({ "folder": backups })).unwrap();
     let mut profile = broken.cluster.profile();
@@ -700,7 +712,8 @@ fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
 fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(#[values("3.4", "3.6")] version: &str) {
     let cluster = TestCluster::start_three(version);
     cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
-    let (leader, follower) = (cluster.wait_for_leader(), cluster.list_followers().remove(0));
+    let leader = cluster.wait_for_leader();
+    let follower = cluster.list_followers().remove(0);
     // A physical compaction also flushes the database of the member that is killed later.
     cluster.run_etcdctl_on(&follower, &["compact", "2", "--physical"]);
     let path = cluster.member(&leader).data_dir().join("member/snap/db");
@@ -708,7 +721,8 @@ fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(
         let is_done = std::fs::read(&path).unwrap().windows(18).any(|it| it == b"finishedCompactRev");
         is_done.then_some(()).ok_or_else(String::new)
     });
-    let (bytes, file) = (std::fs::read(&path).unwrap(), std::fs::File::options().write(true).open(&path).unwrap());
+    let bytes = std::fs::read(&path).unwrap();
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
     for (offset, _) in bytes.windows(10).enumerate().filter(|(_, it)| *it == b"TRUE-VALUE") {
         std::os::unix::fs::FileExt::write_all_at(&file, b"FAKE", offset as u64).unwrap();
     }
@@ -789,7 +803,8 @@ fn expired_certificates_are_named_instead_of_a_lost_quorum() {
 #[rstest]
 fn lease_change_that_the_quorum_lacks_is_a_write(#[values("grant", "revoke")] change: &str) {
     let cluster = TestCluster::start_three("3.4");
-    let (names, data) = (["infra1", "infra2", "infra3"], |name| cluster.member(name).data_dir().join("member"));
+    let names = ["infra1", "infra2", "infra3"];
+    let data = |name| cluster.member(name).data_dir().join("member");
     let lease = cluster.run_etcdctl(&["lease", "grant", "900"]);
     cluster.run_etcdctl(&["put", "/key", "v"]);
     for name in &names[1..] {

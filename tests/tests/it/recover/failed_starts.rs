@@ -49,7 +49,8 @@ fn member_with_a_compressed_database_is_replaced() {
 fn member_without_its_raft_snapshots_is_replaced() {
     let flags = ["--snapshot-count=5", "--max-wals=1"].map(str::to_owned).to_vec();
     let cluster = TestCluster::start("3.5", SandboxOptions { flags, ..SandboxOptions::default() });
-    let (data, value) = (cluster.member("infra3").data_dir().join("member"), "x".repeat(1_400_000));
+    let data = cluster.member("infra3").data_dir().join("member");
+    let value = "x".repeat(1_400_000);
     (0..60).for_each(|_| drop(cluster.run_etcdctl_with_input(&["put", "/key"], &value).unwrap()));
     cluster.call("sandbox restart", json!({ "member": "infra3" })).unwrap();
     let first = data.join(format!("wal/{0:016x}-{0:016x}.wal", 0));
@@ -85,7 +86,8 @@ fn frozen_process_with_the_last_copy_is_not_killed() {
     let cluster = TestCluster::start_three("3.4");
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key", "v"]);
-    let (pid, file) = (cluster.sandbox.member_rows().unwrap()[0].pid.unwrap(), cluster.home().join("copy.db"));
+    let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
+    let file = cluster.home().join("copy.db");
     // A snapshot makes etcd write its database.
     cluster.run_etcdctl_on("infra1", &["snapshot", "save", cluster.home().join("unused.db").to_str().unwrap()]);
     for name in ["infra1", "infra2"] {
@@ -120,7 +122,8 @@ fn member_whose_database_has_lost_a_member_is_replaced() {
 #[ignore = "slow"]
 fn learner_of_an_interrupted_recovery_is_promoted_after_a_run_that_left_it_alone() {
     let broken = break_cluster("3.6", &[Nothing, Nothing, Wiped]);
-    let (cluster, args) = (&broken.cluster, json!({}));
+    let cluster = &broken.cluster;
+    let args = json!({});
     let outcome = cluster.run_until_crash("sandbox", &["outcome start_member"], Some(1), "cluster recover", &args);
     assert_eq!(outcome, CrashOutcome::Crashed);
     replace_certificate(cluster.sandbox.directory(), "infra3", -1, "127.0.0.1");
@@ -148,7 +151,8 @@ fn resumed_recovery_adds_a_member_again_that_was_removed_meanwhile() {
 #[test]
 fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
     let broken = BrokenCluster::start("3.6", 2, &[Stale, Stale, Killed].map(Into::into));
-    let (cluster, restart) = (&broken.cluster, |member: &str| json!({ "member": member, "how": "restarted" }));
+    let cluster = &broken.cluster;
+    let restart = |member: &str| json!({ "member": member, "how": "restarted" });
     cluster.call("sandbox break", restart("infra1")).unwrap();
     for (at, member) in [(1, "infra2"), (2, "infra3")] {
         set_flags(cluster, at, &["--no-such-flag"]);
@@ -224,7 +228,8 @@ fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
 #[ignore = "slow"]
 fn last_write_that_only_a_wal_beside_a_corrupt_database_has_is_named() {
     let cluster = TestCluster::start_three("3.6");
-    let (data, old) = (|name: &str| cluster.member(name).data_dir().join("member"), cluster.home().join("old"));
+    let data = |name: &str| cluster.member(name).data_dir().join("member");
+    let old = cluster.home().join("old");
     cluster.wait_for_storage_version();
     cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
     cluster.run_etcdctl_on("infra3", &["put", "/first", "v"]);

@@ -160,8 +160,8 @@ impl BrokenCluster {
         let ClusterSetup { leader, is_restored, is_live } = setup;
         cluster.wait_for_storage_version();
         cluster.call("leader move", json!({ "member": name_member(leader) })).unwrap();
-        let (backups, members) =
-            (cluster.home().join("backups"), || faults.iter().enumerate().map(|(at, it)| (name_member(at), *it)));
+        let backups = cluster.home().join("backups");
+        let members = || faults.iter().enumerate().map(|(at, it)| (name_member(at), *it));
         let put = |key: &str| {
             drop(cluster.run_etcdctl_on(&name_member(leader), &["put", key, if key == KEYS[0] { VALUE } else { "v" }]))
         };
@@ -328,7 +328,8 @@ pub(super) fn parse_command_in(help: &str) -> Json {
         help.split('`').find_map(|part| part.strip_prefix("cluster recover ")).unwrap_or_else(|| panic!("{help}"));
     let mut args = json!({});
     for option in command.split_whitespace().collect::<Vec<_>>().chunks(2) {
-        let (name, value) = (option[0].trim_start_matches('-'), option[1]);
+        let name = option[0].trim_start_matches('-');
+        let value = option[1];
         args[name] = if matches!(name, "lost" | "rejoin" | "allow") {
             json!(value.split(',').collect::<Vec<_>>())
         } else {

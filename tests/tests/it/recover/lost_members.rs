@@ -176,7 +176,8 @@ fn rebuild_alone(version: &str) -> TestCluster {
 fn replaced_cluster_is_started_only_on_request() {
     let cluster = rebuild_alone("3.5");
     cluster.kill(&["infra3"]);
-    let (data, away) = (cluster.member("infra3").data_dir().join("member"), cluster.sandbox.directory().join("away"));
+    let data = cluster.member("infra3").data_dir().join("member");
+    let away = cluster.sandbox.directory().join("away");
     std::fs::rename(&data, &away).unwrap();
     for args in [json!({}), json!({ "lost": ["infra3"] })] {
         let error = cluster.call("cluster recover", args).unwrap_err();
@@ -295,7 +296,8 @@ fn advice_without_hosts_starts_no_lost_member() {
 #[ignore = "slow"]
 fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     let cluster = TestCluster::start_three("3.5");
-    let (directory, backup) = (cluster.sandbox.directory(), cluster.sandbox.directory().join("backup.db"));
+    let directory = cluster.sandbox.directory();
+    let backup = cluster.sandbox.directory().join("backup.db");
     let data = |name| cluster.member(name).data_dir().join("member");
     let corrupt = || LOST.map(|name| std::fs::write(data(name).join("snap/db"), [0xa5; 32 << 10]).unwrap());
     cluster.run_etcdctl(&["put", "/key", "v"]);
@@ -312,7 +314,8 @@ fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     let profile = Profile { hosts: None, cluster_id: None, ..cluster.profile() };
     let steps = cluster.call_with_profile(&profile, "cluster recover", json!({ "dry_run": true })).unwrap().to_string();
     assert!(steps.contains(&format!("stop here if a disk has another `cluster_id` than {id}")), "{steps}");
-    let (database, away) = (data("infra2").join("snap/db"), directory.join("away"));
+    let database = data("infra2").join("snap/db");
+    let away = directory.join("away");
     std::fs::rename(&database, &away).unwrap();
     std::fs::create_dir(&database).unwrap();
     let unread = cluster.call("cluster recover", json!({})).unwrap_err();

@@ -98,7 +98,8 @@ fn run_cases(members: usize, is_wanted: impl Fn(usize) -> bool) {
     let cases: Vec<_> =
         list_combinations(members, 0).into_iter().enumerate().filter(|(number, _)| is_wanted(*number)).collect();
     assert!(!cases.is_empty());
-    let (left, failed) = (Mutex::new(cases.into_iter()), Mutex::new(Vec::new()));
+    let left = Mutex::new(cases.into_iter());
+    let failed = Mutex::new(Vec::new());
     let take = || left.lock().unwrap().next();
     std::thread::scope(|scope| {
         for _ in 0..CLUSTERS_AT_ONCE {

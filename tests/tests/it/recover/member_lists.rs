@@ -39,7 +39,8 @@ fn list_with_dead_peer_url(cluster: &TestCluster, name: &str) {
 /// Grows a cluster from one member to three, and gives infra1 its disk from before. It is stopped afterwards.
 fn grow_and_revert(version: &str) -> TestCluster {
     let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
-    let (data, old) = (cluster.member("infra1").data_dir(), cluster.home().join("old"));
+    let data = cluster.member("infra1").data_dir();
+    let old = cluster.home().join("old");
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
     cluster.pause("infra1");
     run_command(Command::new("cp").arg("-a").arg(&data).arg(&old), "").unwrap();
@@ -70,7 +71,8 @@ fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
     #[case] has_host: bool,
 ) {
     let cluster = TestCluster::start_three("3.6");
-    let (data, old) = (|name| cluster.member(name).data_dir().join("member"), |name| cluster.home().join(name));
+    let data = |name| cluster.member(name).data_dir().join("member");
+    let old = |name| cluster.home().join(name);
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
     for name in &NAMES[..copies] {
         cluster.run_etcdctl_on(name, &["get", "/key/1"]);

@@ -40,8 +40,10 @@ fn refusal_names_every_member_whose_writes_are_at_stake(#[case] kind: Fault, #[c
 #[ignore = "slow"]
 fn writes_that_a_serving_source_gives_up_do_not_return(#[values(false, true)] is_interrupted: bool) {
     let broken = serve_older_data(Nothing.into());
-    let (cluster, args) = (&broken.cluster, json!({ "source": "infra1" }));
-    let (before, mut profile) = (cluster.run_etcdctl_on("infra1", &["get", "--prefix", "/key"]), cluster.profile());
+    let cluster = &broken.cluster;
+    let args = json!({ "source": "infra1" });
+    let before = cluster.run_etcdctl_on("infra1", &["get", "--prefix", "/key"]);
+    let mut profile = cluster.profile();
     if is_interrupted {
         let outcome = cluster.run_until_crash("sandbox", &["outcome fence_members"], Some(1), "cluster recover", &args);
         assert_eq!(outcome, CrashOutcome::Crashed);

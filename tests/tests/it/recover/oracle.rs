@@ -13,7 +13,8 @@ pub(super) enum Expected {
 pub(super) fn expect_outcome(setup: ClusterSetup, faults: &[MemberFault]) -> Expected {
     let count = |kinds: &[Fault]| faults.iter().filter(|it| kinds.contains(&it.kind)).count();
     let count_started = |kind: Fault| faults.iter().filter(|it| it.kind == kind && it.is_started).count();
-    let (quorum, changed) = (faults.len() / 2 + 1, count(&[Fault::ChangedValue]));
+    let quorum = faults.len() / 2 + 1;
+    let changed = count(&[Fault::ChangedValue]);
     let true_databases =
         count(&[Fault::Nothing, Fault::Killed, Fault::Restarted, Fault::Frozen, Fault::Stale, Fault::CorruptWal]);
     let mut started_stale = count_started(Fault::Stale);

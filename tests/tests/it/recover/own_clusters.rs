@@ -177,7 +177,8 @@ fn advice_keeps_the_backup_if_only_another_cluster_has_a_database() {
     let broken = break_cluster("3.6", &[OwnCluster, CorruptDatabase, CorruptDatabase]);
     broken.cluster.run_etcdctl_on("infra1", &["put", "/own", "v"]);
     let refusal = broken.recover(json!({})).unwrap_err();
-    let (message, help) = (refusal.to_single_line(), refusal.help().unwrap());
+    let message = refusal.to_single_line();
+    let help = refusal.help().unwrap();
     assert!(message.contains("backups/") && message.contains("the WAL of infra2"), "{message}");
     assert!(help.contains("--source infra1 --backup"), "{help}");
     broken.follow_refusal(&refusal).unwrap();
@@ -224,7 +225,8 @@ fn small_cluster_beside_unreadable_spare_hosts_is_kept_once_it_is_pinned() {
 #[test]
 fn volume_that_is_mounted_after_the_diagnosis_keeps_its_writes() {
     let broken = break_cluster("3.6", &[OwnCluster, Killed, Killed]);
-    let (cluster, aside) = (&broken.cluster, broken.cluster.home().join("aside"));
+    let cluster = &broken.cluster;
+    let aside = broken.cluster.home().join("aside");
     let data = |name| cluster.member(name).data_dir().join("member");
     std::fs::rename(data("infra2"), &aside).unwrap();
     std::fs::remove_dir_all(data("infra3").join("wal")).unwrap();
@@ -242,7 +244,8 @@ fn volume_that_is_mounted_after_the_diagnosis_keeps_its_writes() {
 #[test]
 fn result_states_the_possible_loss_if_a_wiped_member_joins_before_the_rebuild() {
     let broken = break_cluster("3.6", &[Killed, Wiped, Wiped]);
-    let (cluster, once) = (&broken.cluster, Once::new());
+    let cluster = &broken.cluster;
+    let once = Once::new();
     let join = || {
         for member in ["infra2", "infra1"] {
             cluster.call("sandbox break", json!({ "member": member, "how": "restarted" })).unwrap();

@@ -219,11 +219,13 @@ fn killed_restore_does_not_block_the_next_one() {
     let (cluster, revision) = start_with_revisions("3.6");
     let source = save_snapshot(&cluster, "source.db");
     cluster.kill(&["infra1"]);
-    let (mut kills, mut names) = (0, 0);
+    let mut kills = 0;
+    let mut names = 0;
     for call in KILL_POINTS.split(',') {
         for at in 1.. {
             let home = cluster.home().join(format!("{call}{at}"));
-            let (data, wal) = (home.join("data"), home.join("wal"));
+            let data = home.join("data");
+            let wal = home.join("wal");
             std::fs::create_dir(&home).unwrap();
             let mut command = Command::new(etcdsh_tests::find_strace());
             command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={call}"), "-e"]);

@@ -130,7 +130,8 @@ fn killed_restore_on_hosts_can_be_resumed() {
     write_test_data(&cluster);
     let file = save_snapshot(&cluster, "backup.db");
     cluster.run_etcdctl(&["put", "later", "1"]);
-    let (mut kills, mut at) = (0, 1);
+    let mut kills = 0;
+    let mut at = 1;
     loop {
         let token = format!("try-{at}");
         let expression = format!(
@@ -285,8 +286,8 @@ fn restored_data_dirs_start_a_cluster() {
         cluster.home().join("made").display().to_string(),
     );
     let mut command = cluster.command(find_program("etcdsh"));
-    let (shown, made) =
-        (by_nu.parse_json(), ProgramOutput::run(command.args(["eval", "-o", "json", &expression])).parse_json());
+    let shown = by_nu.parse_json();
+    let made = ProgramOutput::run(command.args(["eval", "-o", "json", &expression])).parse_json();
     for same in ["cluster_id", "token", "revision", "recommended_bump", "reason"] {
         assert_eq!(shown[same], made[same], "{same}");
     }
@@ -335,7 +336,8 @@ fn check_commands(cluster: &TestCluster, configs: &[MemberConfig], shown: &Json)
     assert!(log(cluster.home().join("m1.etcd")) != log(configs[1].data_dir.clone()));
     let made = configs[0].data_dir.clone();
     // The new member has written to its WAL since; the beginning is the same.
-    let (theirs, ours) = (log(cluster.home().join("m1.etcd")), log(made));
+    let theirs = log(cluster.home().join("m1.etcd"));
+    let ours = log(made);
     let begin = theirs.iter().rposition(|byte| *byte != 0).unwrap();
     assert!(begin > 100 && theirs[..=begin] == ours[..=begin]);
 }

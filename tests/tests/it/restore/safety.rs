@@ -231,7 +231,8 @@ fn snapshot_of_another_cluster_is_refused() {
     let names_lost_member = error.to_string().ends_with(": infra1");
     assert_eq!((error.code(), names_lost_member), ("cluster_has_run", true), "{}", error_text(&error));
     // An existing directory is used as it is, because it may be a mount point or a link to one.
-    let (disk, link) = (cluster.home().join("disk"), cluster.home().join("link"));
+    let disk = cluster.home().join("disk");
+    let link = cluster.home().join("link");
     std::fs::create_dir_all(disk.join("lost+found")).unwrap();
     std::os::unix::fs::symlink(&disk, &link).unwrap();
     let args = json!({ "file": file, "data_dirs": link, "allow": ["member_answers"] });
@@ -302,7 +303,8 @@ fn partial_restore_of_a_serving_cluster_is_refused() {
 fn cluster_with_one_reachable_member_is_not_replaced() {
     let cluster = start_with_one_reachable();
     cluster.run_etcdctl(&["put", "k", "v"]);
-    let (file, profile) = (save_snapshot(&cluster, "backup.db"), cluster.profile_of_members(&["infra1"]));
+    let file = save_snapshot(&cluster, "backup.db");
+    let profile = cluster.profile_of_members(&["infra1"]);
     let call = |name: &str, args: Json| cluster.call_with_profile(&profile, name, args);
     let quorum = call("quorum", json!({})).unwrap();
     let facts = ["verdict", "healthy", "healthy_voters", "tolerance"].map(|column| &quorum[column]);
@@ -328,7 +330,8 @@ fn restore_stops_when_the_cluster_recovers() {
     let cluster = start_without_tls(3);
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
-    let (before, away) = (list_process_ids(&cluster)["infra2"], ["infra1", "infra3"]);
+    let before = list_process_ids(&cluster)["infra2"];
+    let away = ["infra1", "infra3"];
     cluster.kill(&away);
     let comes_back = |event: &OperationEvent| {
         if matches!(event, OperationEvent::Step { number: 2, .. }) {

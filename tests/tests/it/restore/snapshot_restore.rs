@@ -21,7 +21,8 @@ fn three_members_are_restored_from_one_snapshot() {
             "data_dir": config.data_dir, "bump_revision": 1000, "mark_compacted": true, "scrub_alarms": true,
         })
     };
-    let (named, dir) = (|at: usize| (&configs[at].name, configs[at].data_dir.display()), list.join(" "));
+    let named = |at: usize| (&configs[at].name, configs[at].data_dir.display());
+    let dir = list.join(" ");
     let (name, data_dir) = named(0);
     let by_nu = cluster.run_nu(&format!(
         "etcd snapshot restore {} --name {name} --initial-cluster [{dir}] --initial-cluster-token again --data-dir {data_dir} \
@@ -118,8 +119,9 @@ fn check_refusals(cluster: &TestCluster, configs: &[MemberConfig], args: &dyn Fn
 fn database_of_a_restore_does_not_fit_the_old_wal(#[values("3.4", "3.6", "3.7")] version: &str) {
     let options = SandboxOptions { members: 1, ..SandboxOptions::default() };
     let cluster = TestCluster::start(version, options);
-    let (file, new, old) =
-        (cluster.home().join("a.db"), cluster.home().join("new"), cluster.member("infra1").data_dir());
+    let file = cluster.home().join("a.db");
+    let new = cluster.home().join("new");
+    let old = cluster.member("infra1").data_dir();
     cluster.run_etcdctl(&["put", "a", "1"]);
     cluster.call("snapshot save", json!({ "path": file })).unwrap();
     cluster.call("sandbox stop", json!({ "keep": true })).unwrap();

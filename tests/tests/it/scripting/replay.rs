@@ -149,7 +149,8 @@ fn run_at_home(home: &TestHome, words: &[&str]) -> (i32, String) {
 
 #[test]
 fn tests_on_a_recording_pass() {
-    let (home, root) = (TestHome::new(), work_tree_root());
+    let home = TestHome::new();
+    let root = work_tree_root();
     let page = std::fs::read_to_string(root.join("docs/guides/testing.md")).unwrap();
     home.write_file("care_test.rhai", page.split("```rhai").nth(1).unwrap().split("```").next().unwrap());
     let directory = root.join("tests/replay");
@@ -187,7 +188,8 @@ fn failed_test_shows_its_line_and_its_output() {
 
 #[test]
 fn recording_is_read_as_people_save_it_or_refused_with_the_cause() {
-    let (home, sample) = (TestHome::new(), read_sample());
+    let home = TestHome::new();
+    let sample = read_sample();
     let replay = |bytes: &[u8]| {
         std::fs::write(home.path().join("r.json"), bytes).unwrap();
         run_at_home(&home, &["quorum", "--replay", "r.json", "-o", "json"])
@@ -227,8 +229,8 @@ fn no_example_of_any_operation_leaves_a_file_in_a_replay() {
                     format!("{name:?}: |task| print(\"closure has run\")")
                 }
             };
-            let (name, args) =
-                (entry.spec.to_identifier(), example.args.iter().map(format_argument).collect::<Vec<_>>());
+            let name = entry.spec.to_identifier();
+            let args = example.args.iter().map(format_argument).collect::<Vec<_>>();
             script += &format!(
                 "try {{ etcd.{name}(#{{ {} }}); print(\"{name} ok\"); }} catch (e) {{ print(`{name} ${{e.code}}`); }}\n",
                 args.join(", ")

@@ -82,7 +82,8 @@ fn health_script_prints_a_line_for_each_member(#[values("health.nu", "health.rha
     let cluster = TestCluster::start_three("3.6");
     let rows = cluster.call("health", json!({})).unwrap();
     let healthy = |row: &serde_json::Value| {
-        let (id, url) = (row["member_id"].as_str().unwrap(), row["endpoint"].as_str().unwrap());
+        let id = row["member_id"].as_str().unwrap();
+        let url = row["endpoint"].as_str().unwrap();
         format!("member {id} is healthy: got healthy result from {url}\n")
     };
     let lines: Vec<String> = rows.as_array().unwrap().iter().map(healthy).collect();
@@ -93,7 +94,8 @@ fn health_script_prints_a_line_for_each_member(#[values("health.nu", "health.rha
     shared_runner().block_on(cluster.sandbox.member("infra2").unwrap().kill()).unwrap();
     let output = run_script(&cluster, name, false, &[]);
     let row = rows.as_array().unwrap().iter().find(|row| row["name"] == "infra2").unwrap();
-    let (id, url) = (row["member_id"].as_str().unwrap(), row["endpoint"].as_str().unwrap());
+    let id = row["member_id"].as_str().unwrap();
+    let url = row["endpoint"].as_str().unwrap();
     let expected_line = format!("member {id} is unreachable: [{url}] are all unreachable\n");
     assert!(output_text(&output).contains(&expected_line), "{}", output_text(&output));
     assert!(output_text(&output).ends_with("cluster is degraded\n"), "{}", output_text(&output));

@@ -67,7 +67,8 @@ impl CodeScan {
 
     /// Reads the items of a file, module, macro or `impl` block. `owner` is the type of the `impl` block.
     fn read_items(&mut self, tokens: &[TokenTree], owner: &str) {
-        let (mut attributes, mut index) = (ItemAttributes::default(), 0);
+        let mut attributes = ItemAttributes::default();
+        let mut index = 0;
         while index < tokens.len() {
             let word = name_at(tokens, index);
             if word == "#" {
@@ -192,7 +193,8 @@ impl CodeScan {
                     index = self.read_let(tokens, index, owner);
                 }
                 TokenTree::Ident(word) => {
-                    let (word, member) = (word.to_string(), name_at(tokens, index + 3));
+                    let word = word.to_string();
+                    let member = name_at(tokens, index + 3);
                     let is_path = name_at(tokens, index + 1) == ":" && name_at(tokens, index + 2) == ":";
                     let maps = if is_path && !member.is_empty() {
                         index += 3;
@@ -266,8 +268,9 @@ impl CodeScan {
                 fields.insert(name_at(field, 0), self.read_expression(value, owner));
             }
             let mut take = |name: &str| fields.remove(name).unwrap_or_default();
-            let (code, messages, remedies) =
-                (take("code"), [take("message"), take("description")].concat(), take("remedy"));
+            let code = take("code");
+            let messages = [take("message"), take("description")].concat();
+            let remedies = take("remedy");
             self.add_problem(code, messages, remedies);
             return Vec::new();
         }

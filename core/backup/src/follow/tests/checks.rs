@@ -47,7 +47,9 @@ fn find_site(backup: &BackupFile) -> usize {
 impl LocationChecker {
     pub(super) fn new(location: &Path, sites: &[SharedSite; 2], journal: &Arc<ModelJournal>, seed: u64) -> Self {
         std::fs::create_dir(location).unwrap();
-        let (host, sites, dice) = (ModelHost::new(location, "reader", journal), sites.clone(), Dice::new(seed));
+        let host = ModelHost::new(location, "reader", journal);
+        let sites = sites.clone();
+        let dice = Dice::new(seed);
         let (owners, answers, restored, offered, backups, encrypted) = Default::default();
         LocationChecker {
             host,
@@ -117,7 +119,8 @@ impl LocationChecker {
     }
 
     pub(super) async fn check_contents(&mut self) {
-        let (catalog, now) = (self.host.repository.read_catalog().await.unwrap(), self.host.journal.now());
+        let catalog = self.host.repository.read_catalog().await.unwrap();
+        let now = self.host.journal.now();
         assert_eq!((&catalog.logs.problems, &catalog.snapshots.invalid), (&Vec::new(), &Vec::new()));
         let offered: OfferedSpans =
             catalog.logs.logs.iter().map(|log| (log.manifest.history_id, log.summarize(now).spans)).collect();
@@ -261,7 +264,8 @@ impl LocationChecker {
     }
 
     async fn check_revision(&mut self, catalog: &BackupCatalog, route: &RecoveryRoute, revision: i64) {
-        let (limit, history) = (PastLimit::Revision(revision), route.history_id);
+        let limit = PastLimit::Revision(revision);
+        let history = route.history_id;
         let query = StateQuery { limit, base: Some(&route.base.file), history: Some(history), takes_later: false };
         let (found, keys) = self.restore_state(catalog, &query).await;
         let is_right = found == revision && self.sites[self.owners[&history]].lock().had_at_revision(revision, &keys);
@@ -270,7 +274,8 @@ impl LocationChecker {
 
     /// Returns the revision and the keys that a restore gives.
     async fn restore_state(&mut self, catalog: &BackupCatalog, query: &StateQuery<'_>) -> (i64, Vec<StoredKey>) {
-        let (ctx, path) = (self.host.build_context(), self.host.dirs.cwd.join("restored.db"));
+        let ctx = self.host.build_context();
+        let path = self.host.dirs.cwd.join("restored.db");
         let route = catalog.select_state(&ctx, query).unwrap();
         let segments: Vec<_> = route.segments.iter().map(|segment| &segment.file.name).collect();
         let name = format!("{} {segments:?} {:?}", route.base.file, route.limit);

@@ -52,13 +52,15 @@ impl ClusterSite {
     }
 
     fn add_state(&mut self, since: UtcTimestamp) {
-        let (life, revision) = (self.life(), self.revision().0);
+        let life = self.life();
+        let revision = self.revision().0;
         self.states.push(SiteState { since, life, revision, received: None, undone_to: None });
     }
 
     /// Commits a transaction that puts or deletes some keys. No other store has the same values.
     pub(super) fn write_keys(&mut self, dice: &mut Dice, now: UtcTimestamp) {
-        let (mut rev, life) = (MvccRevision { main: self.revision().0 + 1, sub: 0 }, self.life());
+        let mut rev = MvccRevision { main: self.revision().0 + 1, sub: 0 };
+        let life = self.life();
         for key in (0..=dice.roll(3)).map(|_| dice.roll(8)).collect::<BTreeSet<_>>() {
             let value = (dice.roll(4) > 0).then(|| format!("{}-{life}-{rev}", self.index).into_bytes());
             rev.sub += i64::from(self.lives[life].change_key(rev, format!("key{key}").as_bytes(), value, 0));
@@ -73,7 +75,8 @@ impl ClusterSite {
     }
 
     pub(super) fn restore(&mut self, back: i64, has_new_id: bool, now: UtcTimestamp) {
-        let (revision, mut store) = ((self.revision().0 - back).max(1), self.lives[self.life()].clone());
+        let revision = (self.revision().0 - back).max(1);
+        let mut store = self.lives[self.life()].clone();
         store.changes.retain(|change| change.rev.main <= revision);
         self.lives.push(store);
         self.compacted = self.compacted.filter(|compacted| *compacted <= revision);

@@ -124,7 +124,8 @@ impl FollowerTask {
 
     /// Returns true if this process may record.
     async fn take_over(&mut self) -> Result<bool> {
-        let (process, settings) = (Rc::clone(&self.process), self.process.settings());
+        let process = Rc::clone(&self.process);
+        let settings = self.process.settings();
         self.claimer.deliver(&process.spool, &settings).await?;
         match self.claimer.take_over(&process.spool, &process.site.connect(), &settings).await? {
             ClaimOutcome::Claimed(writer) => drop(self.start_writing(*writer)),
@@ -172,7 +173,8 @@ impl FollowerTask {
         let Some(writer) = self.writer.clone() else { return self.save_base(id).await };
         let log = writer.read_log().await?;
         let Some(chain) = log.manifest.find_chain(id.chain) else { return self.save_base(id).await };
-        let (process, settings) = (Rc::clone(&self.process), self.process.settings());
+        let process = Rc::clone(&self.process);
+        let settings = self.process.settings();
         writer.commit(|manifest| settings.record_in(manifest)).await?;
         let is_current = log.find_chain_route(chain, PastLimit::End).is_some_and(|route| {
             route.revision >= chain.revision
@@ -180,7 +182,8 @@ impl FollowerTask {
                 && process.host.journal.now().0 - route.base.time.0 < settings.base_every.0
         });
         let based = if is_current { Ok(()) } else { self.save_base(id).await };
-        let (ctx, parts) = (process.host.build_context(), (&*writer, &*process.spool));
+        let ctx = process.host.build_context();
+        let parts = (&*writer, &*process.spool);
         let cleaned = clean_log(&ctx, parts, log, &settings).await;
         if !is_current || matches!(cleaned, Ok(true)) {
             clean_location(&ctx, parts, &mut self.claimer, &settings).await?;
@@ -189,7 +192,8 @@ impl FollowerTask {
     }
 
     async fn save_base(&mut self, id: ChainId) -> Result<()> {
-        let (process, settings) = (Rc::clone(&self.process), self.process.settings());
+        let process = Rc::clone(&self.process);
+        let settings = self.process.settings();
         let (_, backup, _) = process.host.save_snapshot(&process.site, &settings, Some(id)).await?;
         let saved = UtcTimestamp(process.host.journal.now().0 + MILLISECOND);
         while process.find_confirmed_chain(saved) != Some(id) {
@@ -212,7 +216,8 @@ impl FollowerTask {
             }
         };
         let state = BaseState { recipients: settings.hash_recipients(), ..BaseState::default() };
-        let (base, live) = (BaseSnapshot::new(&backup, state), process.site.connect());
+        let base = BaseSnapshot::new(&backup, state);
+        let live = process.site.connect();
         writer.register_base(&process.spool, (id, &base), live.origin(), &settings.recipients).await
     }
 }

@@ -139,12 +139,14 @@ pub(super) struct ModelHost {
 impl ModelHost {
     /// Creates a host with its home directory beside the location.
     pub(super) fn new(location: &Path, name: &str, journal: &Arc<ModelJournal>) -> Self {
-        let (home, identity) = (location.with_file_name(name), location.with_file_name("identity"));
+        let home = location.with_file_name(name);
+        let identity = location.with_file_name("identity");
         std::fs::create_dir_all(&home).unwrap();
         let dirs = CallerDirs::from_env(home, |_| None)
             .with_variables(move |name| (name == "ETCDSH_IDENTITY").then(|| identity.display().to_string()));
         let gate = Arc::new(RequestGate { state: Sender::new(TaskState::Running), fault: Mutex::default() });
-        let (for_hook, for_clock) = (Arc::clone(&gate), Arc::clone(journal));
+        let for_hook = Arc::clone(&gate);
+        let for_clock = Arc::clone(journal);
         let hook: RequestHook = Arc::new(move |request, _| Arc::clone(&for_hook).pass_request(request).boxed());
         let repository = BackupRepository {
             location: BackupLocation::parse(location),
@@ -165,8 +167,12 @@ impl ModelHost {
         settings: &'t FollowSettings,
         chain: Option<ChainId>,
     ) -> Result<(BackupTarget<'t>, BackupFile, CheckedSnapshot)> {
-        let (ctx, live, catalog) = (self.build_context(), site.connect(), self.repository.read_catalog().await?);
-        let (cluster_id, path, now) = (live.cluster_id(), self.dirs.cwd.join("snapshot.db"), self.journal.now());
+        let ctx = self.build_context();
+        let live = site.connect();
+        let catalog = self.repository.read_catalog().await?;
+        let cluster_id = live.cluster_id();
+        let path = self.dirs.cwd.join("snapshot.db");
+        let now = self.journal.now();
         if cluster_id != site.lock().cluster_id || chain.is_some_and(|id| id.cluster_id != cluster_id) {
             return Err(RequestRefused.into());
         }
@@ -183,7 +189,8 @@ impl ModelHost {
         let finder = HistoryFinder { catalog: &catalog, live: &live, recorded };
         let snapshot = CheckedSnapshot::check(&ctx, &path, None, origin, &finder).await?;
         let backup = target.add_snapshot(&ctx, &snapshot).await?;
-        let (name, revision) = (backup.path.file_name().unwrap().display(), backup.metadata.revision);
+        let name = backup.path.file_name().unwrap().display();
+        let revision = backup.metadata.revision;
         self.journal.add_line(format!("  saved {name} at revision {revision} in history {}", backup.history_id()));
         Ok((target, backup, snapshot))
     }

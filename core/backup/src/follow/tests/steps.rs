@@ -127,7 +127,8 @@ impl Dice {
 pub(super) fn generate_steps(seed: u64) -> Vec<Step> {
     let mut dice = Dice::new(seed);
     // Encryption is slow in a debug build, and so is a second cluster.
-    let (has_keys, followers) = (dice.roll(12) == 0, if dice.roll(5) == 0 { 3 } else { 2 });
+    let has_keys = dice.roll(12) == 0;
+    let followers = if dice.roll(5) == 0 { 3 } else { 2 };
     let mut steps: Vec<_> = (0..followers).map(|follower| Step::Start { follower, has_key: true }).collect();
     steps.push(dice.roll_run());
     let mut takeover_at = Some(dice.roll(2 * STEP_COUNT));
@@ -135,8 +136,10 @@ pub(super) fn generate_steps(seed: u64) -> Vec<Step> {
         if takeover_at.take_if(|at| *at <= steps.len()).is_some() {
             steps.extend(dice.roll_takeover());
         }
-        let (follower, has_key) = (dice.roll(followers), !has_keys || dice.roll(3) > 0);
-        let (site, fault) = (FOLLOWER_SITES[follower], Some(dice.roll_fault(&[FaultKind::Refuse(1)])));
+        let follower = dice.roll(followers);
+        let has_key = !has_keys || dice.roll(3) > 0;
+        let site = FOLLOWER_SITES[follower];
+        let fault = Some(dice.roll_fault(&[FaultKind::Refuse(1)]));
         let fault = fault.filter(|_| dice.roll(4) == 0);
         let losses = [DiskLoss::Nothing, DiskLoss::EndOfOpenSegment, DiskLoss::StateDirectory];
         let kinds = [FaultKind::Refuse(1), FaultKind::Refuse(12), FaultKind::Hang, FaultKind::Freeze, FaultKind::Kill];

@@ -31,7 +31,8 @@ impl ModelWatch {
 
     /// Continues the chain of the spool, or begins a new one. Hashes are not compared, as on a host without a private key.
     async fn connect(&mut self, now: UtcTimestamp) -> Result<ChangeRecorder> {
-        let (live, probe) = (self.site.connect(), self.probe(now));
+        let live = self.site.connect();
+        let probe = self.probe(now);
         if let Some(position) = self.spool.recover()? {
             if find_restore(&position, live.cluster_id(), probe.revision).is_none()
                 && compare_events(&live, &position, false).await?.is_ok()

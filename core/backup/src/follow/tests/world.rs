@@ -69,7 +69,8 @@ impl ModelWorld {
             base_every: ElapsedTime(20 * SECOND),
             merge_every: ElapsedTime(16 * SECOND),
         };
-        let (dice, followers) = (Dice::new(!seed), Default::default());
+        let dice = Dice::new(!seed);
+        let followers = Default::default();
         ModelWorld { journal, dice, sites, followers, settings, location, copy, ticks: 0, home }
     }
 
@@ -249,7 +250,8 @@ impl ModelWorld {
             process.host.gate.set_fault(None);
             process.host.gate.state.send_replace(TaskState::Resting);
         } else {
-            let (name, site) = (format!("follower{follower}"), FOLLOWER_SITES[follower]);
+            let name = format!("follower{follower}");
+            let site = FOLLOWER_SITES[follower];
             let host = self.build_host(&name);
             let process = Rc::new(ModelFollower {
                 spool: Arc::new(SegmentSpool::acquire(&host.dirs.cwd.join("spool")).unwrap().unwrap()),
@@ -284,7 +286,8 @@ impl ModelWorld {
     }
 
     async fn run_backup(&mut self, site: usize, count: i64, has_key: bool, fault: Option<RequestFault>) {
-        let (host, settings) = (self.build_host(&format!("cron{site}")), self.choose_settings(site, has_key));
+        let host = self.build_host(&format!("cron{site}"));
+        let settings = self.choose_settings(site, has_key);
         host.gate.set_fault(fault);
         let run = async {
             let (target, backup, snapshot) = host.save_snapshot(&self.sites[site], &settings, None).await?;
@@ -339,12 +342,15 @@ impl ModelWorld {
     }
 
     async fn copy_backups(&mut self, fault: Option<RequestFault>) {
-        let (source, target) =
-            (self.build_host("copier"), ModelHost::new(&self.home.path().join("copy"), "copier", &self.journal));
+        let source = self.build_host("copier");
+        let target = ModelHost::new(&self.home.path().join("copy"), "copier", &self.journal);
         target.gate.set_fault(fault);
-        let (from, to, ctx) = (&source.repository, &target.repository, source.build_context());
+        let from = &source.repository;
+        let to = &target.repository;
+        let ctx = source.build_context();
         let copy = async {
-            let (catalog, known) = (from.read_catalog().await?, to.read_catalog().await?);
+            let catalog = from.read_catalog().await?;
+            let known = to.read_catalog().await?;
             let histories = HistoryMap::build(&ctx, (&catalog, &known), None).await;
             let catalog = histories.apply_to(catalog);
             let copier = BackupCopier { from, to, recipients: &self.settings.recipients, histories: &histories };

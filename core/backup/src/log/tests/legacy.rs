@@ -55,7 +55,8 @@ impl TestLocation {
 
     fn write_merged(&self, parts: &[LegacySegment]) -> LegacySegment {
         let merge = |first: LegacySegment, next: LegacySegment| {
-            let (range, size) = (first.name.range.extend_to(next.name.range), first.name.size + 1);
+            let range = first.name.range.extend_to(next.name.range);
+            let size = first.name.size + 1;
             let name = SealedName { range, size, hash: next.name.hash, ..first.name };
             LegacySegment { name, lines: first.lines + &next.lines, hash: next.hash }
         };
@@ -74,7 +75,8 @@ impl TestLocation {
 }
 
 fn format_head(last: &LegacySegment, second: i64) -> String {
-    let (hash, time) = (&last.hash, etcdsh_base::units::format_rfc3339(at(second).0));
+    let hash = &last.hash;
+    let time = etcdsh_base::units::format_rfc3339(at(second).0);
     let head = serde_json::json!({
         "form": 1, "cluster_id": CLUSTER, "chain": 1, "hash": hash, "time": time, "follower": "old", "stopped": true,
     });

@@ -21,7 +21,8 @@ const SEGMENTS_PER_HOUR: i64 = 3600 / SEGMENT_TIME;
 struct ObjectLocked;
 
 fn build_range(after: i64, last: i64) -> SegmentRange {
-    let (from, to) = (at(after * SEGMENT_TIME), at(last * SEGMENT_TIME));
+    let from = at(after * SEGMENT_TIME);
+    let to = at(last * SEGMENT_TIME);
     SegmentRange { from, to, after_revision: Revision(after), last_revision: Revision(last) }
 }
 
@@ -38,7 +39,8 @@ fn write_log(location: &TestLocation, hours: i64) -> ManifestEntry {
         let name = SegmentName { number, session: "old".to_owned(), chain: 1, part, is_encrypted: false };
         location.write(&format!("abc/segments/{name}"), "");
     }
-    let (number, end) = (last.unsigned_abs(), at(last * SEGMENT_TIME));
+    let number = last.unsigned_abs();
+    let end = at(last * SEGMENT_TIME);
     let chain = LogChain {
         bases: vec![
             location.write_base(0, 0),
@@ -54,15 +56,19 @@ fn write_log(location: &TestLocation, hours: i64) -> ManifestEntry {
 
 /// Counts the requests of a pass that keeps all changes, and of one after most have expired.
 async fn count_requests(hours: i64) -> [usize; 2] {
-    let (location, requests) = (TestLocation::new(), Arc::new(AtomicUsize::new(0)));
-    let (entry, counter) = (write_log(&location, hours), Arc::clone(&requests));
+    let location = TestLocation::new();
+    let requests = Arc::new(AtomicUsize::new(0));
+    let entry = write_log(&location, hours);
+    let counter = Arc::clone(&requests);
     let files = location.repository.files.clone().with_request_hook(Arc::new(move |request, _| {
         counter.fetch_add(1, Ordering::Relaxed);
         std::future::ready(if request == "delete" { Err(ObjectLocked.into()) } else { Ok(()) }).boxed()
     }));
-    let (now, repository) = (entry.modified, BackupRepository { files, ..location.repository.clone() });
+    let now = entry.modified;
+    let repository = BackupRepository { files, ..location.repository.clone() };
     let writer = LogWriter::claim(&repository, entry, "new").await.unwrap();
-    let (ctx, mut counts) = (CallContext::without_cluster(&location.dirs, &|_| {}, &CancelToken::new()), [0; 2]);
+    let ctx = CallContext::without_cluster(&location.dirs, &|_| {}, &CancelToken::new());
+    let mut counts = [0; 2];
     for (count, keep) in counts.iter_mut().zip([1000 * HOUR, 60 * SECOND]) {
         requests.store(0, Ordering::Relaxed);
         let log = writer.read_log().await.unwrap();
@@ -76,7 +82,8 @@ async fn count_requests(hours: i64) -> [usize; 2] {
 
 #[tokio::test]
 async fn a_pass_over_a_locked_week_costs_no_more_than_over_an_hour() {
-    let (hour, week) = (count_requests(1).await, count_requests(7 * 24).await);
+    let hour = count_requests(1).await;
+    let week = count_requests(7 * 24).await;
     assert!(week[0] <= hour[0] && hour[0] <= 10, "{hour:?} {week:?}");
     // No merged file of the hour has expired. Of the others, three batches are tried, so that a legal hold blocks only one.
     assert!(week[1] <= hour[1] + 3, "{hour:?} {week:?}");

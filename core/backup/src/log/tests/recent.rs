@@ -35,7 +35,8 @@ fn a_cluster_is_compared_with_a_spool_and_a_manifest(
     #[case] changed: Option<i64>,
     #[case] expected: TipMatch,
 ) {
-    let (recent, live) = (replay(40, None, None).into_recent(), replay(40, compacted, changed));
+    let recent = replay(40, None, None).into_recent();
+    let live = replay(40, compacted, changed);
     assert_eq!(live.match_events(&recent), expected);
     assert_eq!(live.match_windows(&recent.list_windows(Revision(40), false)), expected);
 }

@@ -288,11 +288,12 @@ impl<'d> Planner<'d> {
 
     fn plan_join(&self, plan: &mut RecoveryPlan<'_>, member: &DiagnosedMember<'_>, is_added: bool) {
         let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
-        let (name, peer_urls) = (member.name.clone(), joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone());
+        let name = member.name.clone();
+        let peer_urls = joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone();
         let who = MemberSelector::At { name: name.clone(), peer_urls: peer_urls.clone() };
         if self.has_bad_files(member) {
-            let (id, cluster) =
-                (member.owner.map(|it| it.member), member.find_other_cluster(self.diagnosis.evidence.view.cluster_id));
+            let id = member.owner.map(|it| it.member);
+            let cluster = member.find_other_cluster(self.diagnosis.evidence.view.cluster_id);
             let archive = ArchiveData { name: name.clone(), id, other_cluster: cluster };
             plan.add_step(archive, "a new member needs an empty data directory; the old one is archived");
         }

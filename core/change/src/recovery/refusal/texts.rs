@@ -45,7 +45,8 @@ pub(super) fn render_conflict(
         return refusal(conflict.code, message, remedy);
     }
     if members().all(|member| member.is_superseded) {
-        let (old, sources) = (members().collect::<Vec<_>>(), choices.join(" or "));
+        let old = members().collect::<Vec<_>>();
+        let sources = choices.join(" or ");
         let is_named = request.backup.as_ref().is_some_and(|backup| backup.is_named);
         let backup = if is_named { "" } else { ", with a backup of it as `--backup`" };
         let remedy = format!(
@@ -318,7 +319,8 @@ pub(super) fn render_dropped_log(
     obstacle: &str,
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let (file, revision) = (quote_argument(&backup.file.to_string_lossy()), backup.revision);
+    let file = quote_argument(&backup.file.to_string_lossy());
+    let revision = backup.revision;
     let message = format!(
         "the WAL of {member} may have writes that {file} (revision {revision}) lacks, and they cannot be applied: {obstacle}"
     );
@@ -433,7 +435,9 @@ pub(super) fn render_replaced(
     unknown: &[&DiagnosedMember<'_>],
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let (old, new, names) = (diagnosis.evidence.view.cluster_id, successor.cluster, successor.members.join(", "));
+    let old = diagnosis.evidence.view.cluster_id;
+    let new = successor.cluster;
+    let names = successor.members.join(", ");
     let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
     let history = match successor.is_unfinished_return {
         true => format!("an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}"),

@@ -78,7 +78,8 @@ impl Bucket {
             return problem(shorten(describe_causes(cause)));
         }
         let text = error.to_string();
-        let (status, code) = (find_status(error), find_text(&text, "Code"));
+        let status = find_status(error);
+        let code = find_text(&text, "Code");
         let message = find_text(&text, "Message");
         // A denial by KMS has the same code, and names the permission at the end of a long message.
         let kms_permission = ["kms:GenerateDataKey", "kms:Decrypt"].into_iter().find(|name| text.contains(name));

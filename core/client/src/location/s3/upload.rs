@@ -115,7 +115,9 @@ impl BucketUpload {
     }
 
     async fn send_part(&mut self) -> Result<()> {
-        let (bucket, path, key) = (Arc::clone(&self.bucket), self.path.clone(), to_key(&self.path)?);
+        let bucket = Arc::clone(&self.bucket);
+        let path = self.path.clone();
+        let key = to_key(&self.path)?;
         let payload = PutPayload::from(std::mem::take(&mut self.buffer));
         let Some(id) = self.id.clone() else {
             let mut part = self.send_first_part(&key, payload.clone()).await;
@@ -178,7 +180,8 @@ impl BucketUpload {
         if self.is_broken {
             return Err(report_broken_upload());
         }
-        let (bucket, key) = (Arc::clone(&self.bucket), to_key(&self.path)?);
+        let bucket = Arc::clone(&self.bucket);
+        let key = to_key(&self.path)?;
         let answer = match self.id.clone() {
             None => {
                 let options = PutOptions { attributes: self.list_attributes(), ..PutOptions::default() };
@@ -243,7 +246,8 @@ impl Bucket {
             };
             let path = address.join(name);
             let key = to_key(&path)?;
-            let (mut marker, mut has_progress) = (Some(0), false);
+            let mut marker = Some(0);
+            let mut has_progress = false;
             while let Some(after) = marker.filter(|_| !has_progress) {
                 let query =
                     format!("{}?uploadId={}&part-number-marker={after}", encode_key(&key), encode(&upload.upload_id));

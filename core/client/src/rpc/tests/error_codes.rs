@@ -107,7 +107,8 @@ fn combined_error_has_the_code_of_the_most_specific_one() {
 fn tls_failures_have_codes_and_help() {
     let issuer = || "CN=etcd-ca".to_owned();
     let file = || TrustSource::File("/etc/ca.crt".to_owned());
-    let (early, late) = (|| "2026-01-01T00:00:00Z".to_owned(), || "2026-02-01T00:00:00Z".to_owned());
+    let early = || "2026-01-01T00:00:00Z".to_owned();
+    let late = || "2026-02-01T00:00:00Z".to_owned();
     let name = |names: &[&str]| TlsFailure::Name {
         wanted: "etcd-1".to_owned(),
         names: names.iter().map(|name| (*name).to_owned()).collect(),

@@ -145,7 +145,8 @@ fn client_certificate_outside_its_validity_period_shows_the_date() {
             tls.key = Some(write(directory, "client.key", client.key.serialize_pem()));
         })
     };
-    let (old, new) = (error(expired(params("client", &[]))), error(not_yet_valid(params("client", &[]))));
+    let old = error(expired(params("client", &[])));
+    let new = error(not_yet_valid(params("client", &[])));
     check_error(old, "cert", "tls_file_expired", &["DIR/client.crt", "2021-01-01T00:00:00Z"]);
     check_error(new, "cert", "tls_file_expired", &["DIR/client.crt", "2222-01-01T00:00:00Z"]);
 }

@@ -147,8 +147,10 @@ fn startup_probe_is_extended() {
     let probe = |name: &str, count: &str| {
         format!("    {name}:\n{count}      httpGet:\n        port: 2381\n      periodSeconds: 10\n")
     };
-    let (few, many) = ("      failureThreshold: 24\n", "      failureThreshold: 8640\n");
-    let (live, patient_probe) = (probe("livenessProbe", few), probe("startupProbe", many));
+    let few = "      failureThreshold: 24\n";
+    let many = "      failureThreshold: 8640\n";
+    let live = probe("livenessProbe", few);
+    let patient_probe = probe("startupProbe", many);
     for (before, after) in [
         (live.clone() + &probe("startupProbe", few), live.clone() + &patient_probe),
         (probe("startupProbe", ""), patient_probe.clone()),

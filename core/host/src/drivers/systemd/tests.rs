@@ -41,7 +41,8 @@ fn unit_properties_are_parsed() {
 
 #[test]
 fn flag_overrides_files_and_later_file_overrides_earlier() {
-    let (own, files) = ("Environment=ETCD_NAME=a ETCD_WAL_DIR=/one", ["ETCD_WAL_DIR=/two\nETCD_DATA_DIR=/other", ""]);
+    let own = "Environment=ETCD_NAME=a ETCD_WAL_DIR=/one";
+    let files = ["ETCD_WAL_DIR=/two\nETCD_DATA_DIR=/other", ""];
     let flagged = parse_settings("--name=$ETCD_NAME --data-dir /data", own, &files);
     assert_eq!(name_and_dirs(&flagged), ["a", "/data", "/two"].map(Some));
     assert_eq!(name_and_dirs(&parse_settings("", own, &files)), ["a", "/other", "/two"].map(Some));

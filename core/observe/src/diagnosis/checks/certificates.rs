@@ -94,8 +94,10 @@ pub fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<C
 /// Returns the severity of a certificate's expiry, and a description. Short-lived certificates are renewed shortly
 /// before they expire.
 fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(ReleaseSeverity, String)> {
-    let (from, until) = (certificate.not_before.0, certificate.not_after.0);
-    let (lifetime, left) = (until.saturating_sub(from), until.saturating_sub(now.0));
+    let from = certificate.not_before.0;
+    let until = certificate.not_after.0;
+    let lifetime = until.saturating_sub(from);
+    let left = until.saturating_sub(now.0);
     let (error, warning) = if lifetime < 90 * DAY { (lifetime / 20, lifetime * 3 / 20) } else { (7 * DAY, 30 * DAY) };
     if now.0 < from {
         return Some((Error, format!("is not valid before {}", format_minutes(from))));
@@ -234,7 +236,8 @@ fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         }
         let severity = if left <= 30 * DAY { Error } else { Warning };
         let verb = if left < 0 { "expired" } else { "expires" };
-        let (subject, end) = (escape_word(&authority.subject), format_minutes(authority.not_after.0));
+        let subject = escape_word(&authority.subject);
+        let end = format_minutes(authority.not_after.0);
         let message = format!("the CA {subject}, which signed certificates that are in use, {verb} on {end}");
         let remedy = suggest_renewal(facts, true);
         found.push(add_expiry(

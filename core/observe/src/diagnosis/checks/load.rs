@@ -129,7 +129,8 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
         0.01.. => Warning,
         _ => return None,
     };
-    let (method, status) = (sample.label("grpc_method"), sample.label("grpc_code"));
+    let method = sample.label("grpc_method");
+    let status = sample.label("grpc_code");
     let message = format!(
         "{} of {} {method} requests failed with {status} in a sample of {:.1} s",
         to_integer(failed),
@@ -150,14 +151,17 @@ const RESERVED_FILES: f64 = 150.0;
 
 fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
     let metrics = known.newest_metrics()?;
-    let (open, limit) = (metrics.value("process_open_fds")?, metrics.value("process_max_fds")?);
+    let open = metrics.value("process_open_fds")?;
+    let limit = metrics.value("process_max_fds")?;
     let usable = (limit - RESERVED_FILES).max(1.0);
     let severity = match open / usable {
         0.97.. => Error,
         0.8.. => Warning,
         _ => return None,
     };
-    let (open, limit, usable) = (to_integer(open), to_integer(limit), to_integer(usable));
+    let open = to_integer(open);
+    let limit = to_integer(limit);
+    let usable = to_integer(usable);
     let message =
         format!("the member uses {open} of {limit} file descriptors; at about {usable}, new client connections hang");
     let remedy = "raise the open file limit (LimitNOFILE in a systemd unit), then run `rolling-restart`";

@@ -106,7 +106,8 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
 
 fn list_states(states: &[ValidBackup]) -> String {
     let describe = |state: &ValidBackup| {
-        let (path, gap) = (quote_argument(&state.path), if state.lacks_revisions { ", lacks revisions" } else { "" });
+        let path = quote_argument(&state.path);
+        let gap = if state.lacks_revisions { ", lacks revisions" } else { "" };
         format!("{path} (revision {}, {}{gap})", state.revision, format_minutes(state.time.0))
     };
     states.iter().map(describe).collect::<Vec<_>>().join(" or ")
@@ -119,7 +120,8 @@ fn describe_abandoned(
     severity: ReleaseSeverity,
 ) -> ClusterFinding {
     let plan = |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path));
-    let (earlier, plans) = (list_states(ends), ends.iter().map(plan).collect::<Vec<_>>().join(" or "));
+    let earlier = list_states(ends);
+    let plans = ends.iter().map(plan).collect::<Vec<_>>().join(" or ");
     let message = format!(
         "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump, or a backup \
          is from a member that had lost writes"
@@ -163,7 +165,8 @@ fn describe_lower_revision(
     is_proven: bool,
     BackupCommands { backup_run, accept }: &BackupCommands,
 ) -> ClusterFinding {
-    let (path, had) = (quote_argument(&highest.path), highest.revision);
+    let path = quote_argument(&highest.path);
+    let had = highest.revision;
     let restore = if facts.has_hosts {
         format!(
             "check that the members use the data directories that they had at the time of that backup, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"

@@ -61,7 +61,8 @@ fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let view = facts.newest_view();
-    let (voters, quorum) = (view.voters().count(), view.quorum_size());
+    let voters = view.voters().count();
+    let quorum = view.quorum_size();
     if let Some(rejection) = view.find_rejection() {
         let message = format!("the quorum cannot be checked, because the user is rejected: {}", rejection.message);
         let remedy = rejection.help.as_deref().unwrap_or("log in as root with `--user`");
@@ -152,9 +153,11 @@ fn check_health(
     known: &MemberFacts,
     causes: &[ClusterFinding],
 ) -> Option<ClusterFinding> {
-    let (id, name) = (member.member.id, member.member.command_name());
+    let id = member.member.id;
+    let name = member.member.command_name();
     let later = facts.find_later(id).unwrap_or(member);
-    let (first, verdict) = (facts.view.assess_member(member), facts.newest_view().assess_member(later));
+    let first = facts.view.assess_member(member);
+    let verdict = facts.newest_view().assess_member(later);
     let severity = if member.member.is_learner { Warning } else { Error };
     let diagnosed =
         facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown || found.names_cause());
@@ -225,7 +228,8 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
     if machine.is_database_deleted {
         let error =
             etcdsh_base::error::Error::from(HostError::DatabaseDeleted { member: member.member.command_name() });
-        let (message, remedy) = (error.to_single_line(), error.help().unwrap_or_default());
+        let message = error.to_single_line();
+        let remedy = error.help().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::DATABASE_DELETED, message, remedy));
     }
     machine.is_unit_changed.then(|| {
@@ -261,7 +265,8 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
 fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
     let later = facts.later.as_ref().or(facts.window.is_zero().then_some(&facts.view))?;
     let now = later.get(member.member.id).filter(|now| now.is_serving())?;
-    let (before, lag) = (facts.view.member_lag(member)?, later.member_lag(now)?);
+    let before = facts.view.member_lag(member)?;
+    let lag = later.member_lag(now)?;
     if member.member.is_learner {
         let name = member.member.command_name();
         let (severity, message) = if before.max(lag) <= MAX_LAG {

@@ -146,7 +146,8 @@ fn check_reach(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let (name, listed) = (member.member.command_name(), escape_word(&member.member.peer_urls.join(",")));
+    let name = member.member.command_name();
+    let listed = escape_word(&member.member.peer_urls.join(","));
     let (severity, url) = match known.peer_port.as_ref()? {
         PeerPort::OtherScheme(url) => {
             let scheme = if url.uses_tls() { "https" } else { "http" };

@@ -264,7 +264,8 @@ fn check_support(version: Version) -> Option<ClusterFinding> {
 
 fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let list_versions = || facts.view.members.iter().filter_map(|m| Some((m.etcd_version()?, m.member.display_name())));
-    let (oldest, newest) = (list_versions().min()?, list_versions().max()?);
+    let oldest = list_versions().min()?;
+    let newest = list_versions().max()?;
     if oldest.0 == newest.0 {
         return None;
     }
@@ -308,7 +309,8 @@ fn check_storage(member: &MemberView, version: Version) -> Option<ClusterFinding
 fn check_next_upgrade(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let oldest = facts.view.oldest_version()?;
     let next = Version::new(oldest.major, oldest.minor + 1, 0);
-    let (count, first) = (facts.upgrade_obstacles.len(), facts.upgrade_obstacles.first()?);
+    let count = facts.upgrade_obstacles.len();
+    let first = facts.upgrade_obstacles.first()?;
     let message = format!("an upgrade to {}.{} is blocked (finding 1 of {count}): {}", next.major, next.minor, first);
     let remedy = format!("`cluster upgrade-check {}.{}` lists all blocking findings", next.major, next.minor);
     Some(ClusterFinding::new(Info, FindingCode::UPGRADE_BLOCKED, message, remedy))

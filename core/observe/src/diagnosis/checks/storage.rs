@@ -155,7 +155,8 @@ fn suggest_space(facts: &ClusterFacts, quota: i64) -> String {
 fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
     let kind = alarm.kind.word();
     let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
-        let (id, word) = (alarm.member_id, kind.to_uppercase());
+        let id = alarm.member_id;
+        let word = kind.to_uppercase();
         if id == MemberId(0) && alarm.kind == AlarmKind::Corrupt {
             let message = "a CORRUPT alarm blocks all writes: members have different data, and etcd has not named one";
             return ClusterFinding {
@@ -242,8 +243,10 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     let mut earlier_runs = facts.earlier_runs.iter().filter(has_member);
     let of_yesterday = earlier_runs.clone().rfind(|run| is_older(run, 23));
     let earlier = of_yesterday.or_else(|| earlier_runs.find(|run| is_older(run, 1)))?;
-    let (time, before) = (earlier.time, earlier.members.get(&id)?);
-    let (grown, took) = (in_use - before.db_in_use, facts.now.0 - time);
+    let time = earlier.time;
+    let before = earlier.members.get(&id)?;
+    let grown = in_use - before.db_in_use;
+    let took = facts.now.0 - time;
     // A hundredth of the quota is within the variation that compactions cause.
     if grown < quota / 100 {
         return None;
@@ -257,7 +260,8 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     } else {
         return None;
     };
-    let (grown_size, took) = (ByteSize(grown), ElapsedTime(took).to_words());
+    let grown_size = ByteSize(grown);
+    let took = ElapsedTime(took).to_words();
     let message = format!(
         "the database grew by {grown_size} in {took}; at this rate, it will reach its quota in {}",
         ElapsedTime(left).to_words()
@@ -346,8 +350,8 @@ const MIN_SLOW_WRITES: f64 = 3.0;
 fn observe_window(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
     let (name, (first, later)) = (if is_fsync { FSYNC } else { COMMIT }, known.both_metrics()?);
     let durations = later.histogram(name)?.since(&first.histogram(name)?);
-    let (period, is_weak) =
-        (format!("within {:.0} s", facts.window.as_secs_f64()), durations.count() < MIN_SLOW_WRITES);
+    let period = format!("within {:.0} s", facts.window.as_secs_f64());
+    let is_weak = durations.count() < MIN_SLOW_WRITES;
     Some(ObservedWrites { durations, period, is_weak })
 }
 
@@ -392,7 +396,8 @@ type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
 
 fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
     let assess = |writes: ObservedWrites, is_fsync| {
-        let (all, limits) = (writes.durations.count(), if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS });
+        let all = writes.durations.count();
+        let limits = if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS };
         let (severity, threshold) = limits.into_iter().find(|(severity, threshold)| {
             let slow = writes.durations.count_above(*threshold);
             // The slower a disk is, the fewer writes it manages.
@@ -412,7 +417,8 @@ fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWri
 
 fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (severity, threshold, writes, is_fsync) = find_slow_writes(facts, known)?;
-    let (slow, all) = (to_integer(writes.durations.count_above(threshold)), to_integer(writes.durations.count()));
+    let slow = to_integer(writes.durations.count_above(threshold));
+    let all = to_integer(writes.durations.count());
     let target = if is_fsync { "WAL" } else { "database" };
     let range = describe_range(writes.durations.range_above(threshold)?);
     let leads = facts.newest_view().find_leader().is_some_and(|leader| leader.member.id == member.member.id);

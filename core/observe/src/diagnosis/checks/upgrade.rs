@@ -43,7 +43,8 @@ record! {
 
 /// Checks an upgrade against the facts about the cluster, without side effects.
 pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> UpgradeReport {
-    let (view, from) = (&facts.view, facts.view.oldest_version());
+    let view = &facts.view;
+    let from = facts.view.oldest_version();
     let mut findings = check_members(facts);
     check_cluster(facts, &mut findings);
     if let Some(from) = from {
@@ -66,7 +67,9 @@ pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluster
 
 /// Refuses to restart members with a version if a check of the upgrade finds an error. The guards check the health of the cluster.
 pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> Vec<StepRefusal> {
-    let (view, minor, mut findings) = (&facts.view, to.cluster_version(), Vec::new());
+    let view = &facts.view;
+    let minor = to.cluster_version();
+    let mut findings = Vec::new();
     let Some(from) = view.oldest_version() else { return Vec::new() };
     let to_refusals = |code, findings: Vec<VersionFinding>| {
         let errors = findings.into_iter().filter(|found| found.severity == Error);
@@ -287,7 +290,9 @@ record! {
 
 impl VersionFinding {
     fn new(severity: ReleaseSeverity, code: &str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let (code, message, remedy) = (code.to_owned(), message.into(), remedy.into());
+        let code = code.to_owned();
+        let message = message.into();
+        let remedy = remedy.into();
         VersionFinding { severity, code, member: None, message, remedy, source: None }
     }
 
@@ -381,7 +386,9 @@ pub fn check_settings(
     let unread: Vec<_> = unread.into_iter().map(|(label, _)| label).collect();
     for row in removed_settings(from, to) {
         let names: Vec<_> = row.names.iter().map(|name| format!("--{name}")).collect();
-        let (line, names, unread) = (format_minor_version(to), names.join(", "), unread.join(", "));
+        let line = format_minor_version(to);
+        let names = names.join(", ");
+        let unread = unread.join(", ");
         let message = format!(
             "etcd {line} does not start with any of {names}; these members could not be fully checked: {unread}"
         );

@@ -5,8 +5,10 @@ use super::*;
 #[rstest]
 #[case::one_long_pause_of_a_member(|f: &mut ClusterFacts| {
     let name = |part: &str| format!("etcd_network_peer_round_trip_time_seconds_{part}");
-    let (count, sum) = (name("count{To=\"3\"}"), name("sum{To=\"3\"}"));
-    let (fast, slow) = (name("bucket{To=\"3\",le=\"0.0008\"}"), name("bucket{To=\"3\",le=\"+Inf\"}"));
+    let count = name("count{To=\"3\"}");
+    let sum = name("sum{To=\"3\"}");
+    let fast = name("bucket{To=\"3\",le=\"0.0008\"}");
+    let slow = name("bucket{To=\"3\",le=\"+Inf\"}");
     let paused = [(sum.as_str(), 20.0), (&count, 100.0), (&fast, 90.0), (&slow, 100.0)];
     set_metrics(f, &paused, &paused);
 })]
@@ -70,7 +72,8 @@ fn growth_is_measured_over_the_last_day() {
 #[test]
 fn slow_response_does_not_hide_the_missing_tolerance() {
     let mut facts = healthy();
-    let (down, cut) = (TestMemberState::Down, TestMemberState::Cut);
+    let down = TestMemberState::Down;
+    let cut = TestMemberState::Cut;
     set_voters(
         &mut facts,
         vec![

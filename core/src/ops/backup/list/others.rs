@@ -53,7 +53,8 @@ async fn warn_of_empty(
     catalog: &BackupCatalog,
     names_others: bool,
 ) {
-    let (location, nested) = (&repository.location, repository.find_nested_locations().await);
+    let location = &repository.location;
+    let nested = repository.find_nested_locations().await;
     if !nested.is_empty() {
         for nested in &nested {
             ctx.warn(format!("{location} has no backups, but {nested} does"));
@@ -73,8 +74,8 @@ async fn warn_of_empty(
 
 /// Describes what a location can restore, and the commands for it.
 fn describe_recovery(catalog: &BackupCatalog) -> Vec<String> {
-    let (location, mut lines) =
-        (catalog.location.to_argument(), BackupCatalog::describe_windows(catalog.logs.logs.iter()));
+    let location = catalog.location.to_argument();
+    let mut lines = BackupCatalog::describe_windows(catalog.logs.logs.iter());
     let is_encrypted = catalog.snapshots.backups.first().is_some_and(|newest| newest.metadata.is_encrypted());
     lines.push(format!("`backup list {location}` lists its snapshots: {}", catalog.snapshots.backups.len()));
     if !catalog.logs.logs.is_empty() {

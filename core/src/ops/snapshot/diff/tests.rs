@@ -13,7 +13,8 @@ fn build_options(revision_a: Option<i64>, revision_b: Option<i64>) -> DiffOption
 #[test]
 fn errors_name_their_side() {
     let model = ModelStore::random(&mut NumberGenerator::new(0x51DE), 5, 20).compact(9);
-    let (a, b) = (write_temp_database(&model.to_file()), write_temp_database(&model.to_file()));
+    let a = write_temp_database(&model.to_file());
+    let b = write_temp_database(&model.to_file());
     let image = BoltFile::open(&a.path).unwrap();
     let fails = |b: &Path, revision_a, revision_b| {
         compare_files(&image, &DatabaseFile::from(&b), &build_options(revision_a, revision_b), |_| true)

@@ -146,7 +146,8 @@ impl PlannedRestore {
         for new in &self.new.members {
             let current = find_by_name(old, &new.spec.name).map(|view| &view.member.peer_urls);
             if let Some(current) = current.filter(|urls| !same_urls(urls, &new.peer_urls)) {
-                let (snapshot_urls, current_urls) = (new.peer_urls.join(", "), current.join(", "));
+                let snapshot_urls = new.peer_urls.join(", ");
+                let current_urls = current.join(", ");
                 return Err(RestoreRefusal::PeerUrlsChanged {
                     member: new.spec.name.clone(),
                     snapshot_urls,
@@ -160,7 +161,8 @@ impl PlannedRestore {
     /// Checks that the configured user can log in to the restored cluster and compare its members. Authentication is enabled there if it
     /// was in the snapshot.
     fn check_login(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let (profile, records) = (ctx.require_cluster()?.profile(), &self.checked.records);
+        let profile = ctx.require_cluster()?.profile();
+        let records = &self.checked.records;
         let is_root = |name: &str| {
             let user = records.users.iter().find(|user| user.name == name);
             user.is_some_and(|user| user.roles.iter().any(|role| role == "root"))
@@ -201,7 +203,8 @@ impl PlannedRestore {
     /// Runs the checks on the hosts, and finds the members that are already restored.
     async fn check_hosts(&mut self, ctx: &CallContext<'_>) -> Result<()> {
         let hosts = self.inspect_hosts(ctx).await?;
-        let (cluster_id, mut replaced) = (self.new.cluster_id, Vec::new());
+        let cluster_id = self.new.cluster_id;
+        let mut replaced = Vec::new();
         for (new, host) in self.new.members.iter_mut().zip(&hosts) {
             let DataOwner::Member { member, cluster } = host.data else { continue };
             new.is_restored = (member, cluster) == (new.id, cluster_id);
@@ -225,7 +228,8 @@ impl PlannedRestore {
         // The old cluster may be on other hosts of the profile.
         let names: Vec<_> = self.new.members.iter().map(|member| &*member.spec.name).collect();
         self.new.replaces.extend(on_disk.into_iter().chain(list_other_clusters(ctx, &names).await?));
-        let (stored, profile) = (&self.checked.records.members, ctx.require_cluster()?.profile());
+        let stored = &self.checked.records.members;
+        let profile = ctx.require_cluster()?.profile();
         let all = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
         let others = all.iter().filter(|host| !names.contains(&host.member_name())).filter_map(|host| host.peer_urls());
         let is_in_profile = |member: &Member| {
@@ -246,9 +250,11 @@ impl PlannedRestore {
     async fn inspect_hosts(&self, ctx: &CallContext<'_>) -> Result<Vec<HostView>> {
         let members = &self.new.members;
         for (at, new) in members.iter().enumerate() {
-            let (host, member) = (new.require_host()?, new.spec.name.clone());
+            let host = new.require_host()?;
+            let member = new.spec.name.clone();
             if let Some(known) = host.peer_urls().filter(|urls| !same_urls(urls, &new.peer_urls)) {
-                let (new_urls, host_urls) = (new.peer_urls.join(", "), known.join(", "));
+                let new_urls = new.peer_urls.join(", ");
+                let host_urls = known.join(", ");
                 return Err(RestoreRefusal::PeerUrlsDiffer { member, new_urls, host_urls }.into());
             }
             let locate = |host: &MemberDriver| (host.machine_name(), host.data_dir());
@@ -339,7 +345,8 @@ impl PlannedRestore {
 
     /// Checks that a host can receive the data, and that its etcd version can read it.
     async fn check_can_restore(&self, ctx: &CallContext<'_>, new: &RestoreMember) -> Result<()> {
-        let (host, member) = (new.require_host()?, new.spec.name.clone());
+        let host = new.require_host()?;
+        let member = new.spec.name.clone();
         host.check_unit_loaded(ctx).await?;
         host.check_profile_dirs(ctx).await?;
         host.check_can_receive_data(ctx, self.size()).await?;
@@ -642,7 +649,8 @@ mod tests {
             assert!(is_own(&data, called).is_ok(), "{data:?} {called:?}");
         }
         let shared = || {
-            let (member, other) = ("a".to_owned(), "b".to_owned());
+            let member = "a".to_owned();
+            let other = "b".to_owned();
             HostMismatch::SharedDataDir { member, other, data_dir: "/data".to_owned(), host_name: "root@a".to_owned() }
         };
         let wrong = [
@@ -705,9 +713,12 @@ mod tests {
         let incomplete = |source: Error| -> Error {
             RestoreIncomplete { token: "again".to_owned(), archives: Vec::new(), source }.into()
         };
-        let (member, cluster_id) = (|| "infra1".to_owned(), ClusterId(0xc1));
-        let (url, other) = (|| "http://10.0.0.1:2380".to_owned(), || "http://10.0.0.2:2380".to_owned());
-        let (nine, seven) = (Revision(9), Revision(7));
+        let member = || "infra1".to_owned();
+        let cluster_id = ClusterId(0xc1);
+        let url = || "http://10.0.0.1:2380".to_owned();
+        let other = || "http://10.0.0.2:2380".to_owned();
+        let nine = Revision(9);
+        let seven = Revision(7);
         let refusals = [
             RestoreRefusal::OldMemberRuns { url: url() },
             RestoreRefusal::OtherCluster { cluster_id },

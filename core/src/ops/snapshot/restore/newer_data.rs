@@ -46,7 +46,8 @@ impl PlannedRestore {
         let running: Vec<_> = members.filter_map(|it| Some((it.member.command_name(), it.known_status()?))).collect();
         let mut found = Vec::new();
         for (member, status) in running.iter().filter(|_| !is_allowed) {
-            let (member, revision) = (member.clone(), status.revision);
+            let member = member.clone();
+            let revision = status.revision;
             let limit = self.find_limit(ctx, status.member_id, status.cluster_id);
             found.extend(limit.map(|limit| MemberData {
                 coverage: CopyDifference { lacks_committed: revision > limit, ..CopyDifference::default() }.into(),
@@ -135,7 +136,8 @@ impl PlannedRestore {
             DataOwner::Unknown(_) => (Some(Revision(self.checked.span.newest_revision())), false),
         };
         let Some(limit) = limit else { return Ok(None) };
-        let (member, mut pending) = (host.member_name().to_owned(), 0);
+        let member = host.member_name().to_owned();
+        let mut pending = 0;
         let stored = match host.read_stored_state(ctx).await {
             Ok(stored) => stored,
             // The WAL beside a corrupt database continues the snapshot. A state from a change log has no Raft index.
@@ -158,7 +160,8 @@ impl PlannedRestore {
         let is_ahead = ahead > MAX_OWN_REVISIONS
             || ahead > 0 && count_own_revisions(ctx, host, limit).await.ok() != usize::try_from(ahead).ok();
         if !is_ahead && has_log {
-            let (writes, behind) = (host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?, -ahead);
+            let writes = host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?;
+            let behind = -ahead;
             pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
         }
         // Users and roles change without a revision.

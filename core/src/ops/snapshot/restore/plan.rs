@@ -522,7 +522,8 @@ pub(super) fn build_members(
     token: &str,
     bump: u64,
 ) -> Result<(ClusterId, Vec<RestoreMember>)> {
-    let (mut cluster_id, mut members) = (ClusterId(0), Vec::<RestoreMember>::new());
+    let mut cluster_id = ClusterId(0);
+    let mut members = Vec::<RestoreMember>::new();
     let is_path = |name: &&String| name.contains('/') || Path::new(name).components().count() != 1;
     if let Some(name) = initial.iter().map(|(name, _)| name).find(is_path) {
         let problem = format!("contains the member name {name:?}, which is not a valid directory name");
@@ -570,7 +571,8 @@ fn is_empty_dir(directory: &Path, own: &Path) -> bool {
 
 /// Reads and checks the snapshot.
 async fn check_snapshot(ctx: &CallContext<'_>, args: &Args) -> Result<FileCheckReport> {
-    let (skip, scrub_auth) = (args.skip_hash_check, args.scrub_auth);
+    let skip = args.skip_hash_check;
+    let scrub_auth = args.scrub_auth;
     file_source::create_from_file(ctx, "file", &args.file, move |image| {
         restore::check_has_hash(image, skip)?;
         let mut checked = check_file(image)?;
@@ -632,7 +634,8 @@ async fn add_member_names(
             Ok(HostView { data: DataOwner::Member { member, .. }, .. }) => member,
             _ => MemberId(0),
         };
-        let (name, peer_urls) = (host.member_name().to_owned(), host.peer_urls().unwrap_or_default());
+        let name = host.member_name().to_owned();
+        let peer_urls = host.peer_urls().unwrap_or_default();
         Member { id, name, peer_urls, client_urls: Vec::new(), is_learner: false }
     };
     Ok(fill_in_names(known, &join_all(hosts.iter().map(read_member)).await))
@@ -736,7 +739,8 @@ mod tests {
 
     #[test]
     fn replaced_snapshot_is_refused() {
-        let (checked, newer) = (small_snapshot(100), small_snapshot(200));
+        let checked = small_snapshot(100);
+        let newer = small_snapshot(200);
         let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let ctx = CallContext::without_cluster(&dirs, &|_| {}, &CancelToken::new());
@@ -756,7 +760,8 @@ mod tests {
 
     #[test]
     fn initial_cluster_is_built_from_known_voters() {
-        let (a, b) = (member(1, "a", &["http://a:1"]), member(2, "b", &["http://b:1", "http://b:2"]));
+        let a = member(1, "a", &["http://a:1"]);
+        let b = member(2, "b", &["http://b:1", "http://b:2"]);
         let learner = Member { is_learner: true, ..member(3, "", &["http://c:1"]) };
         let pairs = list_voter_urls(&[a.clone(), b, learner], "the snapshot").unwrap();
         let pairs: Vec<_> = pairs.iter().map(|(name, url)| format!("{name}={url}")).collect();

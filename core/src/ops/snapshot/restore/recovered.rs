@@ -41,8 +41,8 @@ pub(crate) async fn prepare_cluster(
     let given = [("file", Value::from(&*file.to_string_lossy())), ("scrub_alarms", true.into())];
     let given = given.into_iter().chain([("skip_hash_check", lacks_checksum.into())]).collect();
     let args = Args::read(complete_args(&[Args::PARAMS], given, &|path| PathBuf::from(path))?)?;
-    let (backup, origins) =
-        (find_backup(ctx, file).await, replaces.iter().map(ClusterId::to_string).collect::<Vec<_>>());
+    let backup = find_backup(ctx, file).await;
+    let origins = replaces.iter().map(ClusterId::to_string).collect::<Vec<_>>();
     let mut sources: Vec<_> = backup.iter().map(|backup| backup.cluster_id.to_string()).collect();
     sources.extend(origins);
     let bump = recommend_for_snapshot(ctx, backup, revision, &sources, Some(old)).by;
@@ -70,7 +70,8 @@ pub(crate) async fn prepare_cluster(
     };
     let progress = RestoreProgress::default();
     progress.staging.replace(Some(create_staging_dir(&dirs, members.len(), size)?));
-    let (file, first) = (file.to_owned(), revision.into());
+    let file = file.to_owned();
+    let first = revision.into();
     let new = ClusterRestore {
         file,
         sha256: None,

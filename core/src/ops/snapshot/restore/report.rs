@@ -27,7 +27,8 @@ use super::plan::{PlannedMember, PlannedRestore, RestorePlan, RestoreRefusalCode
 
 impl PlannedRestore {
     pub(super) fn into_report(self, ctx: &CallContext<'_>, start: Instant) -> Result<RestorePlan> {
-        let (mut database, mut advice) = (file_source::find_database(&self.args.file)?, self.list_advice(ctx));
+        let mut database = file_source::find_database(&self.args.file)?;
+        let mut advice = self.list_advice(ctx);
         let point = ctx.find_point_in_time(&self.args.file);
         if let Some(point) = &point {
             database.clone_from(&point.pinned);
@@ -75,7 +76,8 @@ impl PlannedRestore {
 
     /// Returns the command that starts a member. The client URLs are those in the snapshot, unless the member has moved.
     fn build_start_command(&self, member: &RestoreMember) -> String {
-        let (spec, peer_urls) = (&member.spec, &member.peer_urls);
+        let spec = &member.spec;
+        let peer_urls = &member.peer_urls;
         let mut flags = vec![
             ("name", spec.name.clone()),
             ("data-dir", spec.data_dir.to_string_lossy().into_owned()),
@@ -104,11 +106,14 @@ impl PlannedRestore {
         database: &Path,
         options: &[(&'static str, String)],
     ) -> PlannedMember {
-        let (host, spec, span) = (member.host.as_ref(), &member.spec, &self.checked.span);
+        let host = member.host.as_ref();
+        let spec = &member.spec;
+        let span = &self.checked.span;
         let data_dir = host.map_or_else(|| spec.data_dir.to_string_lossy().into_owned(), MemberDriver::data_dir);
         let wal_dir = host.and_then(MemberDriver::wal_dir).map(Into::into);
         let on_host = RestoreSpec { data_dir: data_dir.clone().into(), wal_dir, ..spec.clone() };
-        let (name, peer_urls) = (spec.name.clone(), member.peer_urls.clone());
+        let name = spec.name.clone();
+        let peer_urls = member.peer_urls.clone();
         let mut start = StartConfiguration { name, initial_cluster: join_initial_cluster(spec), peer_urls }.to_record();
         start.insert("ETCD_INITIAL_CLUSTER_TOKEN", self.new.token.clone());
         let outcome = match member.is_restored {
@@ -146,7 +151,10 @@ impl PlannedRestore {
     }
 
     fn list_advice(&self, ctx: &CallContext<'_>) -> Vec<String> {
-        let (checked, members, by, ahead) = (&self.checked, &self.new.members, self.bump, self.recommended.ahead);
+        let checked = &self.checked;
+        let members = &self.new.members;
+        let by = self.bump;
+        let ahead = self.recommended.ahead;
         let alarms = if self.args.scrub_alarms { 0 } else { checked.records.alarms.len() };
         let was_full = checked.records.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
         let mut advice = list_recommendations(Some(by).filter(|by| *by > 0), alarms, was_full, None);
@@ -395,7 +403,8 @@ mod tests {
 
     #[test]
     fn recommendations_name_possible_losses() {
-        let (snapshot, home) = (small_snapshot(10), tempfile::tempdir().unwrap());
+        let snapshot = small_snapshot(10);
+        let home = tempfile::tempdir().unwrap();
         let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
         let ctx = CallContext::without_cluster(&dirs, &|_| {}, &CancelToken::new());
         let runner = OperationRunner::new().unwrap();

@@ -125,7 +125,8 @@ pub(crate) fn recommend_for_snapshot(
     origins: &[String],
     old: Option<&ClusterView>,
 ) -> RevisionBump {
-    let (now, mut known) = (UtcTimestamp::now(), Vec::new());
+    let now = UtcTimestamp::now();
+    let mut known = Vec::new();
     let origins = origins.iter().cloned().chain(old.map(|view| view.cluster_id.to_string())).collect();
     if let Some((time, revision)) = revision_samples::find_newest_revision(ctx.caller_dirs(), origins) {
         known.push(KnownRevision { revision, time, by: "recorded by etcdsh".to_owned() });

@@ -148,11 +148,9 @@ fn most_severe_finding_decides_the_verdict() {
         (report.ok, report.verdict, report.revision, report.compact_revision, report.members.concat())
     };
     let build_finding = |severity| new_finding(severity, "x", "x".to_owned(), "");
-    let (info, warning, error) = (
-        build_finding(VerifySeverity::Info),
-        build_finding(VerifySeverity::Warning),
-        build_finding(VerifySeverity::Error),
-    );
+    let info = build_finding(VerifySeverity::Info);
+    let warning = build_finding(VerifySeverity::Warning);
+    let error = build_finding(VerifySeverity::Error);
     let verdicts =
         [vec![], vec![info.clone()], vec![info.clone(), warning.clone()], vec![info, error, warning]].map(|all| {
             let (ok, verdict, ..) = report(all);
@@ -173,7 +171,8 @@ fn most_severe_finding_decides_the_verdict() {
         (ok, verdict, report(vec![report_compacted("the cluster", 7, None)]).0),
         (false, SnapshotVerdict::Usable, true)
     );
-    let (unlike, warning) = (report_different("the cluster", 7, true), build_finding(VerifySeverity::Warning));
+    let unlike = report_different("the cluster", 7, true);
+    let warning = build_finding(VerifySeverity::Warning);
     let verdicts = [vec![unlike.clone(), warning], vec![unlike, build_finding(VerifySeverity::Error)]].map(report);
     let verdicts = verdicts.map(|(ok, verdict, ..)| (ok, verdict));
     assert_eq!(verdicts, [(false, SnapshotVerdict::Other), (false, SnapshotVerdict::Damaged)]);

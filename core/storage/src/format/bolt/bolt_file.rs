@@ -192,7 +192,8 @@ impl BoltFile {
         control: Arc<ReadControl>,
         choose: &dyn Fn(Result<MetaPages>, u64) -> Result<MetaPages>,
     ) -> Result<Self> {
-        let (path, data) = (source.path(), source.data_path());
+        let path = source.path();
+        let data = source.data_path();
         let whole = |cause: StorageFileError| StorageError::new(FileLocation::for_file(path), cause);
         let failed = |error| whole(StorageFileError::Read(error));
         // Opening a pipe would wait for its writer.
@@ -231,7 +232,8 @@ impl BoltFile {
     }
 
     fn check_length(&self) -> Result<()> {
-        let (meta, length) = (self.active_meta(), self.length);
+        let meta = self.active_meta();
+        let length = self.length;
         let cause = if meta.pages > MAX_PAGES {
             BoltError::TooManyPages { pages: meta.pages, most: MAX_PAGES }
         } else if meta.data_length() > length {
@@ -318,7 +320,8 @@ impl BoltFile {
     /// Fills the buffer only if that needs no access to the disk, and returns whether it did.
     #[cfg(target_os = "linux")]
     pub(super) fn read_if_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
-        let (length, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        let length = buffer.len();
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
         !self.is_encrypted()
             && rustix::io::preadv2(&self.file.data.file, &mut [std::io::IoSliceMut::new(buffer)], offset, flags)
                 == Ok(length)
@@ -563,7 +566,8 @@ impl MetaPage {
     /// # Errors
     /// The page is not a meta page, or is corrupt.
     pub fn parse(page: &[u8]) -> Result<Self, MetaPageError> {
-        let (u32_at, u64_at) = (|at| u32_at(page, at), |at| u64_at(page, at));
+        let u32_at = |at| u32_at(page, at);
+        let u64_at = |at| u64_at(page, at);
         let magic = u32_at(MAGIC_OFFSET).ok_or(MetaPageError::Missing)?;
         if magic == MAGIC.swap_bytes() {
             return Err(MetaPageError::BigEndian);

@@ -64,7 +64,8 @@ impl<W: Write + Seek> BoltWriter<W> {
 
     /// Appends a page with its overflow pages, and returns its number.
     fn append_page(&mut self, draft: &PageBuilder) -> Result<u64> {
-        let (id, pages) = (self.next, draft.len().div_ceil(self.size));
+        let id = self.next;
+        let pages = draft.len().div_ceil(self.size);
         let zeros = vec![0; pages.saturating_mul(self.size).saturating_sub(draft.len())];
         let written = u32::try_from(pages.saturating_sub(1)).map_err(|_| io::ErrorKind::FileTooLarge.into());
         let written = written.and_then(|overflow| draft.encode_head(id, overflow));
@@ -193,7 +194,8 @@ impl PageBuilder {
 
     /// Appends a child to a branch.
     fn push_child(&mut self, key: &[u8], child: u64) -> io::Result<()> {
-        let (low, high) = (child & u64::from(u32::MAX), child >> 32);
+        let low = child & u64::from(u32::MAX);
+        let high = child >> 32;
         let half = |half| u32::try_from(half).map_err(|_| too_large());
         self.push_element([0, to_word(key.len())?, half(low)?, half(high)?], key);
         Ok(())

@@ -189,7 +189,8 @@ fn read_entries(
     mut take: impl FnMut(u64) -> Result<()>,
 ) -> Result<()> {
     let mut buffer = vec![0; READ_SIZE];
-    let (mut offset, mut left) = (entries.offset, entries.count.saturating_mul(ENTRY_SIZE as u64));
+    let mut offset = entries.offset;
+    let mut left = entries.count.saturating_mul(ENTRY_SIZE as u64);
     while left > 0 {
         if image.read_control().is_stopped() {
             return Err(StorageError::new(

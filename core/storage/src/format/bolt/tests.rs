@@ -158,7 +158,8 @@ fn overlapping_elements(kind: u8, count: usize, longest: usize) -> Vec<u8> {
     // Each key is one byte longer than the previous one.
     for index in 0..count {
         let start = page.len() - longest;
-        let (at, length) = (16 + index * 16, longest - count + index);
+        let at = 16 + index * 16;
+        let length = longest - count + index;
         let position = (start - at) as u32;
         let words = match kind {
             1 => [position, length as u32, 3 + index as u32, 0],
@@ -327,6 +328,7 @@ fn database_in_use_is_refused() {
     etcd.try_lock().unwrap();
     assert_eq!(BoltFile::open(&file.path).unwrap_err().code(), "file_in_use");
     etcd.unlock().unwrap();
-    let (first, second) = (BoltFile::open(&file.path), BoltFile::open(&file.path));
+    let first = BoltFile::open(&file.path);
+    let second = BoltFile::open(&file.path);
     assert!(first.is_ok() && second.is_ok());
 }

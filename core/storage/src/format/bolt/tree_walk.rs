@@ -191,7 +191,8 @@ impl<'w> TreeWalk<'w> {
         loop {
             match &mut self.leaf {
                 Some(leaf) if leaf.next < leaf.count => {
-                    let (page, element) = (leaf.page, leaf.next);
+                    let page = leaf.page;
+                    let element = leaf.next;
                     leaf.next += 1;
                     let found =
                         self.read_element(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
@@ -211,7 +212,8 @@ impl<'w> TreeWalk<'w> {
                 self.load_page(root, None)?;
             } else if let Some(level) = self.levels.last_mut() {
                 if level.next < level.count {
-                    let (page, element) = (level.page, level.next);
+                    let page = level.page;
+                    let element = level.next;
                     level.next += 1;
                     let child = self.read_child(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
                     self.load_page(child, Some((page, element)))?;
@@ -329,7 +331,8 @@ impl<'w> TreeWalk<'w> {
             if !self.skips_corruption && first.is_some_and(|first| first < self.bounds.lower.as_slice()) {
                 return Err(self.error_at(page, Some(0), BoltError::BelowBranch));
             }
-            let (room, upper) = (PageSpace::after_elements(&bytes, header.count), self.bounds.upper.clone());
+            let room = PageSpace::after_elements(&bytes, header.count);
+            let upper = self.bounds.upper.clone();
             self.levels.push(BranchCursor { page, bytes, count: header.count, next: 0, room, upper });
         }
         Ok(())
@@ -378,7 +381,8 @@ pub(super) fn check_extent(image: &BoltFile, page: u64, header: PageHeader) -> R
         BRANCH_FLAG => MAX_BRANCH_SIZE,
         found => return Err(BoltError::WrongKind { found }),
     };
-    let (last, end) = (page + u64::from(header.overflow), image.active_meta().pages);
+    let last = page + u64::from(header.overflow);
+    let end = image.active_meta().pages;
     if last >= end {
         return Err(BoltError::PastEnd { last, end });
     }
@@ -446,7 +450,8 @@ impl BoltBucket {
             return Err(BoltError::NotABucket(escape_name(row.key)));
         }
         let root = u64_at(row.value, 0).ok_or(BoltError::BucketEntry("the entry is too short"))?;
-        let (name, at) = (row.key.into(), row.offset);
+        let name = row.key.into();
+        let at = row.offset;
         if root != 0 {
             return Ok(BoltBucket { name, root: BucketRoot::Page(root), entry_offset: at });
         }
@@ -579,7 +584,8 @@ impl ReadWindow {
             self.bytes.resize(size, 0);
         }
         self.length = 0;
-        let (buffer, end) = (self.bytes.get_mut(..size).unwrap_or_default(), offset.saturating_add(size as u64));
+        let buffer = self.bytes.get_mut(..size).unwrap_or_default();
+        let end = offset.saturating_add(size as u64);
         match gate.filter(|gate| !gate.has_read(end)) {
             // Otherwise one page near the end of the file would delay the whole walk until the SHA-256 is done.
             Some(_) if image.read_if_cached(buffer, offset) => {}

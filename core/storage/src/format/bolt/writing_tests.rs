@@ -102,7 +102,8 @@ fn written_rows_and_changes_are_read_back() {
         let file = write_buckets(page, &buckets);
         assert_holds(&file, &buckets);
 
-        let (name, replaced) = (format!("bucket {:02}", rng.next_below(14)).into_bytes(), random_rows(&mut rng, page));
+        let name = format!("bucket {:02}", rng.next_below(14)).into_bytes();
+        let replaced = random_rows(&mut rng, page);
         let last = format!("bucket {:02}", rng.next_below(14)).into_bytes();
         buckets.insert(name.clone(), replaced.clone());
         let rows = buckets.entry(last.clone()).or_default();
@@ -110,7 +111,8 @@ fn written_rows_and_changes_are_read_back() {
         let row = new_last_row(&last, rows, random_bytes(&mut rng, length));
         rows.insert(row.key.clone(), row.value.clone());
         let changes = BoltChanges { buckets: [(name, replaced)].into(), appended: Some(row) };
-        let (rewritten, patched) = (rewrite_with(&file, &changes), patch_with(&file, &changes));
+        let rewritten = rewrite_with(&file, &changes);
+        let patched = patch_with(&file, &changes);
         assert_holds(&rewritten, &buckets);
         assert_holds(&patched, &buckets);
         // A patch keeps all old pages, and a rewrite leaves no unused page.
@@ -193,7 +195,8 @@ fn each_branch_has_at_least_two_children() {
 #[test]
 fn nested_bucket_is_refused() {
     let mut first = new_writer(1024);
-    let (mut inner, mut root) = (bolt_writer::TreeWriter::new(), bolt_writer::TreeWriter::new());
+    let mut inner = bolt_writer::TreeWriter::new();
+    let mut root = bolt_writer::TreeWriter::new();
     inner.push_row(&mut first, b"nested", &[0; 32], true).unwrap();
     let entry = inner.finish_bucket(&mut first).unwrap().encode_entry();
     root.push_row(&mut first, b"key", &entry, true).unwrap();
@@ -266,7 +269,8 @@ fn small_file_is_written_as_expected() {
 fn corrupt_freelist_is_removed_by_a_copy() {
     let buckets = store_bucket(100, 40);
     let mut pages = write_buckets(1024, &buckets);
-    let (root, list) = (pages.len() as u64 / 1024 - 1, pages.len() as u64 / 1024);
+    let root = pages.len() as u64 / 1024 - 1;
+    let list = pages.len() as u64 / 1024;
     // A freelist with the root page, which is in use, and has it twice.
     pages.extend(list.to_le_bytes());
     pages.extend([0x10, 0, 2, 0, 0, 0, 0, 0]);

@@ -128,7 +128,8 @@ impl PastStore<'_> {
             BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, &mut to), path, self.base.active_meta().page_size)?;
         let mut database = DatabaseBuilder::new(out);
         let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
-        let (mut lookups, mut ordinal) = (Vec::new(), 0);
+        let mut lookups = Vec::new();
+        let mut ordinal = 0;
         let reached = database.write_bucket(KEY_BUCKET, |push| {
             let mut written = Ok(());
             let take: RowTaker<'_> = &mut |key, value, change, pair| {
@@ -195,7 +196,8 @@ impl PastStore<'_> {
     }
 
     fn walk_changes(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseLookup)) -> Result<PastSnapshot> {
-        let (base, until) = (self.read_base_revision()?, self.until);
+        let base = self.read_base_revision()?;
+        let until = self.until;
         let reached = PastSnapshot { base_revision: base, revision: base, ..PastSnapshot::default() };
         let is_done = until == PastLimit::Revision(base);
         let mut cursor = ChangeCursor { until, reached, is_done, is_stopped: false, take, take_lookup };
@@ -253,7 +255,9 @@ impl PastStore<'_> {
     fn append_hash(&self, file: &DataFile, path: &Path) -> Result<(u64, String)> {
         let wrong = |cause: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), cause));
         let failed = |error: io::Error| wrong(StorageFileError::Write(error));
-        let (mut digest, mut buffer, mut size) = (Digest::new(&SHA256), vec![0; BUFFER_SIZE], 0);
+        let mut digest = Digest::new(&SHA256);
+        let mut buffer = vec![0; BUFFER_SIZE];
+        let mut size = 0;
         while let read @ 1.. = file.read_at(&mut buffer, size).map_err(failed)? {
             if self.base.read_control().is_stopped() {
                 return Err(wrong(StorageFileError::Stopped));
@@ -291,7 +295,8 @@ impl ChangeCursor<'_> {
         }
         for (sub, event) in (record.earlier_events.cast_signed()..).zip(record.events()) {
             let change = RowKey { rev: MvccRevision { main, sub }, is_tombstone: event.is_deletion };
-            let (mut key, tombstone) = (change.rev.to_row_key(), event.is_deletion.then(|| encode_tombstone(event.kv)));
+            let mut key = change.rev.to_row_key();
+            let tombstone = event.is_deletion.then(|| encode_tombstone(event.kv));
             key.extend(event.is_deletion.then_some(b't'));
             let value = tombstone.as_deref().unwrap_or(event.kv);
             let pair = change.parse_value(value).map_err(|cause: RowError| StorageError::new(location(), cause))?;

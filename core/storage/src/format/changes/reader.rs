@@ -88,7 +88,8 @@ impl SegmentFile {
     /// # Errors
     /// The disk failed, which says nothing about the content; or no identity decrypts the file.
     pub fn summarize(&self) -> Result<SegmentSummary> {
-        let (mut reader, mut summary) = (self.open()?, SegmentSummary::default());
+        let mut reader = self.open()?;
+        let mut summary = SegmentSummary::default();
         loop {
             let record = match reader.next_record() {
                 Ok(Some(record)) if record.is_fragment => continue,
@@ -160,7 +161,9 @@ impl<'r> ChangeRecord<'r> {
         if crc32c::crc32c(fields).to_le_bytes() != *checksum {
             return Err(SegmentError::Checksum);
         }
-        let (time, revision, lease) = (UtcTimestamp(0), None, None);
+        let time = UtcTimestamp(0);
+        let revision = None;
+        let lease = None;
         let mut record = Self { time, revision, is_fragment: false, earlier_events: 0, lease, event_count: 0, fields };
         let mut are_events_valid = true;
         for field in read_fields(fields) {
@@ -189,7 +192,8 @@ impl<'r> ChangeRecord<'r> {
 
 /// Decodes an event. Returns `None` if it is neither a put nor a deletion.
 fn parse_event(message: &[u8]) -> Result<Option<ChangeEvent<'_>>, ProtobufError> {
-    let (mut kind, mut kv) = (0, [].as_slice());
+    let mut kind = 0;
+    let mut kv = [].as_slice();
     for field in read_fields(message) {
         let field = field?;
         match field.number {
@@ -254,7 +258,8 @@ pub struct ChangeReader<'s> {
 impl<'s> ChangeReader<'s> {
     /// Reads content that is neither compressed nor encrypted. `path` is used in errors.
     pub fn new(path: &'s Path, content: impl BufRead + 's) -> Self {
-        let (content, order) = (Box::new(content), RevisionOrder::default());
+        let content = Box::new(content);
+        let order = RevisionOrder::default();
         ChangeReader { path, content, checksum: None, offset: 0, order, buffer: Vec::new() }
     }
 
@@ -263,7 +268,8 @@ impl<'s> ChangeReader<'s> {
     /// # Errors
     /// The segment is corrupt, lacks a revision, or ends within one.
     pub fn next_record(&mut self) -> Result<Option<ChangeRecord<'_>>> {
-        let (path, offset) = (self.path, self.offset);
+        let path = self.path;
+        let offset = self.offset;
         let location = || FileLocation::for_file(path).at_offset(offset);
         let wrong = |cause: SegmentError| Error::from(StorageError::new(location(), cause));
         let Some(length) = self.read_record().map_err(|error| locate_read_error(location(), error))?.map_err(wrong)?
@@ -284,7 +290,8 @@ impl<'s> ChangeReader<'s> {
             Some(RECORD_TAG) => {}
             Some(_) => return Ok(Err(SegmentError::NoRecord)),
         }
-        let (mut length, mut bits) = (0_u64, 0);
+        let mut length = 0_u64;
+        let mut bits = 0;
         loop {
             let Some(byte) = head.next().transpose()? else { return Ok(Err(SegmentError::Torn)) };
             length |= u64::from(byte & 0x7f) << bits;

@@ -148,7 +148,8 @@ fn gaps_and_modified_segments_are_errors() {
 fn truncated_or_modified_segment_is_valid_up_to_the_previous_revision() {
     let mut rng = NumberGenerator::new(0xC07);
     let model = ModelStore::random(&mut rng, 10, 30);
-    let (mut writer, mut ends) = (ChangeWriter::new(Vec::new()), vec![(0, None)]);
+    let mut writer = ChangeWriter::new(Vec::new());
+    let mut ends = vec![(0, None)];
     for main in 2..=model.newest_revision() {
         model.changes.iter().filter(|change| change.rev.main == main).for_each(|it| write_change(&mut writer, it));
         writer.end_revision().unwrap();
@@ -187,7 +188,8 @@ fn large_revision_has_several_records_and_is_never_half_applied() {
     let mut writer = ChangeWriter::new(Vec::new());
     model.changes[..20].iter().for_each(|change| write_change(&mut writer, change));
     writer.write_lease(UtcTimestamp(25), LeaseLookup { id: 9, ttl: 5, revision: 2 }).unwrap();
-    let (torn, whole) = (writer.get_mut().clone(), usize::try_from(writer.abandon_revision()).unwrap());
+    let torn = writer.get_mut().clone();
+    let whole = usize::try_from(writer.abandon_revision()).unwrap();
     assert!(torn.len() > RECORD_SIZE && whole < 100);
     writer.get_mut().truncate(whole);
     model.changes[1..].iter().for_each(|change| write_change(&mut writer, change));
@@ -236,11 +238,14 @@ fn leases_have_the_ttl_of_their_time() {
 fn write_million_changes(path: &Path) {
     let file = std::io::BufWriter::new(File::create(path).unwrap());
     let mut writer = ChangeWriter::new(flate2::write::GzEncoder::new(file, flate2::Compression::fast()));
-    let (mut rng, name) = (NumberGenerator::new(1), |number: i64| format!("/registry/pods/default/{number:07}"));
+    let mut rng = NumberGenerator::new(1);
+    let name = |number: i64| format!("/registry/pods/default/{number:07}");
     for main in 2..800_002 {
         let value: String = (0..40).map(|_| format!("{:06x}", rng.next_below(1 << 24))).collect();
-        let (key, lease) = (name(main), if main % 10 == 0 { main } else { 0 });
-        let (key, value) = (key.as_bytes(), value.as_bytes());
+        let key = name(main);
+        let lease = if main % 10 == 0 { main } else { 0 };
+        let key = key.as_bytes();
+        let value = value.as_bytes();
         let kv = row_value(&StoredKeyValue { key, created: main, modified: main, version: 1, value, lease });
         writer.write_event(UtcTimestamp(main), main, ChangeEvent { is_deletion: false, kv: &kv }).unwrap();
         if lease != 0 {

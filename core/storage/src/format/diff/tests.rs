@@ -16,12 +16,14 @@ fn expected_differences(a: &ModelStore, b: &ModelStore, asked: &DiffOptions) -> 
         keys.retain(|key, _| key.starts_with(&asked.prefix));
         keys
     };
-    let (mut a, mut b) = (keys(a, asked.revision_a), keys(b, asked.revision_b));
+    let mut a = keys(a, asked.revision_a);
+    let mut b = keys(b, asked.revision_b);
     let mut all: Vec<_> = a.keys().chain(b.keys()).cloned().collect();
     all.sort();
     all.dedup();
     let difference = |key: Vec<u8>| {
-        let (a, b) = (a.remove(&key), b.remove(&key));
+        let a = a.remove(&key);
+        let b = b.remove(&key);
         let kind = match (&a, &b) {
             (None, _) => DifferenceKind::Added,
             (_, None) => DifferenceKind::Removed,
@@ -84,7 +86,8 @@ fn histories_that_diverge() {
     let mut rng = NumberGenerator::new(0xD1F0);
     for _ in 0..10 {
         let common = ModelStore::random(&mut rng, 40, 60);
-        let (mut a, mut b) = (common.clone(), common.clone());
+        let mut a = common.clone();
+        let mut b = common.clone();
         a.add_transactions(&mut rng, 40, 15);
         b.add_transactions(&mut rng, 40, 25);
         let parts = a.changes.iter().zip(&b.changes).find(|(a, b)| a != b).unwrap();
@@ -94,7 +97,8 @@ fn histories_that_diverge() {
         let asked = DiffOptions { prefix: b"b/".to_vec(), ..DiffOptions::default() };
         assert_eq!(compare_models(&a, &b, &asked).history.diverged, first);
         // Up to the common revision, nothing diverges.
-        let (revision_a, revision_b) = (Some(common.newest_revision() - 3), Some(common.newest_revision()));
+        let revision_a = Some(common.newest_revision() - 3);
+        let revision_b = Some(common.newest_revision());
         let asked = DiffOptions { revision_a, revision_b, ..DiffOptions::default() };
         assert_eq!(compare_models(&a, &b, &asked).history.diverged, None);
     }
@@ -139,7 +143,8 @@ fn compacted_stores_differ_only_after_diverging() {
     // Rows that only one store has compacted prove nothing.
     assert_eq!(diverged(&a, &b.compact(4)), None);
     // Both stores had the row, and only one changed it later. At the row's own revision, they were the same.
-    let (mut c, mut d) = (a.clone(), a);
+    let mut c = a.clone();
+    let mut d = a;
     c.change_key(rev(5), b"k", Some(b"4".to_vec()), 0);
     d.change_key(rev(5), b"l", Some(b"4".to_vec()), 0);
     for model in [&mut c, &mut d] {
@@ -151,7 +156,8 @@ fn compacted_stores_differ_only_after_diverging() {
 #[test]
 fn unrelated_stores() {
     let mut rng = NumberGenerator::new(0xD1F1);
-    let (a, b) = (ModelStore::random(&mut rng, 50, 200), ModelStore::random(&mut rng, 300, 100));
+    let a = ModelStore::random(&mut rng, 50, 200);
+    let b = ModelStore::random(&mut rng, 300, 100);
     assert!(compare_models(&a, &b, &DiffOptions::default()).history.diverged.is_some());
     assert_eq!(compare_models(&ModelStore::default(), &b, &DiffOptions::default()).history.diverged, None);
 }

@@ -116,7 +116,8 @@ mod tests {
     fn map_behaves_like_the_standard_one() {
         let mut rng = NumberGenerator::new(0x7AB1E);
         for (keys, steps, steps_per_count) in [(1, 200, 2), (50, 3000, 20), (30_000, 50_000, usize::MAX)] {
-            let (mut map, mut model) = (KeyMap::default(), HashMap::new());
+            let mut map = KeyMap::default();
+            let mut model = HashMap::new();
             for step in 0..steps {
                 let key = rng.next_below(keys).to_string();
                 let value = (rng.next_below(3) > 0).then_some(step);

@@ -25,7 +25,8 @@ fn wrong_sha256_is_reported_before_any_data() {
     let mut bytes = sample_snapshot();
     let value = bytes.windows(5).position(|window| window == b"value").unwrap();
     bytes[value] ^= 1;
-    let (flipped, valid) = (write_temp_database(&bytes), write_temp_database(&sample_snapshot()));
+    let flipped = write_temp_database(&bytes);
+    let valid = write_temp_database(&sample_snapshot());
     let open = |file: &TempDatabase, skip| {
         BoltFile::open_with_control(&file.path, Arc::new(ReadControl::new(skip, false))).unwrap()
     };

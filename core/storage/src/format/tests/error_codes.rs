@@ -30,7 +30,9 @@ fn first_finding(page: usize, at: usize, bytes: &[u8]) -> (Option<u64>, Option<u
     let checked = check_file(&BoltFile::open(&file.path).unwrap()).unwrap();
     let structural = |problem: &StorageError| matches!(problem.error_kind(), StorageErrorKind::Bolt(_));
     let problem = checked.findings.into_iter().map(|finding| finding.problem).find(structural).unwrap();
-    let (page, element, code) = (problem.file_location().page, problem.file_location().element, problem.code());
+    let page = problem.file_location().page;
+    let element = problem.file_location().element;
+    let code = problem.code();
     let StorageErrorKind::Bolt(cause) = problem.into_error_kind() else { unreachable!() };
     (page, element, code, cause)
 }

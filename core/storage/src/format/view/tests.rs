@@ -54,7 +54,8 @@ fn ranges_limits_and_keys_only() {
             let inside = |item: &&StoredKey| item.key >= *start && end.is_none_or(|end| item.key < *end);
             let inside: Vec<StoredKey> = live.iter().filter(inside).cloned().collect();
             let limit = rng.next_below(inside.len() + 2);
-            let (start, end) = (start.clone(), end.cloned());
+            let start = start.clone();
+            let end = end.cloned();
             let limit_wanted = Some(limit as u64);
             let wanted = KeyQuery { revision: None, start, end, limit: limit_wanted, keys_only: true };
             let keys = inside.iter().take(limit).map(|item| StoredKey { value: None, ..item.clone() }).collect();
@@ -181,11 +182,13 @@ fn history_has_all_rows_with_any_budget() {
 fn history_is_the_same_during_a_compaction() {
     let whole = ModelStore::random(&mut NumberGenerator::new(0xC0), 12, 200);
     for at in [whole.newest_revision() / 2, whole.newest_revision() - 1, whole.newest_revision()] {
-        let (unfinished, finished) = (ModelStore { compacted: Some(at), ..whole.clone() }, whole.compact(at));
+        let unfinished = ModelStore { compacted: Some(at), ..whole.clone() };
+        let finished = whole.compact(at);
         let [unfinished, finished] = [unfinished, finished].map(|model| write_temp_database(&model.to_file()));
         let [unfinished, finished] = [&unfinished, &finished].map(|file| BoltFile::open(&file.path).unwrap());
         let keys: std::collections::BTreeSet<_> = whole.changes.iter().map(|change| &change.item.key).collect();
-        let (mut kept, mut deletions) = (0, 0);
+        let mut kept = 0;
+        let mut deletions = 0;
         for key in keys {
             let expected = history(&finished, key, 1 << 20);
             for budget in [0, 300, 1 << 20] {

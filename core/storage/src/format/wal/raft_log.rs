@@ -61,7 +61,9 @@ impl RaftLog {
     /// # Errors
     /// The directory has no WAL files, or they cannot be read.
     pub fn read(directory: &Path) -> Result<Self> {
-        let (mut reader, mut log, mut snapshots) = (WalReader::open(directory)?, RaftLog::default(), Vec::new());
+        let mut reader = WalReader::open(directory)?;
+        let mut log = RaftLog::default();
+        let mut snapshots = Vec::new();
         while log.problem.is_none() {
             match reader.next_record() {
                 Ok(None) => break,
@@ -184,7 +186,8 @@ mod tests {
     }
 
     fn write(records: &[RecordContent<'_>], change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
-        let (directory, mut writer) = (tempfile::tempdir().unwrap(), WalWriter::default());
+        let directory = tempfile::tempdir().unwrap();
+        let mut writer = WalWriter::default();
         writer.push_record(&RecordContent::Checksum(0));
         writer.push_record(&RecordContent::Metadata(WalMetadata { member: MemberId(1), cluster: ClusterId(2) }));
         records.iter().for_each(|record| writer.push_record(record));

@@ -211,7 +211,10 @@ impl WalEntry<'_> {
         if self.kind != EntryKind::ConfChange {
             return Ok(None);
         }
-        let (mut request, mut kind, mut member, mut attributes) = (0, 0, 0, None);
+        let mut request = 0;
+        let mut kind = 0;
+        let mut member = 0;
+        let mut attributes = None;
         decode_fields("the membership change", self.data, |field| {
             match field.number {
                 1 => request = field.as_u64()?,
@@ -235,7 +238,8 @@ impl WalEntry<'_> {
 }
 
 fn decode_metadata(data: &[u8]) -> Result<WalMetadata, WalError> {
-    let (mut member, mut cluster) = (0, 0);
+    let mut member = 0;
+    let mut cluster = 0;
     decode_fields("the metadata", data, |field| {
         match field.number {
             1 => member = field.as_u64()?,

@@ -18,7 +18,10 @@ fn hex(text: &str) -> Vec<u8> {
 /// Rewrites the valid records of a file with correct checksums. Returns the file, and the offset of the last record that can be
 /// the first of a file.
 pub(crate) fn fix_checksums(file: &[u8]) -> (Vec<u8>, usize) {
-    let (mut writer, mut rest, mut written, mut head) = (WalWriter::default(), file, Vec::new(), 0);
+    let mut writer = WalWriter::default();
+    let mut rest = file;
+    let mut written = Vec::new();
+    let mut head = 0;
     while let Some((frame, after)) = rest.split_first_chunk::<{ super::FRAME_SIZE }>() {
         let Some(frame) = super::RecordFrame::read(*frame) else { break };
         let record = usize::try_from(frame.length).ok().and_then(|length| after.get(..length));
@@ -150,7 +153,8 @@ fn written_records_are_read_back() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join(FIRST), writer.take_bytes()).unwrap();
     let mut log = WalReader::open(directory.path()).unwrap();
-    let (mut read, mut read_changes) = (0, Vec::new());
+    let mut read = 0;
+    let mut read_changes = Vec::new();
     while let Some(record) = log.next_record().unwrap() {
         assert_eq!(record.item, items[read]);
         read += 1;

@@ -14,7 +14,8 @@ fn add_files_of_a_week(directory: &Path) {
     };
     let mut second = 0;
     for number in 0..168 + 720 {
-        let (from, next) = (format(second), number + 1);
+        let from = format(second);
+        let next = number + 1;
         second += if number < 168 { 3600 } else { 5 };
         let stem = format!("changes/abc-1-{from}-{}-{number}-{next}-{number:016x}-{next:016x}-1", format(second));
         let base = [format!("{number}.db"), format!("changes/abc-1-{from}-{number}-1-{number}.db.base")];
@@ -27,7 +28,8 @@ fn add_files_of_a_week(directory: &Path) {
 #[test]
 #[ignore = "slow"]
 fn busy_continuous_backup_needs_bounded_memory_and_survives_a_kill_under_load() {
-    let (cluster, server) = (start_without_tls(3), S3Server::start());
+    let cluster = start_without_tls(3);
+    let server = S3Server::start();
     let setup =
         FollowSetup { cluster: &cluster, address: "s3://bucket/etcd".to_owned(), variables: server.variables() };
     let writer = LoadWriter::start(&cluster, 1_000);

@@ -36,7 +36,8 @@ async fn change_keys(client: &mut Client, leases: &mut Vec<i64>) -> Result<(), e
 fn write_until_stopped(url: &str, count: &AtomicU64, is_stopped: &AtomicBool) {
     let pause = Duration::from_millis(if is_full_run() { 5 } else { 40 });
     shared_runner().block_on(async {
-        let (mut client, mut leases) = (Client::connect([url], None).await.unwrap(), Vec::new());
+        let mut client = Client::connect([url], None).await.unwrap();
+        let mut leases = Vec::new();
         while !is_stopped.load(Ordering::Relaxed) {
             let changed = tokio::time::timeout(Duration::from_secs(2), change_keys(&mut client, &mut leases)).await;
             count.fetch_add(u64::from(matches!(changed, Ok(Ok(())))), Ordering::Relaxed);
@@ -62,7 +63,8 @@ fn find_watched(follower: &RunningFollower) -> String {
 
 /// Causes the fault of a round.
 fn disturb(setup: &FollowSetup<'_>, round: usize, follower: &mut RunningFollower, wait_for_writes: &dyn Fn(u64)) {
-    let (cluster, watched) = (setup.cluster, find_watched(follower));
+    let cluster = setup.cluster;
+    let watched = find_watched(follower);
     let watches = follower.read_log().matches("following ").count();
     match round % 5 {
         0 | 1 => {
@@ -112,7 +114,9 @@ fn extracted_files_have_the_hash_of_the_cluster() {
         let (rounds, samples) = if is_full_run() { (10, 100) } else { (4, 6) };
         let mut follower = setup.start(FLAGS);
         follower.wait_for("saved the base", 1);
-        let (count, is_stopped, mut hashes) = (AtomicU64::new(0), AtomicBool::new(false), Vec::new());
+        let count = AtomicU64::new(0);
+        let is_stopped = AtomicBool::new(false);
+        let mut hashes = Vec::new();
         // The time limit applies to each write, because the rate depends on the host.
         let wait_for_writes = |more: u64| {
             let first = count.load(Ordering::Relaxed);
@@ -125,7 +129,8 @@ fn extracted_files_have_the_hash_of_the_cluster() {
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&is_stopped);
             for member in cluster.sandbox.members().unwrap() {
-                let (count, is_stopped) = (&count, &is_stopped);
+                let count = &count;
+                let is_stopped = &is_stopped;
                 scope.spawn(move || write_until_stopped(member.client_url(), count, is_stopped));
             }
             let mut compacted = 1;

@@ -64,10 +64,8 @@ fn machine_runs_the_installed_units() {
 #[test]
 fn units_and_cronjob_have_the_settings_in_place() {
     let cluster = start_single(&[]);
-    let (home, key) = (
-        create_machine(&cluster, "every = \"15min\"\nfollow = true\nkeep_changes = \"2d\""),
-        cluster.profile().tls.key.unwrap(),
-    );
+    let home = create_machine(&cluster, "every = \"15min\"\nfollow = true\nkeep_changes = \"2d\"");
+    let key = cluster.profile().tls.key.unwrap();
     let report = run_line(&home, "maintain --profile prod --install --units units -o json").parse_json();
     assert!(report["notes"].to_string().contains("keep_daily"), "{report}");
     let read_unit = |name: &str| std::fs::read_to_string(home.path().join("units").join(name)).unwrap();
@@ -98,7 +96,8 @@ fn units_and_cronjob_have_the_settings_in_place() {
 
 #[test]
 fn cronjob_is_checked_with_the_object_storage_settings_of_its_pod() {
-    let (cluster, server) = (start_single(&[]), S3Server::start_with_tls());
+    let cluster = start_single(&[]);
+    let server = S3Server::start_with_tls();
     let home = TestHome::new();
     let profile = format_profile(&cluster, "prod", "s3://bucket/prod", "");
     let install = |store: &str, variables: &[(&str, &str)]| {

@@ -71,10 +71,8 @@ fn alert_rules_pass_their_tests() {
 #[test]
 fn healthy_cluster_never_alarms_and_a_dead_one_does() {
     let cluster = start_single(&[]);
-    let (home, doctor) = (
-        create_machine(&cluster, ""),
-        format!("doctor --sample 500ms --ignore {}", list_unsteady_findings().join(",")),
-    );
+    let home = create_machine(&cluster, "");
+    let doctor = format!("doctor --sample 500ms --ignore {}", list_unsteady_findings().join(","));
     let file = home.path().join("etcdsh.prom");
     let write_metrics = |line: &str, code| {
         let before = file.metadata().map(|meta| meta.ino()).ok();

@@ -180,7 +180,10 @@ fn list_news(report: &Json) -> Vec<String> {
 fn week_reports_each_problem_once_and_loses_no_backup() {
     let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
     let machine = SmallMachine::start(&cluster);
-    let (mut state, mut last_of_day, mut drills, mut defrags) = (WeekState::default(), BTreeMap::new(), Vec::new(), 0);
+    let mut state = WeekState::default();
+    let mut last_of_day = BTreeMap::new();
+    let mut drills = Vec::new();
+    let mut defrags = 0;
     let mut written = 0;
     for hour in 0..=168 {
         let listed = WEEK.iter().find(|(at, ..)| *at == hour).map(|(_, event, news)| (*event, *news));
@@ -195,7 +198,8 @@ fn week_reports_each_problem_once_and_loses_no_backup() {
         }
         let before = (hour > 0).then(|| machine.list_backups());
         let output = machine.run_etcdsh(hour + state.clock_error, "maintain --profile prod -o json");
-        let (report, is_sick) = (parse_report(&output), state.down > 0 || state.is_full);
+        let report = parse_report(&output);
+        let is_sick = state.down > 0 || state.is_full;
         assert_eq!(list_news(&report), news, "hour {hour}: {report}");
         let code =
             [(is_sick, 4), (hour % 168 > 0, 3)].into_iter().find(|(applies, _)| *applies).map_or(0, |(_, code)| code);

@@ -14,7 +14,8 @@ fn corrupt_file(path: &Path) {
 
 /// Keeps the size and the time of the file.
 fn invert_byte(path: &Path, offset: usize) {
-    let (mut bytes, time) = (std::fs::read(path).unwrap(), path.metadata().unwrap().modified().unwrap());
+    let mut bytes = std::fs::read(path).unwrap();
+    let time = path.metadata().unwrap().modified().unwrap();
     bytes[offset] ^= 0xff;
     std::fs::write(path, bytes).unwrap();
     std::fs::File::open(path).unwrap().set_modified(time).unwrap();
@@ -28,14 +29,15 @@ fn check_exit_codes(host: &BackupHost, line: &str, plain: i32, nagios: i32) {
 
 #[test]
 fn checks_find_corruption_in_the_bucket_although_the_cache_is_intact() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let host = BackupHost::for_bucket(&member, &server);
     assert!(host.run("backup list --check").stderr.contains("has no backup"));
     let process = host.start_follow("");
     member.put("/k", "v");
     process.stop();
-    let (base, segment) =
-        (host.list_snapshots().remove(0), list_segments(server.path_of(BUCKET_LOCATION)).pop().unwrap());
+    let base = host.list_snapshots().remove(0);
+    let segment = list_segments(server.path_of(BUCKET_LOCATION)).pop().unwrap();
     for file in [server.path_of(&base), segment] {
         host.read_keys("");
         check_exit_codes(&host, "backup list --check", 0, 0);
@@ -51,9 +53,11 @@ fn checks_find_corruption_in_the_bucket_although_the_cache_is_intact() {
 
 #[test]
 fn corrupt_download_is_not_read_after_the_object_was_repaired() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let host = BackupHost::for_bucket(&member, &server);
-    let (state, backup) = (member.put("/k", "v"), host.save_backup(""));
+    let state = member.put("/k", "v");
+    let backup = host.save_backup("");
     let file = server.path_of(&backup);
     for page in (0..std::fs::read(&file).unwrap().len()).step_by(4096) {
         for offset in [page, page + 16] {
@@ -78,8 +82,10 @@ fn check_reported(host: &BackupHost, code: &str) -> String {
 
 #[test]
 fn doctor_reports_each_problem_of_the_backups_until_its_remedy_is_applied() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
-    let (host, key) = (BackupHost::for_bucket(&member, &server), AgeKeyPair::generate(&member.home, "key.txt"));
+    let member = SingleMember::start();
+    let server = S3Server::start();
+    let host = BackupHost::for_bucket(&member, &server);
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
     let first = host.save_backup("");
     let apply_remedy = |code| {
         host.paste(find_quoted_command(&check_reported(&host, code)));
@@ -117,7 +123,8 @@ fn doctor_reports_each_problem_of_the_backups_until_its_remedy_is_applied() {
 #[test]
 fn foreign_and_archived_objects_affect_only_themselves() {
     const ARCHIVED: &str = "<Error><Code>InvalidObjectState</Code><Message>Archived</Message></Error>";
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let proxy = S3Proxy::start(&server);
     let host = BackupHost::for_bucket(&member, &server).with_variables(proxy.variables());
     let [archived, expired] = ["1", "2"].map(|value| (member.put("/k", value), host.save_backup("")).1);

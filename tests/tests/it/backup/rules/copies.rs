@@ -7,12 +7,12 @@ use super::fixtures::*;
 
 #[test]
 fn change_log_is_copied_incrementally_and_encrypted_on_the_way() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
-    let (host, key) = (
-        BackupHost::for_dir(&member).with_variables(server.variables()),
-        AgeKeyPair::generate(&member.home, "key.txt"),
-    );
-    let (also, encrypt) = ("s3://bucket/also", format!("--encrypt-to {}", key.recipient));
+    let member = SingleMember::start();
+    let server = S3Server::start();
+    let host = BackupHost::for_dir(&member).with_variables(server.variables());
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    let also = "s3://bucket/also";
+    let encrypt = format!("--encrypt-to {}", key.recipient);
     let copy = format!("backup copy {} {BUCKET_LOCATION} {encrypt}", host.location);
     let open = |location: &str| {
         BackupHost::without_profile(location).with_variables(server.variables()).with_identity(&key.file)
@@ -62,7 +62,8 @@ fn change_log_is_copied_incrementally_and_encrypted_on_the_way() {
 #[test]
 fn lost_segment_comes_back_from_the_copy() {
     let member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
     let process = host.start_follow("");
     let first = member.put("/k", "1");
     host.wait_until_stored(&first);
@@ -81,13 +82,16 @@ fn copy_fails_if_the_target_lacks_what_the_source_has_lost(
     #[values("backup", "base", "metadata", "segment")] lost: &str,
 ) {
     let member = SingleMember::start();
-    let (host, early, late) = (BackupHost::for_dir(&member), member.shared_dir("early"), member.shared_dir("late"));
+    let host = BackupHost::for_dir(&member);
+    let early = member.shared_dir("early");
+    let late = member.shared_dir("late");
     let process = host.start_follow("");
     host.wait_until_stored(&member.put("/k", "1"));
     let base = host.list_snapshots().remove(0);
     member.put("/k", "2");
     process.stop();
-    let (backup, newest) = (host.save_backup(""), member.put("/k", "3"));
+    let backup = host.save_backup("");
+    let newest = member.put("/k", "3");
     host.save_backup("");
     host.run_json(&format!("backup copy {} {early}", host.location));
     match lost {
@@ -108,7 +112,8 @@ fn copy_fails_if_the_target_lacks_what_the_source_has_lost(
 #[test]
 fn copy_of_a_change_log_without_its_base_snapshot_is_a_finding() {
     let member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
     host.write_profile(&format!("backups_also = [{copy:?}]"));
     let process = host.start_follow("");
     host.wait_until_stored(&member.put("/k", "1"));

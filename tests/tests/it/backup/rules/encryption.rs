@@ -9,15 +9,17 @@ use super::fixtures::*;
 
 #[test]
 fn plaintext_after_encrypted_data_needs_an_override() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
-    let (key, local) = (AgeKeyPair::generate(&member.home, "key.txt"), BackupHost::for_dir(&member));
+    let member = SingleMember::start();
+    let server = S3Server::start();
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    let local = BackupHost::for_dir(&member);
     let [host, new_host] = [(); 2].map(|()| BackupHost::for_bucket(&member, &server));
     let encrypt = format!("--encrypt-to {}", key.recipient);
     local.save_backup("");
     host.start_follow(&encrypt).stop();
     member.put("/k", "secret");
-    let (copy, before) =
-        (format!("backup copy {} {BUCKET_LOCATION}", local.location), list_files(server.path_of(BUCKET_LOCATION)));
+    let copy = format!("backup copy {} {BUCKET_LOCATION}", local.location);
+    let before = list_files(server.path_of(BUCKET_LOCATION));
     for line in [
         "backup run --keep-last 1",
         "backup run --dry-run",
@@ -91,7 +93,8 @@ fn snapshot_of_an_encrypted_point_in_time_is_built_on_disk_and_encrypted() {
     host.wait_until_stored(&states[2]);
     process.stop();
     let mut extract = host.command("backup extract -").stdout(std::process::Stdio::piped()).spawn().unwrap();
-    let (mut output, mut snapshot) = (extract.stdout.take().unwrap(), vec![0]);
+    let mut output = extract.stdout.take().unwrap();
+    let mut snapshot = vec![0];
     output.read_exact(&mut snapshot).unwrap();
     let directory = host.home.caller_dirs().state.join("unpacked").canonicalize().unwrap();
     let mut open_files = std::fs::read_dir(format!("/proc/{}/fd", extract.id())).unwrap().flatten();

@@ -173,7 +173,8 @@ impl BackupHost {
 
     /// Replaces the profile atomically. These settings follow its endpoint and its location.
     pub(super) fn write_profile(&self, settings: &str) {
-        let (endpoint, location) = (self.endpoint.as_ref().unwrap(), &self.location);
+        let endpoint = self.endpoint.as_ref().unwrap();
+        let location = &self.location;
         let limits = format!("timeout = \"{:?}\"", etcdsh_tests::LONG_TIMEOUT);
         let text =
             format!("[profiles.prod]\nendpoints = [{endpoint:?}]\nbackups = {location:?}\n{limits}\n{settings}\n");

@@ -41,7 +41,8 @@ fn twins_with_one_id_never_get_or_delete_each_others_data() {
     let twin_host = BackupHost::new(&twin, &host.location);
     twin_host.write_profile("[profiles.prod.maintain]\nfollow = true");
     first.put("/owner", "first");
-    let (backup, process) = (host.save_backup("--keep-last 1"), host.start_follow(""));
+    let backup = host.save_backup("--keep-last 1");
+    let process = host.start_follow("");
     let of_first = first.put("/only-first", "secret");
     let time = host.wait_until_stored(&of_first);
     for number in 0..4 {
@@ -105,9 +106,10 @@ fn cluster_that_restarted_empty_has_a_second_history() {
 #[test]
 fn old_data_directory_is_noticed_without_the_private_key() {
     let mut member = SingleMember::start();
-    let (host, key) = (BackupHost::for_dir(&member), AgeKeyPair::generate(&member.home, "key.txt"));
-    let (reader, copy) =
-        (BackupHost::without_profile(&host.location).with_identity(&key.file), member.shared_dir("copy"));
+    let host = BackupHost::for_dir(&member);
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    let reader = BackupHost::without_profile(&host.location).with_identity(&key.file);
+    let copy = member.shared_dir("copy");
     host.write_profile(&format!("encrypt_to = [{:?}]", key.recipient));
     member.put("/heartbeat", "1");
     member.restart_after(|data| copy_dir(data, &copy));
@@ -192,12 +194,14 @@ fn empty_cluster_on_a_new_host_does_not_continue_the_history_of_the_copy(
     #[values(false, true)] is_encrypted: bool,
 ) {
     let mut member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
     let key = AgeKeyPair::generate(&member.home, "key.txt");
     if is_encrypted {
         host.write_profile(&format!("encrypt_to = [{:?}]", key.recipient));
     }
-    let (own, reader) = (&host.location, BackupHost::without_profile(&copy).with_identity(&key.file));
+    let own = &host.location;
+    let reader = BackupHost::without_profile(&copy).with_identity(&key.file);
     let record = |member: &SingleMember, name: &str, value: &str| {
         member.put(name, "first");
         std::fs::create_dir_all(own).unwrap();
@@ -223,7 +227,8 @@ fn empty_cluster_on_a_new_host_does_not_continue_the_history_of_the_copy(
 #[test]
 fn cluster_that_lost_only_its_backups_continues_the_history_of_the_copy() {
     let member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
     member.put("/k", "1");
     host.save_backup(&format!("--also {copy}"));
     std::fs::remove_dir_all(&host.location).unwrap();
@@ -247,7 +252,8 @@ fn restore_elsewhere(location: &str, client_url: Option<&String>) -> SingleMembe
 #[test]
 fn cluster_restored_from_the_copy_replaces_the_lost_one_there() {
     let mut old = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&old), old.shared_dir("copy"));
+    let host = BackupHost::for_dir(&old);
+    let copy = old.shared_dir("copy");
     old.put("/k", "1");
     host.save_backup(&format!("--also {copy}"));
     old.stop();
@@ -313,7 +319,8 @@ fn restored_cluster_that_restarts_empty_replaces_nothing(#[values(false, true)] 
 #[test]
 fn abandoned_history_is_read_only_with_a_warning() {
     let mut member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
     member.put("/k", "0");
     member.restart_after(|data| copy_dir(data, &copy));
     let process = host.start_follow("");
@@ -332,7 +339,8 @@ fn abandoned_history_is_read_only_with_a_warning() {
 
 /// Returns two members with one cluster ID.
 fn start_twins() -> (SingleMember, SingleMember) {
-    let (mut first, mut twin) = (SingleMember::start(), None);
+    let mut first = SingleMember::start();
+    let mut twin = None;
     first.restart_after(|data| twin = Some(SingleMember::start_with(|config| copy_dir(data, &config.data_dir))));
     (first, twin.unwrap())
 }
@@ -357,7 +365,8 @@ fn time_in_a_gap_does_not_return_the_data_of_a_twin() {
 #[test]
 fn plain_backup_of_a_twin_does_not_turn_encryption_off() {
     let (first, twin) = start_twins();
-    let (host, key) = (BackupHost::for_dir(&first), AgeKeyPair::generate(&first.home, "key.txt"));
+    let host = BackupHost::for_dir(&first);
+    let key = AgeKeyPair::generate(&first.home, "key.txt");
     first.put("/owner", "first");
     twin.put("/owner", "twin");
     host.save_backup(&format!("--encrypt-to {}", key.recipient));
@@ -374,7 +383,9 @@ fn cluster_that_overtook_the_lost_one_does_not_continue_its_history_in_the_copy(
     #[values(false, true)] is_restored: bool,
 ) {
     let mut member = SingleMember::start();
-    let (host, copy, old_data) = (BackupHost::for_dir(&member), member.shared_dir("copy"), member.shared_dir("old"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
+    let old_data = member.shared_dir("old");
     let copy_line = copy_line.replace("COPY", &copy).replace("OWN", &host.location);
     member.put("/k", "first");
     member.restart_after(|data| copy_dir(data, &old_data));
@@ -408,9 +419,11 @@ fn host_that_was_rolled_back_does_not_continue_the_history_of_the_copy(
     #[values("backup run --also COPY", "backup copy OWN COPY")] copy_line: &str,
 ) {
     let mut member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
-    let (old_data, old_location, old_home) =
-        (member.shared_dir("data"), member.shared_dir("own"), member.shared_dir("home"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
+    let old_data = member.shared_dir("data");
+    let old_location = member.shared_dir("own");
+    let old_home = member.shared_dir("home");
     let copy_line = copy_line.replace("COPY", &copy).replace("OWN", &host.location);
     member.put("/k", "first");
     host.start_follow("").stop();
@@ -515,8 +528,10 @@ fn healthy_cluster_with_a_new_backup_host_has_lost_nothing() {
 #[test]
 fn rolled_back_location_is_noticed_in_a_copy_without_the_private_key() {
     let mut member = SingleMember::start();
-    let (host, copy) = (BackupHost::for_dir(&member), member.shared_dir("copy"));
-    let (old_data, old_location) = (member.shared_dir("data"), member.shared_dir("own"));
+    let host = BackupHost::for_dir(&member);
+    let copy = member.shared_dir("copy");
+    let old_data = member.shared_dir("data");
+    let old_location = member.shared_dir("own");
     host.write_profile(&format!("encrypt_to = [{:?}]", AgeKeyPair::generate(&member.home, "key.txt").recipient));
     let save = |member: &SingleMember, values: &[&str]| {
         values.iter().for_each(|value| drop(member.put("/k", value)));
@@ -545,12 +560,14 @@ fn rolled_back_location_is_noticed_in_a_copy_without_the_private_key() {
 #[case::old_directory("--bump-revision 1000000000 --mark-compacted", true)]
 fn lost_restore_is_named_before_and_after_the_next_backup(#[case] options: &str, #[case] has_old_directory: bool) {
     let mut member = SingleMember::start();
-    let (host, aside) = (BackupHost::for_dir(&member), member.home.path().join("aside"));
+    let host = BackupHost::for_dir(&member);
+    let aside = member.home.path().join("aside");
     member.put("/k", "good");
     let good = host.save_backup("");
     (0..5).for_each(|_| drop(member.put("/k", "bad")));
     let bad = host.save_backup("");
-    let (name, url) = (member.config.name.clone(), member.config.peer_url.clone());
+    let name = member.config.name.clone();
+    let url = member.config.peer_url.clone();
     member.restart_after(|data| {
         std::fs::rename(data, &aside).unwrap();
         let members = format!("--name {name} --initial-cluster {name}={url} --initial-advertise-peer-urls {url}");

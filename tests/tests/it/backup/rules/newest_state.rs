@@ -10,7 +10,8 @@ use super::fixtures::*;
 
 /// Runs the commands that read a backup with a limit such as `--at`, and checks that each has chosen a state.
 fn check_commands(member: &SingleMember, host: &BackupHost, limit: &str, state: &ObservedState) {
-    let (location, value) = (&host.location, &state.keys["/k"].0);
+    let location = &host.location;
+    let value = &state.keys["/k"].0;
     let run = |line: String| {
         let output = host.run(&format!("{line} {limit} -o json"));
         assert_eq!(output.stderr.contains("`--at` is "), limit.starts_with("--at"), "{line}: {output:?}");
@@ -38,7 +39,8 @@ fn check_commands(member: &SingleMember, host: &BackupHost, limit: &str, state: 
 
 #[test]
 fn every_command_takes_the_newest_state_a_time_or_a_revision() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let host = BackupHost::for_bucket(&member, &server);
     member.put("/k", "base");
     let process = host.start_follow("");
@@ -46,8 +48,9 @@ fn every_command_takes_the_newest_state_a_time_or_a_revision() {
     let time = host.wait_until_stored(&earlier);
     let newest = member.put("/k", "newest");
     process.stop();
-    let (base, at, revision) =
-        (host.list_snapshots().remove(0), format!("--at {time}"), format!("--revision {}", earlier.revision));
+    let base = host.list_snapshots().remove(0);
+    let at = format!("--at {time}");
+    let revision = format!("--revision {}", earlier.revision);
 
     check_commands(&member, &host, "", &newest);
     check_commands(&member, &host, &at, &earlier);
@@ -146,7 +149,8 @@ fn runbook_script_plans_the_same_state_as_the_command() {
 
 #[test]
 fn three_commands_restore_the_state_before_a_bad_delete_from_an_empty_home() {
-    let (mut member, server) = (SingleMember::start(), S3Server::start());
+    let mut member = SingleMember::start();
+    let server = S3Server::start();
     let operator = BackupHost::without_profile("s3://bucket").with_variables(server.variables());
     let key = AgeKeyPair::generate(&operator.home, "key.txt");
     let host = BackupHost::for_bucket(&member, &server).with_identity(&key.file);
@@ -172,7 +176,8 @@ fn three_commands_restore_the_state_before_a_bad_delete_from_an_empty_home() {
         let line = output.stdout.lines().skip_while(|line| !line.starts_with(label)).nth(1);
         line.unwrap_or_else(|| panic!("no {label}: {output:?}")).trim().to_owned()
     };
-    let (start, url) = (find_printed(&restored, "1. Start "), &member.config.client_url);
+    let start = find_printed(&restored, "1. Start ");
+    let url = &member.config.client_url;
     assert!(start.contains(&format!("--listen-client-urls {url}")), "{start}");
     let etcd = BackgroundProcess::spawn(&mut operator.shell_command(&format!("exec {start}")));
     let state = wait_until("the restored member serves", || {

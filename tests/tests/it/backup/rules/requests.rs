@@ -38,10 +38,12 @@ fn wait_for_rounds(
 
 /// Returns the monthly requests for segments under steady writes, and for heartbeats without writes.
 fn count_recording_requests() -> (u128, u128) {
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let proxy = S3Proxy::start(&server);
     let host = BackupHost::for_bucket(&member, &server).with_variables(proxy.variables());
-    let (start, _process) = (Instant::now(), host.start_follow(""));
+    let start = Instant::now();
+    let _process = host.start_follow("");
     let uploads = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&uploads);
     proxy.set_rule(move |request| {
@@ -66,7 +68,8 @@ fn count_recording_requests() -> (u128, u128) {
 /// Returns the monthly requests for maintenance passes. A short `--merge-every` makes them frequent.
 fn count_pass_requests() -> u128 {
     const PASSES: usize = 4;
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let proxy = S3Proxy::start(&server);
     let host = BackupHost::for_bucket(&member, &server).with_variables(proxy.variables());
     let process = host.start_follow("--merge-every 2s");

@@ -39,7 +39,8 @@ fn follow_deletes_what_its_dry_run_lists_when_the_profile_gets_the_rules() {
     host.run_json("backup list --check");
 
     // The rules in the manifest cause no deletion on a host that does not have them.
-    let (other, before) = (BackupHost::for_dir(&member), list_files(&host.location));
+    let other = BackupHost::for_dir(&member);
+    let before = list_files(&host.location);
     let process = other.start_follow("--base-every 1s");
     process.wait_for(BASE_SAVED, 4);
     assert!(!process.stop().contains("deleted") && before.iter().all(|path| path.exists()));

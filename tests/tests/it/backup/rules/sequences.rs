@@ -72,7 +72,8 @@ impl RandomSequence {
     }
 
     fn write(&mut self) {
-        let (key, requested) = (self.choose(5), UtcTimestamp::now().0);
+        let key = self.choose(5);
+        let requested = UtcTimestamp::now().0;
         match self.choose(4) {
             0 => self.member.run_etcdctl(&format!("del /k/{key}")),
             _ => self.member.run_etcdctl(&format!("put /k/{key} v{}", self.states.len())),
@@ -82,7 +83,8 @@ impl RandomSequence {
     }
 
     fn take_step(&mut self) {
-        let (number, step) = (self.choose(2), self.choose(9));
+        let number = self.choose(2);
+        let step = self.choose(9);
         let FaultyHost { process, host, proxy } = &mut self.hosts[number];
         println!("{}: step {step} on host {number}", format_rfc3339(UtcTimestamp::now().0));
         match step {

@@ -33,17 +33,16 @@ fn start_stored_cluster(release: &str, name: &str, reader: &BackupHost, revision
 
 #[rstest::rstest]
 fn location_of_d5d7a3e_is_continued(#[values("plain", "encrypted")] name: &str) {
-    let (server, directory, key) =
-        (S3Server::start(), tempfile::tempdir().unwrap(), find_stored("d5d7a3e", "encrypted/key.txt"));
+    let server = S3Server::start();
+    let directory = tempfile::tempdir().unwrap();
+    let key = find_stored("d5d7a3e", "encrypted/key.txt");
     let (location, path) = match name {
         "plain" => (directory.path().join("backups").display().to_string(), directory.path().join("backups")),
         _ => (BUCKET_LOCATION.to_owned(), server.path_of(BUCKET_LOCATION)),
     };
     copy_dir(find_stored("d5d7a3e", name).join("backups"), &path);
-    let (stored, reader) = (
-        list_files(&path),
-        BackupHost::without_profile(&location).with_variables(server.variables()).with_identity(&key),
-    );
+    let stored = list_files(&path);
+    let reader = BackupHost::without_profile(&location).with_variables(server.variables()).with_identity(&key);
     let member = start_stored_cluster("d5d7a3e", name, &reader, 35);
     let host = BackupHost::new(&member, &location).with_variables(server.variables());
     if name == "encrypted" {
@@ -90,7 +89,8 @@ fn read_chains(location: impl AsRef<Path>) -> Vec<Json> {
 
 #[test]
 fn location_of_c63ae7b_is_continued() {
-    let (directory, key) = (tempfile::tempdir().unwrap(), find_stored("c63ae7b", "encrypted/key.txt"));
+    let directory = tempfile::tempdir().unwrap();
+    let key = find_stored("c63ae7b", "encrypted/key.txt");
     let location = directory.path().join("backups").display().to_string();
     copy_dir(find_stored("c63ae7b", "plain/backups"), &location);
     let old = read_chains(&location);

@@ -15,7 +15,8 @@ const AS_ROOT: &str = "--user root:password";
 #[test]
 #[ignore = "slow"]
 fn woken_writer_changes_no_time_of_its_standby_and_takes_over_again() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
+    let member = SingleMember::start();
+    let server = S3Server::start();
     let [host, second_host, reader] = [(); 3].map(|()| BackupHost::for_bucket(&member, &server));
     member.put("/k", "base");
     let first = host.start_follow("");
@@ -80,7 +81,8 @@ fn running_writer_raises_no_counter_of_the_alert_for_failed_requests(#[values(fa
     const ALERT_CODES: &str =
         "Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded";
     let member = SingleMember::start();
-    let (mut host, mut login) = (BackupHost::for_dir(&member), "--debug=false");
+    let mut host = BackupHost::for_dir(&member);
+    let mut login = "--debug=false";
     if has_users {
         member.enable_auth();
         (host, login) = (host.with_user("backup"), AS_ROOT);
@@ -159,15 +161,17 @@ fn stalled_writer_blocks_no_backup_and_a_deleted_state_directory_is_created_agai
 
 #[test]
 fn backup_that_overlaps_a_newer_base_snapshot_is_no_loss_of_data() {
-    let (member, server) = (SingleMember::start(), S3Server::start());
-    let (proxy, host) = (S3Proxy::start(&server), BackupHost::for_bucket(&member, &server));
+    let member = SingleMember::start();
+    let server = S3Server::start();
+    let proxy = S3Proxy::start(&server);
+    let host = BackupHost::for_bucket(&member, &server);
     let slow = BackupHost::for_bucket(&member, &server).with_variables(proxy.variables());
     let (release, released) = std::sync::mpsc::channel::<()>();
     proxy.set_rule(move |request| (request.method == "PUT").then(|| released.recv()).and(None::<S3Fault>));
     member.put("/k", "older");
     let output = std::thread::scope(|scope| {
-        let (run, release) =
-            (scope.spawn(|| ProgramOutput::run(&mut slow.command("backup run --keep-last 1"))), release);
+        let run = scope.spawn(|| ProgramOutput::run(&mut slow.command("backup run --keep-last 1")));
+        let release = release;
         wait_until("the upload is held", || {
             proxy.requests().into_iter().find(|it| it.method == "PUT").ok_or_else(String::new)
         });

@@ -114,7 +114,9 @@ pub(super) const RELOCATE: Procedure = Procedure {
         (args, json!({ "old": old, "new": new }))
     },
     check: |cluster, before| {
-        let (ids, old, new) = (member_ids(cluster), before["old"].as_str().unwrap(), before["new"].as_str().unwrap());
+        let ids = member_ids(cluster);
+        let old = before["old"].as_str().unwrap();
+        let new = before["new"].as_str().unwrap();
         assert!(!ids.contains_key(old) && ids.contains_key(new), "{ids:?}");
         check_old_key(cluster, new);
         let old = cluster.sandbox.member_rows().unwrap().into_iter().find(|row| row.name == old);
@@ -287,7 +289,8 @@ pub(super) const UPDATE: Procedure = Procedure {
     min_points: 4,
     points: ONE_STEP,
     prepare: |cluster| {
-        let (id, url) = (add_unstarted_learner(cluster), cluster.find_free_peer_url());
+        let id = add_unstarted_learner(cluster);
+        let url = cluster.find_free_peer_url();
         (json!({ "member": id, "peer_urls": [url] }), json!({ "id": id, "url": url }))
     },
     check: |cluster, before| {

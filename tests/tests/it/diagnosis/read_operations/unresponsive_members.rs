@@ -10,7 +10,8 @@ use super::{call_and_check_columns, call_operation, list_names};
 
 /// Calls an operation that may wait for a whole timeout, and checks that it does not wait for a second one.
 fn call_within_timeout(cluster: &TestCluster, profile: &Profile, name: &str) -> Json {
-    let (bound, mut took) = (profile.limits.for_request() * 2, Duration::ZERO);
+    let bound = profile.limits.for_request() * 2;
+    let mut took = Duration::ZERO;
     // A busy machine makes a measurement longer, and never shorter.
     for _ in 0..3 {
         let start = Instant::now();

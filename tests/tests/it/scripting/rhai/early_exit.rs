@@ -43,7 +43,8 @@ fn signals_end_a_script_within_a_second_by_the_clock() {
             let (child, start) = start_program(&mut etcdsh(&cluster, &["--timeout", "60s", "eval", &script]));
             send_signal(&child, sent);
             let Output { status, stdout, stderr } = child.wait_with_output().unwrap();
-            let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+            let out = String::from_utf8_lossy(&stdout);
+            let err = String::from_utf8_lossy(&stderr);
             assert!(start.elapsed() < Duration::from_secs(1), "{endless}: {:?}", start.elapsed());
             assert_eq!(status.code(), Some(code), "{endless}: {err}");
             assert!(err.contains("interrupted") && !out.contains("went on"), "{endless}: {out} {err}");

@@ -19,8 +19,8 @@ use crate::fixtures::terminal::TestTerminal;
 fn serve_webhook(directory: &std::path::Path) -> (String, std::path::PathBuf, JoinHandle<String>) {
     let authority = CertAuthority::new(directory, "hooks", CertValidity::Current);
     let files = authority.issue_server("hook", &["127.0.0.1"], CertValidity::Current);
-    let (cert, key) =
-        (CertificateDer::from_pem_file(files.cert).unwrap(), PrivateKeyDer::from_pem_file(files.key).unwrap());
+    let cert = CertificateDer::from_pem_file(files.cert).unwrap();
+    let key = PrivateKeyDer::from_pem_file(files.key).unwrap();
     let config =
         Arc::new(rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![cert], key).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -131,7 +131,9 @@ fn read_page_blocks(language: &str) -> Vec<String> {
 #[ignore = "slow"]
 fn example_of_the_manual_works_step_by_step() {
     let cluster = TestCluster::start_three("3.6");
-    let (home, scripts, commands) = (cluster.home(), read_page_blocks("rhai"), read_page_blocks("sh"));
+    let home = cluster.home();
+    let scripts = read_page_blocks("rhai");
+    let commands = read_page_blocks("sh");
     let (address, cacert, server) = serve_webhook(home);
     std::fs::write(home.join("hook.url"), format!("https://{address}/etcd\n")).unwrap();
     let profile = home.join("state/etcdsh/sandbox/sandbox/profile.toml");

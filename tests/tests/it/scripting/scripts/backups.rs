@@ -42,7 +42,8 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     cluster.run_etcdctl(&["put", "a", "1"]);
     let quorum = cluster.call("quorum", json!({})).unwrap();
     let directory = cluster.home().join("backups");
-    let (backup, drill) = (format!("backup.{language}"), format!("drill.{language}"));
+    let backup = format!("backup.{language}");
+    let drill = format!("drill.{language}");
     let words = [directory.to_str().unwrap()];
     let run_and_read = |name: &str, dry: bool, args: &[&str]| {
         let output = run_script(&cluster, name, dry, args);
@@ -85,7 +86,8 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     assert!(!sandboxes.to_string().contains("drill-"), "{sandboxes}");
 
     // A corrupt backup and a missing one fail. The backup of another cluster in the same directory is tested all the same.
-    let (id, name) = (quorum["cluster_id"].as_str().unwrap(), path.file_name().unwrap().to_str().unwrap());
+    let id = quorum["cluster_id"].as_str().unwrap();
+    let name = path.file_name().unwrap().to_str().unwrap();
     let other = path.with_file_name(name.replace(id, "abc"));
     std::fs::copy(&path, &other).unwrap();
     let note = std::fs::read_to_string(path.with_extension("json")).unwrap().replace(id, "abc");
@@ -274,11 +276,13 @@ fn scripts_read_the_change_log_up_to_a_time(#[values("nu", "rhai")] language: &s
     let (cluster, revision, time) = record_change_log();
     let [restore, drill, object] = ["restore-cluster", "drill", "restore-object"].map(|it| format!("{it}.{language}"));
     let rows = cluster.call("backup list", json!({ "folder": cluster.home().join("backups") })).unwrap();
-    let (id, planned) = (rows[0]["cluster_id"].as_str().unwrap(), format!("revision {revision}, bumped"));
+    let id = rows[0]["cluster_id"].as_str().unwrap();
+    let planned = format!("revision {revision}, bumped");
     check_script(&cluster, &restore, &["--at", &time], &planned);
     check_script(&cluster, &restore, &["--at", &time, "--cluster", id], &planned);
     // Only the ordinary backup existed before the change log began.
-    let (before, path) = (rows[1]["time"].as_str().unwrap(), rows[1]["path"].as_str().unwrap());
+    let before = rows[1]["time"].as_str().unwrap();
+    let path = rows[1]["path"].as_str().unwrap();
     check_script(&cluster, &restore, &["--at", before], path);
     check_script(&cluster, &drill, &["--at", &time], &format!(" at revision {revision}, found"));
     check_script(&cluster, &object, &["configmap", "app", "--at", &time], "first");
@@ -304,8 +308,10 @@ fn scripts_read_the_change_log_up_to_a_revision_or_its_end(#[values("nu", "rhai"
 #[ignore = "slow"]
 fn restore_object_finds_the_last_version_and_refuses_two_clusters(#[values("nu", "rhai")] language: &str) {
     let (cluster, _, _) = record_change_log();
-    let (user, name) = (PastUser { cluster: &cluster, variables: Vec::new() }, format!("restore-object.{language}"));
-    let (directory, key) = (cluster.home().join("backups"), "/registry/configmaps/default/app");
+    let user = PastUser { cluster: &cluster, variables: Vec::new() };
+    let name = format!("restore-object.{language}");
+    let directory = cluster.home().join("backups");
+    let key = "/registry/configmaps/default/app";
     run_backup(&cluster, &directory, json!({}));
     let follow = user.follow("backups", "");
     let object = cluster.run_etcdctl(&["get", key, "--print-value-only"]).replace("second", "third");

@@ -26,7 +26,8 @@ fn check_runbook_tests(cluster: &TestCluster, args: &[&str], edits: &[(&str, &st
     let output = run();
     assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
     for (name, old, new) in edits {
-        let (text, path) = (std::fs::read_to_string(scripts.join(name)).unwrap(), format!("scripts/{name}"));
+        let text = std::fs::read_to_string(scripts.join(name)).unwrap();
+        let path = format!("scripts/{name}");
         cluster.write_file(&path, &text.replace(old, new));
         assert_eq!(run().status.code(), Some(1), "{name} without {old}");
         cluster.write_file(&path, &text);

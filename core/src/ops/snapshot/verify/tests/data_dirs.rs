@@ -15,7 +15,8 @@ use super::{assert_mentions, checked, format_findings, odd};
 /// A data directory with the log of member 7.
 fn data_dir() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let (wal, snap) = (directory.path().join("member/wal"), directory.path().join("member/snap"));
+    let wal = directory.path().join("member/wal");
+    let snap = directory.path().join("member/snap");
     std::fs::create_dir_all(&wal).unwrap();
     std::fs::create_dir_all(&snap).unwrap();
     let (first, second, _) = two_wal_files();
