@@ -1,6 +1,7 @@
 //! What all front ends share on the way into an operation. [`blocking`] is their entry point.
 
 pub mod blocking;
+pub mod cluster_options;
 pub mod editor;
 pub mod foreign_words;
 pub mod logging;

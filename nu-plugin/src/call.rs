@@ -1,6 +1,7 @@
 //! Converts a Nushell call into arguments and connection settings for core, with the source span of each.
 
 use etcdsh_core::error::{Error, Result};
+use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::value::{Record, Value};
 use nu_plugin::EvaluatedCall;
@@ -15,12 +16,14 @@ pub struct ArgumentSpans {
     head: Span,
     positional: Vec<(String, Span)>,
     named: Vec<(String, Span)>,
+    /// The arguments that the commands in the help of an error repeat.
+    pub cluster_options: ClusterOptions,
 }
 
 impl ArgumentSpans {
     /// Creates spans for a call without arguments.
     pub fn new(head: Span) -> Self {
-        ArgumentSpans { head, positional: Vec::new(), named: Vec::new() }
+        ArgumentSpans { head, positional: Vec::new(), named: Vec::new(), cluster_options: ClusterOptions::default() }
     }
 
     /// Removes the positional arguments before a connection error is labelled. `get KEY` and the connection both have

@@ -12,6 +12,7 @@ use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::frontend::editor::run_editor;
 use etcdsh_core::frontend::piped_input::PipedCall;
 use etcdsh_core::frontend::text_commands::TextCommand;
@@ -81,6 +82,8 @@ impl OperationCommand {
         let cancel = plugin.orphaned.child_token();
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
         let ParsedCall { args, flags, closures } = parse_call(self.entry, call, spans)?;
+        let options = ClusterOptions::from_settings(&flags);
+        spans.cluster_options = options.clone();
         let shell = CallerShell::new(engine)?;
         let is_multi_cluster = selects_multiple_clusters(&flags);
         let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(engine, input)?, &shell.dirs)?;
@@ -117,7 +120,8 @@ impl OperationCommand {
                     closures: &closures,
                     stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
                     events: &|event| {
-                        display.show_event(&notices, &event.map_messages(|text| piped.streams.hide_copy(text)))
+                        let event = event.map_messages(|text| piped.streams.hide_copy(text));
+                        display.show_event(&notices, &options.add_to_event(event));
                     },
                     input: Some(&read_input),
                     secrets: &|what| {

@@ -5,7 +5,6 @@ mod local_etcd;
 mod multi_cluster;
 mod watching;
 
-pub use multi_cluster::add_profile;
 pub use watching::WATCH;
 
 use std::collections::{BTreeSet, HashMap, HashSet};

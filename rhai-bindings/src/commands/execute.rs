@@ -12,7 +12,8 @@ use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::frontend::blocking::{OperationCall, WATCH, add_profile};
+use etcdsh_core::frontend::blocking::{OperationCall, WATCH};
+use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::output::display::{ScreenStyle, TextLayout, reveal_details};
 use etcdsh_core::output::monitoring::has_news;
@@ -81,8 +82,10 @@ impl CliRunner<'_> {
     /// Writes the error of a call. A suggested resume command includes the command line of this call, so that it can be
     /// pasted.
     pub fn report_error(&self, call: &CliCall, error: &Error) {
+        let options = ClusterOptions::from_settings(&call.connection);
+
         self.output.write_core_error(error, &|text| {
-            let text = call.streams.hide_copy(text);
+            let text = call.streams.hide_copy(&options.add_to_text(text));
             let (Some((before, after)), [template]) = (text.split_once(SAME_CLOSURE), call.templates.as_slice()) else {
                 return translate_text(&text);
             };
@@ -312,10 +315,9 @@ impl CliCall {
     }
 
     fn format_screen(&self, mut screen: ResultScreen, value: Value, layout: TextLayout) -> String {
-        // Otherwise the next command would go to the default cluster.
-        if let Some(profile) = self.connection.get("profile").and_then(Value::as_text) {
-            screen.next = screen.next.map(|next| add_profile(&next, profile));
-        }
+        let options = ClusterOptions::from_settings(&self.connection);
+        screen.next = screen.next.map(|next| options.add_to_text(&next));
+
         let style = ScreenStyle { layout, translate: &|text| translate_text(&self.streams.hide_copy(text)) };
         self.streams.hide_copy(&style.format_screen(
             &screen,

@@ -14,7 +14,7 @@ use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::report::OperationOutput;
-use etcdsh_base::units::{escape_word, quote_argument};
+use etcdsh_base::units::escape_word;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{ReadConsistency, read_remembered_members};
@@ -26,7 +26,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio_util::sync::CancellationToken;
 
 use super::{ConnectionUse, OperationCall, OperationRunner};
-use crate::frontend::text_commands::TextCommand;
+use crate::frontend::cluster_options::ClusterOptions;
 use crate::output::multi_cluster::{ClusterResult, ClusterState, has_verdict, join_clusters, summarize_clusters};
 
 /// The number of clusters that are queried concurrently.
@@ -348,19 +348,8 @@ fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Opt
     Some(event)
 }
 
-/// Adds `--profile` to the commands in a text. Without it, a pasted remedy would change the default cluster.
-pub fn add_profile(text: &str, name: &str) -> String {
-    let needs_profile = |command: TextCommand<'_>| {
-        command.entry.is_some_and(|entry| entry.spec.target.needs_source(&Record::new()))
-            && command.arguments.iter().all(|argument| !argument.selects_source && argument.value != Value::Null)
-    };
-    let complete = |(number, part): (usize, &str)| match number % 2 {
-        1 if TextCommand::parse(part).is_some_and(needs_profile) => {
-            format!("{part} --profile {}", quote_argument(name))
-        }
-        _ => part.to_owned(),
-    };
-    text.split('`').enumerate().map(complete).collect::<Vec<_>>().join("`")
+fn add_profile(text: &str, name: &str) -> String {
+    ClusterOptions::for_profile(name).add_to_text(text)
 }
 
 /// Warns of profiles with the same cluster ID. The local history and the names of backups are keyed by that ID.
