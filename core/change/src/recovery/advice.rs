@@ -96,7 +96,7 @@ pub(super) fn describe_successor(request: &RecoveryRequest) -> Option<String> {
 }
 
 pub(super) const STEPS_BY_HAND: &str = "run `cluster recover --dry-run` before you start any member: it lists the steps by hand. With \
-                                        `hosts` in the profile, it also finds the cause";
+                                        `hosts` for all members, it also finds the cause";
 
 /// Says what to do about a member that a plan leaves alone.
 pub fn advise_on_member(

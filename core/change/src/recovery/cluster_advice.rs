@@ -33,9 +33,16 @@ pub fn advise_on_cluster(
     let is_doubted = wrong.is_some() || infer_intended(facts, None).doubted.is_some();
     let whole =
         if is_doubted { Some(RECOVER_ADVICE.to_owned()) } else { suggest_for_whole(&diagnosis, &plan, &request) };
+    let other_repair = evidence.layout.as_ref().and_then(|layout| layout.other_repair.clone());
     let advise = |member: &DiagnosedMember<'_>| match &whole {
         _ if member.state.is_blocked() => suggest_repair(member),
         Some(scale) if matches!(plan.refusals[..], [RecoveryRefusal::ScaledDown { .. }]) => scale.clone(),
+        _ if let Some(remedy) = &other_repair
+            && !member.is_serving
+            && !evidence.is_not_reached(member) =>
+        {
+            remedy.clone()
+        }
         _ if let Some(remedy) = suggest_for_exits(&diagnosis, member) => remedy,
         _ if member.details.is_disk_skipped && member.state == MemberState::Unknown => {
             format!("unless the cause is outside its data, {READ_DISKS}")
@@ -55,6 +62,9 @@ pub fn advise_on_cluster(
         None => describe_plan(&diagnosis, &plan, Some(member)),
     };
     let mut remedy = suggest_for_only_exits(&diagnosis).or(whole.clone());
+    if diagnosis.members.iter().any(|member| !member.is_serving && !evidence.is_not_reached(member)) {
+        remedy = other_repair.clone().or(remedy);
+    }
     if remedy.is_none() && plan.steps.is_empty() {
         let left =
             plan.left_alone.iter().filter_map(|at| diagnosis.members.get(*at)).min_by_key(|it| it.state.can_run());

@@ -20,6 +20,8 @@ pub struct SetLayout {
     pub claims: Option<BTreeMap<usize, Vec<String>>>,
     /// The pods that no node takes.
     pub unscheduled: BTreeSet<usize>,
+    /// What to do instead, if the way in which it is installed rules out every repair.
+    pub other_repair: Option<String>,
 }
 
 impl SetLayout {

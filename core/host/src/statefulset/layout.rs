@@ -67,6 +67,8 @@ impl SetObjects {
                 layout.positions.insert(name.clone(), position);
             }
         }
+
+        layout.other_repair = self.suggest_other_repair(&members.values().collect::<Vec<_>>());
         layout
     }
 

@@ -40,11 +40,12 @@ pub enum SetObstacle {
     #[error("the data directory of {pod} is unknown")]
     #[help("set `data_dir` under `hosts` in the profile to its path in the container")]
     DirUnknown { pod: String },
-    #[error("{pod} keeps {path} {place}, and on no persistent volume claim, so its data may end with the pod")]
+    #[error("each pod keeps {path} {place}, and on no persistent volume claim, so its data may end with the pod")]
     #[help(
-        "save a backup, and install etcd with volumeClaimTemplates; in Bitnami's chart, that is persistence.enabled=true"
+        "run `snapshot save etcd.db`, install etcd again with volumeClaimTemplates (in Bitnami's chart, \
+         persistence.enabled=true), and run `restore cluster etcd.db`"
     )]
-    NoClaim { pod: String, path: String, place: &'static str },
+    NoClaim { path: String, place: &'static str },
     #[error("the claims of the StatefulSet {set} are ReadWriteOncePod, so no second pod can reach the data")]
     #[help("use claims with the access mode ReadWriteOnce")]
     SinglePodClaim { set: String },
@@ -130,6 +131,16 @@ impl SetObjects {
         Ok(())
     }
 
+    /// Says what to do about a broken member, if [`Self::check_set`] will always refuse its repair.
+    pub(super) fn suggest_other_repair(&self, members: &[&MemberPod]) -> Option<String> {
+        match self.check_set(members) {
+            Err(obstacle @ (SetObstacle::Owned { .. } | SetObstacle::NoClaim { .. })) => {
+                Some(format!("{}. etcdsh cannot repair a member, because {obstacle}", obstacle.help()?))
+            }
+            _ => None,
+        }
+    }
+
     pub(crate) fn require_pod(&self, name: &str) -> Result<&EtcdPod, SetObstacle> {
         let missing = || SetObstacle::PodMissing {
             pod: name.to_owned(),
@@ -187,7 +198,7 @@ impl EtcdPod {
                 Some(_) => "on a volume of its node",
                 None => "in its container",
             };
-            return Err(SetObstacle::NoClaim { pod, path: path.to_owned(), place });
+            return Err(SetObstacle::NoClaim { path: path.to_owned(), place });
         }
         Ok(())
     }

@@ -112,7 +112,7 @@ fn only_the_kubelet_confirms_a_hold_and_a_release(#[values("plain", "crash-loop"
 #[case("plain", "/0/spec/replicas", json!(5), "has 5 replicas")]
 #[case("plain", "/0/status/updateRevision", json!("new"), "rollout")]
 #[case("plain", "/0/spec/volumeClaimTemplates/0/spec/accessModes", json!(["ReadWriteOncePod"]), "ReadWriteOncePod")]
-#[case("plain", "/2/spec/volumes", json!([{ "name": "data", "emptyDir": {} }]), "etcd-1 keeps /data on an emptyDir")]
+#[case("plain", "/2/spec/volumes", json!([{ "name": "data", "emptyDir": {} }]), "each pod keeps /data on an emptyDir")]
 #[case("plain", "/1/spec/containers/0/volumeMounts/0/mountPath", json!("/dat"), "in its container")]
 #[case("plain", "/1/spec/containers/0/lifecycle", json!({ "preStop": { "exec": { "command": ["leave"] } } }), "preStop")]
 #[case("plain", "/1/spec/containers/0/command", json!(["/scripts/run.sh"]), "with a script")]

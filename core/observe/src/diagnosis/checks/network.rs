@@ -14,7 +14,7 @@ use crate::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::diagnosis::metrics::ROUND_TRIP;
 use crate::refusal::RefusalCode;
-use crate::state::RECOVER_ADVICE;
+use crate::state::{RECOVER_ADVICE, SetFaultKind};
 use crate::unreachable_cluster::{NO_RESPONSE_CODES, TIMEOUT_CODES};
 use crate::view::MemberView;
 
@@ -55,11 +55,11 @@ pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, p
                 "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
             }
             codes::HANDSHAKE_TIMEOUT => {
-                "the members may be running: etcd stays silent until it has a quorum. Check the peer certificates with `cert list`, and \
+                "the members may be running: etcd does not respond until it has a quorum. Check the peer certificates with `cert list`, and \
                  read the logs; with `hosts` from `profile init`, `doctor` does that"
             }
             codes::TIMEOUT => {
-                "the members may be running: etcd accepts connections and stays silent until it has a quorum. Read their logs, and check \
+                "the members may be running: etcd accepts connections but does not respond until it has a quorum. Read their logs, and check \
                  that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
             }
             _ => {
@@ -81,15 +81,15 @@ pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, p
     }
 
     if profile.assumed {
-        let message = format!("no cluster is configured, and the default endpoint does not respond: {why}");
-        let remedy = format!("pass `--profile` or `--endpoints`, or {NAME_A_CLUSTER}");
+        let message = format!("no cluster is selected, and the default endpoint does not respond: {why}");
+        let remedy = format!("pass `--endpoints`, or `--profile` with a name from `profile list`, or {NAME_A_CLUSTER}");
         return ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
     }
 
     let message =
         format!("no configured endpoint responds; other members were not queried, so their state is unknown: {why}");
     let check = if [codes::TIMEOUT, codes::HANDSHAKE_TIMEOUT].contains(&error.code()) {
-        "read etcd's log, because it accepts connections and stays silent until it has a quorum"
+        "read etcd's log, because it accepts connections but does not respond until it has a quorum"
     } else {
         "check that etcd is running at the endpoint"
     };
@@ -119,7 +119,14 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         } else if NO_RESPONSE_CODES.contains(&failure.code) && has_response && !is_reported {
             let message = format!("a configured endpoint does not respond: {}", failure.message);
             let recovery = if facts.has_hosts { facts.view.suggest_recovery(None) } else { RECOVER_ADVICE.to_owned() };
+            let outside_pods =
+                facts.view.list_set_faults().iter().find(|fault| fault.kind == SetFaultKind::OutsidePods);
             let remedy = match &facts.init_command {
+                _ if let Some(fault) = outside_pods
+                    && owner.is_none() =>
+                {
+                    fault.remedy.clone()
+                }
                 Some(command) if owner.is_none() => format!(
                     "if its member is gone for good, update the profile with `{command}`. If that host should be a member, {recovery}"
                 ),
@@ -258,7 +265,8 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             ),
             None => (
                 String::new(),
-                "make sure that the members can reach each other's peer ports; their logs show the cause",
+                "make sure that the members can reach each other's peer ports; their logs show the cause. If they can, \
+                 restart this member, because etcd can keep a peer marked as inactive after its address has changed",
             ),
         };
         let message = format!("the member has no peer connection to {names}{cause}");

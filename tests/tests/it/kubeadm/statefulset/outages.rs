@@ -163,3 +163,19 @@ fn missing_pods_are_refused_with_advice() {
     check_failure(&set.try_etcdsh("cluster recover"), &["host_unsupported", "etcd-1", "OrderedReady"]);
     set.check_released();
 }
+
+#[test]
+#[ignore = "slow"]
+fn doctor_names_no_refused_repair_for_an_empty_dir() {
+    let set = TestStatefulSet::create("plain empty-dir");
+    set.run_shell("kubectl delete pod etcd-1");
+    set.wait_for_status(1, HAS_CRASHED);
+    set.init_profile();
+
+    let output = set.try_etcdsh("doctor");
+
+    check_failure(&output, &["emptyDir", "volumeClaimTemplates"]);
+    assert_eq!(find_printed_command(&output, "cluster recover"), None);
+    assert_eq!(find_printed_command(&output, "member replace"), None);
+    set.run_etcdsh(&find_printed_command(&output, "snapshot save").unwrap());
+}
