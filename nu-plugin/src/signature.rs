@@ -127,12 +127,17 @@ fn syntax_shape(kind: Kind) -> SyntaxShape {
         Kind::Float | Kind::Share => SyntaxShape::Number,
         Kind::Text
         | Kind::Message
-        | Kind::Member
         | Kind::Profile
         | Kind::Sandbox
         | Kind::SandboxMember
         | Kind::Run { .. }
         | Kind::Choice(_) => SyntaxShape::String,
+        Kind::Member => SyntaxShape::OneOf(vec![SyntaxShape::record(), SyntaxShape::String]),
+        Kind::List(Kind::Member) => {
+            let names = SyntaxShape::List(Box::new(SyntaxShape::String));
+            let rows = SyntaxShape::List(Box::new(SyntaxShape::Any));
+            SyntaxShape::OneOf(vec![names, rows, SyntaxShape::record(), SyntaxShape::String])
+        }
         Kind::KeyBytes => SyntaxShape::OneOf(vec![SyntaxShape::Binary, SyntaxShape::String]),
         Kind::Size => SyntaxShape::Filesize,
         Kind::Elapsed => SyntaxShape::Duration,

@@ -117,6 +117,20 @@ fn find_unknown(params: &[&[Param]], name: &str) -> Option<BadArgument> {
     (!known.contains(&name)).then(unknown)
 }
 
+/// Returns the ID or the name in the row of a member.
+fn resolve_member_row(param: &Param, row: &Record) -> Result<Value, BadArgument> {
+    // The change would run, although the caller has asked for a dry run.
+    if row.get(DRY_RUN).is_some() {
+        return Err(BadArgument::invalid(param.name, "is a row with dry_run", "pass the options after the row"));
+    }
+
+    let Some(member) = crate::member::MemberRef::from_row(row) else {
+        let help = "pass a name, or a row of `member list` or `status`";
+        return Err(BadArgument::invalid(param.name, "is a row without member_id, member or name", help));
+    };
+    Ok(Value::Text(member.0))
+}
+
 /// Returns the given value of a parameter, or its default.
 fn resolve_value(
     param: &Param,
@@ -129,6 +143,16 @@ fn resolve_value(
             (None, true) => Err(BadArgument::Missing { name: param.name, doc: param.doc }),
             (None, false) => Ok(absent_value(param.kind)),
         },
+        Some(Value::Record(row)) if matches!(param.kind, Kind::Member | Kind::List(Kind::Member)) => {
+            resolve_member_row(param, &row)
+        }
+        Some(Value::List(members)) if matches!(param.kind, Kind::List(Kind::Member)) => {
+            let resolve = |member| match member {
+                Value::Record(row) => resolve_member_row(param, &row),
+                name => Ok(name),
+            };
+            members.into_iter().map(resolve).collect::<Result<_, _>>().map(Value::List)
+        }
         Some(Value::List(paths)) if matches!(param.kind, Kind::List(Kind::Path)) => {
             let paths = paths.into_iter().map(|path| resolve_value(param, Some(path), absolute));
             paths.collect::<Result<_, _>>().map(Value::List)

@@ -6,7 +6,7 @@ use crate::args::{BadArgument, Kind, Typed};
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, find_similar_name};
 use crate::id::{ClusterId, MemberId};
-use crate::value::Record;
+use crate::value::{Record, Value};
 
 /// A member, as in the member list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +128,17 @@ fn list_candidates<'a>(members: impl Iterator<Item = &'a Member>) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "$member")]
 pub struct MemberRef(pub String);
+
+impl MemberRef {
+    /// The column by which the row of a member differs from named arguments.
+    pub const ID_COLUMN: &str = "member_id";
+
+    /// Returns the member of a row. The ID comes first, because a replacement has the name of the old member.
+    pub fn from_row(row: &Record) -> Option<Self> {
+        let mut cells = [Self::ID_COLUMN, "member", "name"].into_iter().filter_map(|column| row.get(column));
+        Some(MemberRef(cells.find(|cell| **cell != Value::Null)?.as_text()?.to_owned()))
+    }
+}
 
 impl Typed for MemberRef {
     const KIND: Kind = Kind::Member;

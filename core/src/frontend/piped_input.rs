@@ -448,13 +448,13 @@ fn identify_item(item: &Value) -> Vec<u8> {
     }
 }
 
-/// Returns the member that an item names. The ID of a row comes first, because a replacement has the name of the old member.
+/// Returns the member that an item names.
 fn read_member(item: &Value) -> Result<String> {
-    let in_row = |row| {
-        ["member_id", "name", "member"].iter().find_map(|name| Record::get(row, name).filter(|it| **it != Value::Null))
+    let member = match item.as_record() {
+        Some(row) => MemberRef::from_row(row).map(|member| member.0),
+        None => item.as_text().map(str::to_owned),
     };
-    let member = item.as_record().map_or(Some(item), in_row).and_then(Value::as_text);
-    Ok(member.ok_or(InputRefused::Item { what: "member", accepted: PipedInput::Members.describe() })?.to_owned())
+    Ok(member.ok_or(InputRefused::Item { what: "member", accepted: PipedInput::Members.describe() })?)
 }
 
 fn read_backup(item: &Value) -> Result<Value> {

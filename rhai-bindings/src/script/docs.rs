@@ -115,10 +115,9 @@ pub fn parameter_type(kind: Kind) -> String {
         Kind::Bool => "bool".to_owned(),
         Kind::Int => "int".to_owned(),
         Kind::Float | Kind::Share => "float".to_owned(),
-        Kind::Text | Kind::Message | Kind::Path | Kind::SecretFile | Kind::Member | Kind::Profile => {
-            "string".to_owned()
-        }
+        Kind::Text | Kind::Message | Kind::Path | Kind::SecretFile | Kind::Profile => "string".to_owned(),
         Kind::Sandbox | Kind::SandboxMember | Kind::Run { .. } => "string".to_owned(),
+        Kind::Member => "string or row".to_owned(),
         Kind::KeyBytes => "string or blob".to_owned(),
         Kind::Size => "size".to_owned(),
         Kind::Elapsed => "duration".to_owned(),
@@ -137,6 +136,7 @@ fn column_type(kind: Kind) -> String {
         Kind::Elapsed => "int (nanoseconds)".to_owned(),
         Kind::Time => "string (RFC 3339)".to_owned(),
         Kind::List(item) => format!("array of {}", column_type(*item)),
+        Kind::Member => "string".to_owned(),
         other => self::parameter_type(other),
     }
 }

@@ -16,6 +16,7 @@ use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::member::MemberRef;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
 use etcdsh_core::report::OperationOutput;
@@ -207,7 +208,14 @@ pub(crate) fn read_arguments(
 ) -> Result<Record> {
     let declared: Vec<_> = params.positional_params().collect();
     let takes_map = |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
-    let named = values.iter().enumerate().rposition(|(at, value)| value.is_map() && !takes_map(at));
+    let is_member_row = |at: usize, value: &Dynamic| {
+        declared.get(at).is_some_and(|param| param.kind == Kind::Member)
+            && value.read_lock::<Map>().is_some_and(|row| row.contains_key(MemberRef::ID_COLUMN))
+    };
+    let named = values
+        .iter()
+        .enumerate()
+        .rposition(|(at, value)| value.is_map() && !takes_map(at) && !is_member_row(at, value));
     let named = named.map(|at| values.remove(at));
     let named = closures.read_named_arguments(named.and_then(Dynamic::try_cast::<Map>).unwrap_or_default())?;
     let positional = values.into_iter().enumerate().map(|(at, value)| {

@@ -4,6 +4,7 @@
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::catalogue::{CLOSURE_RECORDS, COMMAND_PARAM};
 use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
+use etcdsh_core::member::MemberRef;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::{Capability, OperationTarget};
 use etcdsh_core::value::{Record, Value};
@@ -148,11 +149,18 @@ impl<'a> FlowChecker<'a> {
         let declared: Vec<_> = params.positional_params().collect();
         let takes_map =
             |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
+        let is_member_row = |at: usize, value: &ScriptType| {
+            declared.get(at).is_some_and(|param| param.kind == Kind::Member)
+                && matches!(value, ScriptType::Map(row) if row.fields.contains_key(MemberRef::ID_COLUMN))
+        };
         let mut positional: Vec<_> = args.iter().collect();
         let mut named = Vec::new();
         let mut may_have = Some(Vec::new());
         // The map may come before or after a closure.
-        let map_at = args.iter().enumerate().rposition(|(at, arg)| arg.value.name() == Some("map") && !takes_map(at));
+        let map_at = args
+            .iter()
+            .enumerate()
+            .rposition(|(at, arg)| arg.value.name() == Some("map") && !takes_map(at) && !is_member_row(at, &arg.value));
         if let Some(TypedExpr { expr, value: ScriptType::Map(map) }) = map_at.map(|at| positional.remove(at)) {
             if let Some(source) = map.function.as_deref().filter(|source| *source != "options") {
                 let problem = format!("a whole record from {source} is passed as the named arguments");
