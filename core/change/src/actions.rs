@@ -26,6 +26,7 @@ pub mod save_snapshot;
 pub mod start_member;
 pub(crate) mod start_without_quorum;
 pub(crate) mod stop_member;
+mod stop_without_quorum;
 pub(crate) mod update_peer_urls;
 pub(crate) mod write_join_wal;
 pub mod write_keys;
@@ -38,7 +39,8 @@ use serde::{Deserialize, Serialize};
 
 use self::recover_cluster::RecoveryStep;
 use self::restore_cluster::RestoreStep;
-use self::start_without_quorum::StartWithoutQuorum;
+pub use self::start_without_quorum::StartWithoutQuorum;
+pub use self::stop_without_quorum::StopWithoutQuorum;
 #[cfg(test)]
 use crate::tests::exhaustive::{ActionSamples, VoterEffect};
 use etcdsh_base::error::{Error, Result};
@@ -138,6 +140,7 @@ list_actions! {
     Restore(RestoreStep),
     Recovery(RecoveryStep),
     WithoutQuorum(StartWithoutQuorum),
+    StopWithoutQuorum(StopWithoutQuorum),
 }
 
 /// The interface of an action to the planner, the guards and the executor. Only `async` methods do I/O.

@@ -15,6 +15,7 @@ pub mod cluster_facts;
 pub mod engine;
 pub mod guard;
 pub mod hosts;
+pub mod member_hosts;
 pub mod observe_keys;
 pub mod overrides;
 pub mod own_procedure;
@@ -84,6 +85,10 @@ etcdsh_base::args! {
 pub trait ClusterChange: 'static {
     /// The name, help and examples.
     const SPEC: OperationSpec;
+    /// True if it may mount the volume of a pod, although its capability replaces no data.
+    const OPENS_DISKS: bool = false;
+    /// The refusals that `--allow` does not override.
+    const FINAL_REFUSALS: &'static [RefusalCode] = &[];
     /// The arguments, without the shared options.
     type Args: Args;
 
@@ -231,6 +236,25 @@ pub struct ChangeArgs<A> {
 }
 
 impl<A> ChangeArgs<A> {
+    /// Runs a change while no member responds, with the member list on the disks.
+    pub async fn run_by_hosts<C: ClusterChange<Args = A>>(
+        self,
+        ctx: &CallContext<'_>,
+        unanswered: Error,
+    ) -> Result<ChangeReport> {
+        let ChangeArgs { args, given, options } = self;
+        let Some(mut view) = actions::start_without_quorum::read_stopped_cluster(ctx, &unanswered).await? else {
+            return Err(unanswered);
+        };
+
+        let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
+        let mut plan = C::plan(&view, args)?;
+        complete_plan(&mut plan, &view, given, &options);
+
+        hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
+        engine::run_on_hosts(ctx, plan, &view, &options, None).await
+    }
+
     /// Starts the stopped members that `choose` selects, with their existing data.
     pub async fn start_stopped(
         self,
@@ -275,7 +299,12 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     type Args = ChangeArgs<C::Args>;
     type Report = ChangeReport;
 
-    async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
+    async fn run(ctx: &CallContext<'_>, mut args: Self::Args) -> Result<ChangeReport> {
+        args.options.allow.retain(|code| !C::FINAL_REFUSALS.contains(code));
+        if C::OPENS_DISKS && !args.options.dry_run {
+            ctx.hosts.may_create.store(true, std::sync::atomic::Ordering::Relaxed);
+        }
+
         let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
         let ctx = for_keys.as_ref().unwrap_or(ctx);
         let may_lack_input = ctx.follows_dry_run && args.options.dry_run;

@@ -24,6 +24,21 @@ const REPLACE: &[RefusalCode] = &[
     RuntimeUntested,
     PlatformUntested,
 ];
+const START: &[RefusalCode] = &[
+    UnitChanged,
+    DiskFull,
+    ProcessRuns,
+    DataMissing,
+    DataInUse,
+    OtherCluster,
+    HistoriesDiffer,
+    WritesMissing,
+    MemberUnknown,
+    CheckFailed,
+    SelinuxRelabel,
+    RuntimeUntested,
+    PlatformUntested,
+];
 const DEFRAGMENT: &[RefusalCode] = &[KnownCorruption, NotServing];
 const RECOVER: &[RefusalCode] = &[
     ClusterServes,
@@ -61,6 +76,13 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
             JOIN,
             REPLACE,
             &[MemberHealthy, NotAMember, NotAVoter, HistoriesDiffer, WritesMissing, CheckFailed],
+        ],
+        "member stop" => &[MEMBERS, &[LastVoter, DataInUse, SelinuxRelabel, RuntimeUntested]],
+        "member start" => &[MEMBERS, LINKS, START],
+        "member restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART, START],
+        "member archive" => &[
+            &[MemberNotReached, StalePlan, ProcessRuns, DataInUse, HistoriesDiffer, WritesMissing, CheckFailed],
+            &[SelinuxRelabel, RuntimeUntested, PlatformUntested],
         ],
         "rolling-restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART],
         "cert renew" => &[MEMBERS, DOWNTIME, LINKS, RESTART, &[DataInUse]],

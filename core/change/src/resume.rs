@@ -20,7 +20,12 @@ pub(crate) fn find_completed_plan(
 ) -> Option<ChangePlan> {
     // Unknown actions make the plan unusable here, so it does not count as completed.
     let planned: Vec<_> = resumed.planned.iter().map(ChangeAction::deserialize).collect::<Result<_, _>>().ok()?;
-    let all = !planned.is_empty() && planned.iter().all(|action| find_reason_to_skip(view, action).is_some());
+    // A start with existing data is read back as that of a new member, which would prepare its host for a join.
+    if planned.iter().all(|action| matches!(action, ChangeAction::StartMember(_))) {
+        return None;
+    }
+
+    let all = planned.iter().all(|action| find_reason_to_skip(view, action).is_some());
     let reason = || format!("the step was planned by run {}", resumed.run);
     let add_step = |plan: ChangePlan, action: ChangeAction| plan.with_step(action, reason());
     all.then(|| planned.into_iter().fold(ChangePlan::new(operation, view), add_step))

@@ -10,7 +10,7 @@ use etcdsh_observe::refusal::StepRefusal;
 
 use crate::actions::{
     AddMember, ArchiveData, CompactHistory, DeleteKeys, EditKeys, GrantLease, MoveLeader, PutKey, RemoveMember,
-    ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember,
+    ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember, StopMember,
 };
 use crate::report::{ChangeReport, StepReport};
 use crate::step_words::{describe_step, find_words, shorten_target};
@@ -72,6 +72,7 @@ impl ChangeReport {
             let has_joined = has_step(AddMember::WORD, target) && has_step(StartMember::WORD, target);
             let words = match find_words(&step.step) {
                 _ if step.step == MoveLeader::WORD && self.steps.len() > 1 => continue,
+                _ if step.step == ArchiveData::WORD && self.steps.len() == 1 => "archived the data of {}",
                 None | Some((_, "")) => continue,
                 _ if has_joined && has_step(RemoveMember::WORD, target) => "replaced {}",
                 _ if has_joined => "added and started {}",
@@ -123,7 +124,7 @@ impl ChangeReport {
             ));
         }
         if self.after.voters != self.before.voters
-            || self.steps.iter().any(|step| step.step.ends_with(StartMember::WORD))
+            || self.steps.iter().any(|step| step.step.ends_with(StartMember::WORD) || step.step == StopMember::WORD)
         {
             figures.push(self.describe_voters());
         }

@@ -1,6 +1,10 @@
 //! The operations `member list`, `add`, `promote`, `remove` and `update`.
 
+pub(crate) mod archive;
 pub(crate) mod replace;
+pub(crate) mod start;
+pub(crate) mod stop;
+mod target;
 
 use etcdsh_base::endpoint::parse_peer_urls;
 use etcdsh_base::member::{NoSuchMember, check_member_name};

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::{ClusterId, MemberId};
-use etcdsh_base::units::escape_word;
+use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_base::value::Value;
 use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
@@ -53,7 +53,8 @@ impl Action for ArchiveData {
         let Some(host) = view.hosting.find_host(name).map(|host| &host.view) else { return };
         if host.process == HostProcessState::Running {
             let message = format!("{name} is still running and using its data directory");
-            refusals.push(refusal(RefusalCode::ProcessRuns, message, "stop the member first"));
+            let remedy = format!("run `member stop {}` first", quote_argument(name));
+            refusals.push(refusal(RefusalCode::ProcessRuns, message, remedy));
         }
         if let Some(foreign) = find_foreign_data(view, host) {
             let is_expected =
@@ -94,7 +95,14 @@ impl Action for ArchiveData {
         if let Some(effect) = step.call_closure(self)? {
             return Ok(effect);
         }
-        let archived = require_driver(step.ctx, &self.name)?.archive_data(step.ctx, None).await?;
+
+        // A plan that starts a new member has set the guard already.
+        let host = require_driver(step.ctx, &self.name)?;
+        if !step.plan().has_step(|traits| traits.starts_process) {
+            host.set_join_guard(step.ctx).await?;
+        }
+
+        let archived = host.archive_data(step.ctx, None).await?;
         let archived = archived.map(|paths| paths.to_string());
         let path = archived.clone().map_or(Value::Null, Value::from);
         let detail = archived.map_or_else(

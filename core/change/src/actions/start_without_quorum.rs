@@ -1,5 +1,5 @@
-//! Start of a cluster without a responding member. All members start at once, because none serves requests until a
-//! quorum is running.
+//! Starts members with their data, through their hosts alone. Several members start at once, because none serves requests
+//! until a quorum is running.
 
 use async_trait::async_trait;
 use etcdsh_base::codes;
@@ -9,7 +9,7 @@ use etcdsh_base::member::Member;
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::value::Record;
 use etcdsh_base::wait::{WaitStatus, poll_until};
-use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
+use etcdsh_host::{DataOwner, HostProcessState, HostWork, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files_of;
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::actions::{Action, ActionTraits, ChangeAction, StartMember};
 use crate::engine::lock::write_while;
 use crate::engine::{ClusterChanged, Executor, RunningStep, StepEffect, run_on_hosts};
-use crate::guard::check_action;
+use crate::guard::{PlanRefused, check_action};
 use crate::hosts::{check_still_running, require_driver, to_refusal};
 use crate::refusals::refuse_futile_starts;
 use crate::report::ChangeReport;
@@ -41,20 +41,7 @@ pub(crate) async fn start_stopped(
     (given, options): (Record, ChangeOptions),
     unanswered: Error,
 ) -> Result<ChangeReport> {
-    if [codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&unanswered.code()) {
-        return Err(unanswered);
-    }
-    let Some(view) = ctx.run_cancellable(view_of_hosts(ctx)).await? else { return Err(unanswered) };
-    // A cluster with users rejects everyone without a quorum. With a quorum, the error has another cause.
-    if has_running_quorum(&view) && !is_no_response(&unanswered) {
-        return Err(unanswered);
-    }
-    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
-        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
-    }
-    if let Some(cluster) = &ctx.cluster {
-        check_not_replaced(cluster, &view)?;
-    }
+    let Some(view) = read_stopped_cluster(ctx, &unanswered).await? else { return Err(unanswered) };
     let mut plan = plan_start(ctx, operation, &view, choose(&view)?, is_named);
     if plan.steps.is_empty() {
         return Err(
@@ -76,6 +63,27 @@ pub(crate) async fn start_stopped(
         plan.refusals.extend(refuse_futile_starts(&facts, |_| true));
     }
     run_on_hosts(ctx, plan, &view, &options, None).await
+}
+
+/// Reads the cluster from its hosts. Returns none if they have no member list, or stopped members do not explain the error.
+pub(crate) async fn read_stopped_cluster(ctx: &CallContext<'_>, unanswered: &Error) -> Result<Option<ClusterView>> {
+    if [codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&unanswered.code()) {
+        return Ok(None);
+    }
+    let Some(view) = ctx.run_cancellable(view_of_hosts(ctx)).await? else { return Ok(None) };
+
+    // A cluster with users rejects everyone without a quorum. With a quorum, the error has another cause.
+    if has_running_quorum(&view) && !is_no_response(unanswered) {
+        return Ok(None);
+    }
+
+    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
+        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
+    }
+    if let Some(cluster) = &ctx.cluster {
+        check_not_replaced(cluster, &view)?;
+    }
+    Ok(Some(view))
 }
 
 fn list_drivers(ctx: &CallContext<'_>, plan: &ChangePlan) -> Result<Vec<MemberDriver>> {
@@ -144,6 +152,16 @@ impl Action for StartWithoutQuorum {
         self.start().host_name()
     }
 
+    async fn check_host(&self, ctx: &CallContext<'_>, _view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
+        let host = require_driver(ctx, &self.start().name)?;
+        if !allow.contains(&RefusalCode::UnitChanged) {
+            host.check_unit_loaded(ctx).await?;
+        }
+
+        host.check_profile_dirs(ctx).await?;
+        host.precheck_work(ctx, HostWork::Restart).await
+    }
+
     fn predict(&self, view: &mut ClusterView) {
         self.start().predict(view);
     }
@@ -163,9 +181,30 @@ impl Action for StartWithoutQuorum {
         }
     }
 
+    /// The data may have changed while the run waited for the lock.
+    async fn check_ready(&self, run: &Executor<'_>, view: &ClusterView) -> Result<()> {
+        let name = &self.start().name;
+        if let Some(planned @ DataOwner::Member { .. }) = view.host_data(name)
+            && require_driver(run.ctx, name)?.read_owner(run.ctx).await? != *planned
+        {
+            return Err(PlanRefused::stale_plan(run.plan().operation).into());
+        }
+        Ok(())
+    }
+
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        require_driver(step.ctx, &self.start().name)?.start(step.ctx, None, step.timeout).await?;
-        Ok(StepEffect::default())
+        let ctx = step.ctx;
+        let host = require_driver(ctx, &self.start().name)?;
+        let was_running = host.process_id(ctx).await?.is_some() && host.find_parked_manifest(ctx).await?.is_none();
+
+        host.start(ctx, None, step.timeout).await?;
+        Ok(if was_running { StepEffect::already("the member is already running") } else { StepEffect::default() })
+    }
+
+    fn finish(&self, run: &Executor<'_>, after: &ClusterView, report: &mut ChangeReport) {
+        if run.plan().steps.len() == 1 {
+            report.member_id = after.find_by_peer_urls(&self.start().peer_urls).map(|listed| listed.member.id);
+        }
     }
 
     /// The last member waits for all. If too few members run for a quorum, there is nothing to wait for.
@@ -176,17 +215,27 @@ impl Action for StartWithoutQuorum {
         let started = list_drivers(run.ctx, run.plan())?;
         let before = run.last_view.borrow().clone();
         let is_started = |m: &&MemberView| started.iter().any(|host| host.member_name() == m.member.name);
-        if before.voters().filter(|m| is_started(m) || is_process_running(&before, m)).count() < before.quorum_size() {
+        let runs = |voter: &&MemberView| {
+            is_started(voter) || voter.known_status().is_some() || is_process_running(&before, voter)
+        };
+        if !before.accepts_writes() && before.voters().filter(runs).count() < before.quorum_size() {
             let message = "too few members are running for a quorum; start the other members too".to_owned();
             run.ctx.send_event(&OperationEvent::Warning { message });
             return Ok(());
         }
-        let served = poll_until(run.ctx, "the started members are healthy", run.timeout, async || {
+
+        for host in &started {
+            host.wait_for_final_start(run.ctx, run.timeout).await?;
+        }
+
+        let served = poll_until(run.ctx, "the started members are healthy", run.copy_timeout(), async || {
             for host in &started {
                 check_still_running(run.ctx, host).await?;
             }
             Ok(match observe_cluster(run.cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
-                Ok(view) if view.has_quorum() && view.members.iter().filter(is_started).all(MemberView::is_serving) => {
+                Ok(view)
+                    if view.accepts_writes() && view.members.iter().filter(is_started).all(MemberView::is_serving) =>
+                {
                     WaitStatus::Ready(view)
                 }
                 Ok(view) => WaitStatus::NotYet(format!(

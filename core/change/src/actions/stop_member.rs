@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
-use etcdsh_base::units::escape_word;
+use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_host::{DataOwner, HostProcessState, HostWork};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::find_driver;
@@ -12,9 +12,10 @@ use etcdsh_observe::view::ClusterView;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, MemberDowntime};
-use crate::engine::{RunningStep, StepEffect};
+use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::guard::check_quorum_not_corrupt;
 use crate::hosts::{ClosureCall, HostClosures, check_host_identity, require_driver};
+use crate::report::ChangeReport;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopMember {
@@ -101,7 +102,20 @@ impl Action for StopMember {
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        // After an override, no quorum is left that could confirm anything.
+        let without = step.view.predict_without(self.id);
+        if without.working_voters() < without.quorum_size() {
+            step.last_view.replace(without);
+            return Ok("the cluster has no quorum".to_owned());
+        }
+
         step.wait_until_shown(|_| true).await
+    }
+
+    fn describe_result(&self, run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
+        let is_last = run.plan().actions().next_back() == Some(&self.clone().into());
+        let is_member = run.last_view.borrow().get(self.id).is_some();
+        (is_last && is_member).then(|| format!("Next: `member start {}`", quote_argument(&self.name)))
     }
 }
 

@@ -299,7 +299,7 @@ impl SafetyGuards for SystemdDriver {
     }
 
     async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        self.site().check_settings(self.resolve_dirs(ctx).await?, &self.read_settings(ctx).await?)
+        self.check_setup(&self.read_join_setup(ctx).await?)
     }
 
     async fn check_start_config(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::caller::{CallerContext, SharedNames};
 use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_base::units::quote_argument;
 use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
 use etcdsh_client::profile::StatefulSetHosts;
 use futures_util::future::try_join_all;
@@ -279,10 +280,14 @@ impl SetSession {
         let kubectl = &self.hosts.kubectl;
         let mut found = Vec::new();
         for pod in self.read(READ_INTERVAL).await?.pods.iter().filter(|pod| pod.find_held_image().is_some()) {
+            let member = self.hosts.members.iter().find(|(_, member)| member.pod == pod.name());
+            let name = quote_argument(member.map_or(pod.name(), |(name, _)| name));
             found.push(HostLeftover {
-                message: format!("etcdsh has held the pod {}, so it runs no etcd", pod.name()),
-                remedy: "unless that change is still running, resume it, or release the pod with `cluster recover`"
-                    .to_owned(),
+                message: format!("etcdsh has held the pod {} to stop its member, so it runs no etcd", pod.name()),
+                remedy: format!(
+                    "unless a change is still running or has to be resumed, release the pod with `member start {name}`, or \
+                     with `cluster recover` if it needs new data"
+                ),
             });
         }
         let own = kubectl.get(&["pods", &self.select_own_pods()]).await?.into_iter().map(EtcdPod::new);

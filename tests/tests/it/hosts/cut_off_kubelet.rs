@@ -54,7 +54,7 @@ fn parked_manifests_and_crash_loops_are_named() {
     std::fs::rename(machine.join("manifests/etcd.yaml"), machine.join("etcdsh-parked/etcd.yaml")).unwrap();
     let health = fleet.call("health", json!({})).unwrap();
     let error = get_row(&health, "infra3")["error"].to_string();
-    assert!(error.contains("etcdsh-parked") && error.contains("rolling-restart --members infra3"), "{health}");
+    assert!(error.contains("etcdsh-parked") && error.contains("member start infra3"), "{health}");
     let findings = fleet.call("doctor", json!({})).unwrap();
     assert!(get_column(&findings, "code").contains(&&json!("manifest_parked")), "{findings}");
     fleet.call("rolling-restart", json!({ "members": ["infra3"], "settle": "0s" })).unwrap();

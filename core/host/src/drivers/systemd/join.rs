@@ -15,7 +15,7 @@ const CORRECT_NAME: &str =
     "correct --name or ETCD_NAME in the unit, or `hosts` in the profile if that host runs a different member";
 
 /// Everything that decides with which settings a unit starts etcd.
-struct UnitSetup {
+pub(super) struct UnitSetup {
     state: UnitState,
     settings: EtcdSettings,
     /// Empty if the unit starts etcd itself, or etcd reads a config file.
@@ -37,7 +37,7 @@ impl SystemdDriver {
     /// Checks that etcd would start as the new member.
     pub(super) async fn check_join(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {
         let setup = self.read_join_setup(ctx).await?;
-        self.site.check_settings(&self.site.dirs, &setup.settings)?;
+        self.check_setup(&setup)?;
 
         if with.is_none() && self.choose_join_method(ctx).await? == JoinMethod::Wal {
             return self.check_own_settings(&setup);
@@ -55,7 +55,7 @@ impl SystemdDriver {
         self.site.dirs.precheck_archive(ctx, HostWork::Restore).await
     }
 
-    async fn read_join_setup(&self, ctx: &CallerContext<'_>) -> Result<UnitSetup> {
+    pub(super) async fn read_join_setup(&self, ctx: &CallerContext<'_>) -> Result<UnitSetup> {
         let (state, settings) = self.read_setup(ctx).await?;
         let script = match settings.config_file {
             Some(_) => String::new(),
@@ -79,13 +79,21 @@ impl SystemdDriver {
         find_override(&setup.state, &setup.script, self.env_file.as_deref())
     }
 
-    /// Checks the settings that etcd uses even if it has a WAL.
-    fn check_own_settings(&self, setup: &UnitSetup) -> Result<()> {
+    /// Checks the directories, and that neither the unit nor its start script forces a new cluster.
+    pub(super) fn check_setup(&self, setup: &UnitSetup) -> Result<()> {
         let site = &self.site;
         let in_script = EtcdSettings::new(etcd_command(&split_script(&setup.script)), &[]);
         if in_script.forces_new_cluster() {
             return Err(HostError::ForceNewCluster { member: site.member.clone(), by: site.about.clone() }.into());
         }
+
+        site.check_settings(&site.dirs, &setup.settings)
+    }
+
+    /// Checks the settings that etcd uses even if it has a WAL.
+    fn check_own_settings(&self, setup: &UnitSetup) -> Result<()> {
+        let site = &self.site;
+        let in_script = EtcdSettings::new(etcd_command(&split_script(&setup.script)), &[]);
 
         match in_script.literal_value("name").or(setup.settings.literal_value("name")) {
             Some(name) if name != site.member => {

@@ -219,7 +219,7 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
             escape_text(path)
         );
         let remedy = format!(
-            "unless an interrupted change or restore still has to be resumed, move the manifest back with `rolling-restart --members {}`",
+            "unless an interrupted change or restore still has to be resumed, move the manifest back with `member start {}`",
             member.member.command_name()
         );
         return Some(ClusterFinding::new(Error, FindingCode::MANIFEST_PARKED, message, remedy));

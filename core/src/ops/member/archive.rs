@@ -1,0 +1,64 @@
+//! The operation `member archive`.
+
+use etcdsh_change::HostRequirements;
+use etcdsh_change::actions::ArchiveData;
+use etcdsh_change::recovery::refuse_last_copy;
+use etcdsh_host::{DataOwner, HostProcessState};
+use etcdsh_observe::hash::{MemberHasher, NeededMember};
+
+use super::target::{MemberStepArgs, StepTarget};
+use crate::ops::prelude::*;
+
+pub(crate) struct MemberArchive;
+
+impl ClusterChange for MemberArchive {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "member archive",
+        summary: "Move aside the data of a stopped and removed member.",
+        details: "The data is renamed on the member's host, and nothing is deleted. Afterwards, the host can join \
+                  again with `member add` and `member start`. Until then, its etcd cannot bootstrap a new cluster, \
+                  even after a reboot.\n\n\
+                  The command is refused while the member is running or in the member list, and if its data has \
+                  writes that the cluster lacks. If there is no data, it changes nothing.",
+        search: &["aside", "directory"],
+        input: Some(PipedInput::Members),
+        examples: &[example!("Archive the data of a removed member", member = "infra2")],
+        ..destroys(Capability::Membership)
+    };
+    type Args = MemberStepArgs;
+
+    fn host_requirements(args: &MemberStepArgs) -> Option<HostRequirements> {
+        Some(args.host_requirements())
+    }
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
+        let Some(driver) = args.observe_host(ctx, view).await? else { return Ok(args) };
+        let name = driver.member_name();
+
+        // An empty directory may only be the wrong one.
+        driver.check_profile_dirs(ctx).await?;
+        if view.host_data(name) == Some(&DataOwner::None) {
+            return Ok(args);
+        }
+        driver.check_preflight(ctx, None).await?;
+
+        // After the earlier steps of a script's dry run, the disk is not in the predicted state.
+        if view.process_state(name) == Some(HostProcessState::Stopped) && !ctx.follows_dry_run {
+            let hasher = MemberHasher::new(NeededMember::UseSnapshot);
+            view.inputs.last_copy = refuse_last_copy(ctx, view, name, hasher).await?;
+        }
+        Ok(args)
+    }
+
+    fn plan(view: &ClusterView, args: MemberStepArgs) -> Result<ChangePlan> {
+        let target = StepTarget::select(view, &args)?;
+        let mut plan = target.begin_plan(Self::SPEC.name, view);
+        if view.host_data(&target.name) == Some(&DataOwner::None) {
+            return Ok(plan);
+        }
+
+        plan.refusals.extend(view.inputs.last_copy.clone());
+        let archive = ArchiveData { id: target.data_owner(), name: target.name, other_cluster: None };
+        Ok(plan.with_step(archive, "requested"))
+    }
+}
