@@ -219,6 +219,17 @@ fn scenarios_print_only_commands_that_lead_on() {
 }
 
 #[test]
+fn scenarios_begin_with_two_sentences() {
+    for path in list_files() {
+        let text = std::fs::read_to_string(&path).unwrap();
+        let comment = text.lines().take_while(|line| line.starts_with("# "));
+
+        let sentences = comment.filter(|line| line.ends_with('.')).count();
+        assert!(sentences >= 2, "{} must say what has happened, and why the plan is right", path.display());
+    }
+}
+
+#[test]
 fn scenarios_have_their_recorded_results() {
     let mut failed = Vec::new();
     for path in list_files() {
