@@ -77,7 +77,7 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
             REPLACE,
             &[MemberHealthy, NotAMember, NotAVoter, HistoriesDiffer, WritesMissing, CheckFailed],
         ],
-        "member stop" => &[MEMBERS, &[LastVoter, DataInUse, SelinuxRelabel, RuntimeUntested]],
+        "member stop" => &[MEMBERS, &[LastVoter, DataInUse, CheckFailed, SelinuxRelabel, RuntimeUntested]],
         "member start" => &[MEMBERS, LINKS, START],
         "member restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART, START],
         "member archive" => &[

@@ -233,7 +233,12 @@ fn crashed_change_is_completed(
         GRANT_PERMISSION,
         REVOKE_PERMISSION,
         REVOKE_LEASE,
-        DISABLE_AUTH
+        DISABLE_AUTH,
+        cases::STOP,
+        cases::START,
+        cases::START_ADDED,
+        cases::RESTART_ONE,
+        cases::ARCHIVE
     )]
     change: CrashCase,
     #[values(JournalState::Kept, JournalState::Lost)] journal: JournalState,

@@ -11,10 +11,10 @@ mod request;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use etcdsh_change::recovery::check_replacement;
 use etcdsh_change::recovery::cluster_advice::advise_on_cluster;
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, plan_recovery};
 use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_truncated_logs};
+use etcdsh_change::recovery::{check_replacement, check_start};
 use etcdsh_observe::state::cluster_choice::choose_cluster;
 use etcdsh_observe::state::facts::RecoveryFacts;
 use etcdsh_observe::state::inference::{infer_intended, infer_observed};
@@ -119,6 +119,11 @@ fn describe_replacement(facts: &RecoveryFacts, name: &str) -> String {
     refusal.map_or("archive its data".to_owned(), |refusal| format!("refuse with {}", refusal.code))
 }
 
+fn describe_start(facts: &RecoveryFacts, name: &str) -> String {
+    let refusal = check_start(&infer_intended(facts, None), name);
+    refusal.map_or("start it".to_owned(), |refusal| format!("refuse with {}", refusal.code))
+}
+
 fn describe_plan(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Vec<String> {
     let join_names = |all: &[usize]| all.iter().map(|at| &*diagnosis.members[*at].name).collect::<Vec<_>>().join(", ");
     let mut steps = Vec::new();
@@ -164,6 +169,7 @@ fn run_scenario(text: &str) -> String {
             }
             "health" => vec![describe_health(&facts::build_facts(&known))],
             "pods" => describe_set_faults(&facts::build_facts(&known)),
+            "start" => vec![describe_start(&facts::build_facts(&known), line.get_word(0))],
             "replace" => vec![describe_replacement(&facts::build_facts(&known), line.get_word(0))],
             "recover" | "advice" => {
                 let describe = if line.kind == "advice" { describe_advice } else { describe_recovery };

@@ -13,6 +13,7 @@ mod kubelet;
 mod machine_faults;
 mod machine_interruptions;
 mod member_damage;
+mod member_steps;
 mod operations;
 mod recovery;
 mod restore_on_hosts;

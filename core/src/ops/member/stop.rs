@@ -2,7 +2,7 @@
 
 use etcdsh_change::actions::{StopMember, StopWithoutQuorum};
 use etcdsh_change::{ChangeArgs, ChangeReport, HostRequirements};
-use etcdsh_host::HostProcessState;
+use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 
 use super::target::{MemberStepArgs, StepTarget};
@@ -36,8 +36,17 @@ impl ClusterChange for MemberStop {
     }
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
-        if let Some(driver) = args.observe_host(ctx, view).await? {
-            driver.check_stays_stopped(ctx).await?;
+        let Some(driver) = args.observe_host(ctx, view).await? else { return Ok(args) };
+        driver.check_stays_stopped(ctx).await?;
+
+        let name = driver.member_name();
+        if let Some(DataOwner::Unknown(why)) = view.host_data(name)
+            && StepTarget::select(view, &args)?.is_responding()
+            && !driver.is_disk_skipped(ctx).await
+        {
+            let message = format!("{name} could not be started again, because its data cannot be read: {why}");
+            let remedy = "make its data directory readable. To stop the member anyway, add `--allow check_failed`";
+            view.inputs.unsafe_start.push(refusal(RefusalCode::CheckFailed, message, remedy));
         }
         Ok(args)
     }
@@ -62,6 +71,7 @@ impl ClusterChange for MemberStop {
             return Ok(plan);
         }
 
+        plan.refusals.clone_from(&view.inputs.unsafe_start);
         let id = target.listed.map(|listed| listed.member.id).or(target.data_owner()).unwrap_or(MemberId(0));
         let stop = StopMember { id, name: target.name.clone() };
         if !view.accepts_writes() {

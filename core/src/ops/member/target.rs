@@ -58,19 +58,17 @@ pub(super) struct StepTarget<'v> {
 
 impl<'v> StepTarget<'v> {
     pub(super) fn select(view: &'v ClusterView, args: &MemberStepArgs) -> Result<Self> {
-        let name = args.member.0.clone();
+        let selected = match view.select_member(&args.member) {
+            Err(error) if error.code() == NoSuchMember::UNKNOWN => None,
+            selected => Some(selected?),
+        };
+        let name = selected.map_or(&args.member.0, |listed| &listed.member.name).clone();
         if !view.hosting.can_control(&name) {
             return Err(NoHostDriver { member: escape_word(&name) }.into());
         }
 
         let host = view.hosting.find_host(&name);
-        let listed = match view.select_member(&args.member) {
-            Ok(listed) => Some(listed),
-            Err(error) if error.code() == NoSuchMember::UNKNOWN => {
-                host.and_then(|host| view.find_unstarted(host.peer_urls.as_ref()?, true))
-            }
-            Err(error) => return Err(error),
-        };
+        let listed = selected.or_else(|| view.find_unstarted(host?.peer_urls.as_ref()?, true));
         Ok(StepTarget { name, listed, host })
     }
 

@@ -5,6 +5,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::value::{Record, Value};
+use etcdsh_change::actions::{AddMember, RemoveMember};
 use etcdsh_change::{ChangeArgs, ChangePlan, ClusterChange, add_resume_inputs, plan_change};
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::ClusterView;
@@ -20,7 +21,10 @@ use crate::ops::delete::DeleteOperation;
 use crate::ops::downgrade::{DowngradeCancel, DowngradeEnable};
 use crate::ops::leader::LeaderMove;
 use crate::ops::lease::LeaseRevoke;
+use crate::ops::member::archive::MemberArchive;
 use crate::ops::member::replace::MemberReplace;
+use crate::ops::member::start::{MemberRestart, MemberStart};
+use crate::ops::member::stop::MemberStop;
 use crate::ops::member::{MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
 use crate::ops::put::PutOperation;
 use crate::ops::role::{RoleAdd, RoleDelete, RoleGrant, RoleRevoke};
@@ -145,6 +149,28 @@ pub(super) const RESTART: CrashCase =
 
 pub(super) const RESTART_BY_CLOSURE: CrashCase =
     CrashCase { access: ModelHostAccess::Closure, args: || build_args([("restart", Value::Closure(0))]), ..RESTART };
+
+const fn build_member_step<C: ClusterChange>(prepare: fn(&mut ModelCluster)) -> CrashCase {
+    let case = build_case::<C>(|| build_args([("member", Value::from("infra2"))]));
+    CrashCase { access: ModelHostAccess::Drivers, prepare, ..case }
+}
+
+pub(super) const STOP: CrashCase = build_member_step::<MemberStop>(|_| {});
+
+pub(super) const START: CrashCase = build_member_step::<MemberStart>(stop_infra2);
+
+pub(super) const RESTART_ONE: CrashCase = build_member_step::<MemberRestart>(|_| {});
+
+pub(super) const ARCHIVE: CrashCase = build_member_step::<MemberArchive>(|cluster| {
+    stop_infra2(cluster);
+    cluster.apply(&RemoveMember { id: MemberId(2) }.into());
+});
+
+pub(super) const START_ADDED: CrashCase = build_member_step::<MemberStart>(|cluster| {
+    (ARCHIVE.prepare)(cluster);
+    cluster.remove_data("infra2");
+    cluster.apply(&AddMember { name: "infra2".to_owned(), peer_urls: vec![url(2)], learner: true }.into());
+});
 
 pub(super) const DEFRAG: CrashCase = build_case::<DefragOperation>(Record::new);
 

@@ -1,6 +1,7 @@
 //! Procedures that crash on real clusters. They are resumed with their journal, or repeated without it, and end like uninterrupted ones.
 //! Each version of etcd gets some points. `core/src/tests/crash_points.rs` tries all of them on a cluster without servers.
 
+mod member_steps;
 pub(crate) mod procedures;
 
 use std::time::{Duration, SystemTime};
@@ -11,6 +12,7 @@ use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, TestCluster, VersionSetup, get_column, is_full_run, run_on_versions, select_versions,
     shared_runner, wait_until,
 };
+use member_steps::{ARCHIVE, RESTART_ONE, START, STOP};
 use procedures::{
     ADD, CANCEL_DOWNGRADE, COMPACT, DEFRAG, DELETE, DISARM, ENABLE_DOWNGRADE, MOVE, PROMOTE, Procedure, RELOCATE,
     REMOVE, REPLACE, RESTART, SPACE, UNDELETE, UPDATE, member_ids,
@@ -126,6 +128,7 @@ fn select_journals(version_index: usize) -> &'static [RemainingJournal] {
 #[case::space(&[DEFRAG, SPACE])]
 #[case::membership(&[ADD, UPDATE, REMOVE, PROMOTE])]
 #[case::keys(&[UNDELETE, DELETE])]
+#[case::member_steps(&[STOP, START, RESTART_ONE, ARCHIVE])]
 #[case::others(&[COMPACT, DISARM, MOVE, ENABLE_DOWNGRADE, CANCEL_DOWNGRADE])]
 fn crashed_procedure_is_completed(#[case] procedures: &[Procedure]) {
     run_on_versions(ETCD_VERSIONS, |setup: VersionSetup| {

@@ -100,7 +100,10 @@ impl SurfaceList {
                 let long = full.split('(').next().unwrap();
                 // A parameter may take more types later.
                 let types = kind.strip_prefix("oneof<").and_then(|types| types.strip_suffix('>')).unwrap_or_default();
-                for kind in types.split(", ").chain([kind.as_str(), ""]) {
+                let types: Vec<_> = types.split(", ").collect();
+                let first_and_last = format!("oneof<{}, {}>", types[0], types[types.len() - 1]);
+                let narrower = (types.len() > 2).then_some(first_and_last.as_str());
+                for kind in types.into_iter().chain(narrower).chain([kind.as_str(), ""]) {
                     [&full, long].iter().for_each(|param| self.add(format!("nushell {name} {param} {kind}")));
                 }
             }

@@ -57,6 +57,9 @@ fn parked_manifests_and_crash_loops_are_named() {
     assert!(error.contains("etcdsh-parked") && error.contains("member start infra3"), "{health}");
     let findings = fleet.call("doctor", json!({})).unwrap();
     assert!(get_column(&findings, "code").contains(&&json!("manifest_parked")), "{findings}");
+    assert_eq!(fleet.call("member start", json!({ "member": "infra3" })).unwrap()["changed"], true);
+
+    std::fs::rename(machine.join("manifests/etcd.yaml"), machine.join("etcdsh-parked/etcd.yaml")).unwrap();
     fleet.call("rolling-restart", json!({ "members": ["infra3"], "settle": "0s" })).unwrap();
     assert!(get_row(&fleet.call("health", json!({})).unwrap(), "infra3")["error"].is_null());
 

@@ -35,13 +35,13 @@ pub(super) fn member_ids(cluster: &TestCluster) -> BTreeMap<String, String> {
 }
 
 /// Returns the members' process IDs by name.
-fn process_ids(cluster: &TestCluster) -> Json {
+pub(super) fn process_ids(cluster: &TestCluster) -> Json {
     let rows = cluster.sandbox.member_rows().unwrap();
     rows.iter().map(|row| (row.name.clone(), json!(row.pid))).collect::<serde_json::Map<_, _>>().into()
 }
 
 /// Counts the archived data directories of infra2.
-fn count_archived_dirs(cluster: &TestCluster) -> usize {
+pub(super) fn count_archived_dirs(cluster: &TestCluster) -> usize {
     let files = std::fs::read_dir(cluster.sandbox.directory()).unwrap().flatten();
     files.filter(|file| file.file_name().to_string_lossy().contains("infra2.data.aside")).count()
 }

@@ -3,7 +3,9 @@
 use etcdsh_tests::statefulset::{ACCESS_IMAGE, TestStatefulSet};
 use rstest::rstest;
 
-use super::{REPLACE, RESTART, RESTORE, check_failure, check_replacement, check_restore, create_with_profile};
+use super::{
+    REPLACE, RESTART, RESTORE, check_failure, check_mentions, check_replacement, check_restore, create_with_profile,
+};
 
 #[rstest]
 #[case::plain("plain")]
@@ -35,6 +37,40 @@ fn hook_may_remove_the_member_that_is_replaced() {
     let set = create_with_profile("bitnami old hook");
     check_replacement(&set, 1, || set.run_etcdsh(REPLACE));
     assert_eq!(set.list_accessed_members(), [1]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn pod_is_stopped_and_started() {
+    let set = create_with_profile("plain");
+    let id = set.read_member_id(1);
+
+    set.run_etcdsh("member stop etcd-1 --dry-run");
+    set.run_etcdsh("member stop etcd-1");
+    assert_eq!(set.list_held_members(), [1]);
+    assert_eq!(set.run_etcdsh("member stop etcd-1 -o json").parse_json()["changed"], false);
+    check_failure(&set.try_etcdsh("member stop etcd-2"), &["quorum_at_risk"]);
+    let findings = set.try_etcdsh("doctor");
+    set.wait_for_write();
+
+    set.run_etcdsh("member start etcd-1 --dry-run");
+    set.run_etcdsh("member start etcd-1");
+    set.check_healthy();
+    assert_eq!(set.read_member_id(1), id);
+    assert_eq!(set.list_accessed_members(), [1]);
+
+    let members = set.run_etcdsh("member list -o json").parse_json();
+    let add =
+        format!("add etcd-1 --peer-urls {}", etcdsh_tests::get_row(&members, "etcd-1")["peer_url"].as_str().unwrap());
+    check_replacement(&set, 1, || {
+        for step in ["stop etcd-1", "remove etcd-1", "archive etcd-1", &add, "start etcd-1", "promote etcd-1"] {
+            set.run_etcdsh(&format!("member {step}"));
+        }
+    });
+
+    check_mentions(&findings, &["change_leftover", "member start etcd-1"]);
+    let log = set.run_etcdsh("member logs etcd-1 --lines 5 -o json").parse_json();
+    assert_eq!(log.as_array().unwrap().len(), 5);
 }
 
 /// Checks that each command fails with these texts before any member stops.
