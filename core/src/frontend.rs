@@ -3,6 +3,7 @@
 pub mod blocking;
 pub mod cluster_options;
 pub mod editor;
+pub mod fail_on;
 pub mod foreign_words;
 pub mod logging;
 pub mod piped_input;

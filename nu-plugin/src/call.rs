@@ -1,7 +1,10 @@
 //! Converts a Nushell call into arguments and connection settings for core, with the source span of each.
 
+use etcdsh_core::args::Kind;
 use etcdsh_core::error::{Error, Result};
 use etcdsh_core::frontend::cluster_options::ClusterOptions;
+use etcdsh_core::frontend::fail_on::list_script_params;
+use etcdsh_core::frontend::text_commands::parse_value;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::value::{Record, Value};
 use nu_plugin::EvaluatedCall;
@@ -89,10 +92,22 @@ pub fn parse_call(
             Some(value) => reader.read_value(value.clone()).map_err(|error| with_argument_name(&name, error))?,
             None => Value::Bool(true),
         };
-        let is_own = entry.all_params().any(|param| !param.positional && param.name == name);
-        if is_own { &mut own } else { &mut flags }.insert(name, value);
+        match list_script_params(entry).all_params().find(|param| !param.positional && param.name == name) {
+            Some(param) => own.insert(name, split_at_commas(param.kind, value)),
+            None => flags.insert(name, value),
+        }
     }
     Ok(ParsedCall { args: entry.merge_args(positional, own)?, flags, closures: reader.closures })
+}
+
+/// Reads `--members a,b` as the command line does. Other strings, such as keys and paths, may contain a comma.
+fn split_at_commas(kind: Kind, value: Value) -> Value {
+    match (kind, value) {
+        (Kind::List(Kind::Member | Kind::SandboxMember | Kind::Choice(_)), Value::Text(text)) => {
+            parse_value(kind, &text)
+        }
+        (_, value) => value,
+    }
 }
 
 fn with_argument_name(name: &str, error: Error) -> Error {

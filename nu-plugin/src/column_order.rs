@@ -118,8 +118,8 @@ impl ColumnOrder {
         ColumnOrder(order.iter().map(|column| column.name).collect())
     }
 
-    /// Orders the fields of a record. They are listed vertically and the last ones stay on the screen, so the important
-    /// tables and the summary come last, and tables that only repeat them come first.
+    /// Orders the fields of a record. In a loop they become columns, of which only the first are drawn, so the answer comes first
+    /// and tables last. The important tables end the record, because the last lines stay on the screen.
     fn for_record(record: &Record, columns: &'static [Column]) -> Self {
         let mut follows_empty = true;
         let rank = |column: &Column| {
@@ -128,11 +128,12 @@ impl ColumnOrder {
             follows_empty = is_empty;
             let is_table = matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
             match (is_empty, is_table, is_detail) {
-                (false, ..) if column.name == "summary" => 4,
-                (false, true, true) => 0,
-                (true, ..) => 1,
+                (_, false, _) if column.role == ColumnRole::Verdict => 0,
+                _ if is_answer(column) => 1,
                 (false, false, _) => 2,
-                (false, true, false) => 3,
+                (true, ..) => 3,
+                (false, true, true) => 4,
+                (false, true, false) => 5,
             }
         };
         let mut ranked: Vec<_> = columns.iter().map(rank).zip(columns).collect();
@@ -192,6 +193,11 @@ pub fn is_findings_table(columns: &[Column]) -> bool {
     ["severity", "code", "member", "message", "remedy", "evidence"]
         .iter()
         .all(|name| columns.iter().any(|column| column.name == *name))
+}
+
+/// Returns whether a column says by itself how a call has ended.
+pub fn is_answer(column: &Column) -> bool {
+    column.name == "summary" || column.role == ColumnRole::Verdict && !matches!(column.kind, Kind::List(_))
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -429,14 +435,14 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_of_a_dry_run_comes_last() {
+    fn the_answer_of_a_dry_run_comes_first_and_its_plan_last() {
         let columns = columns_of("defrag");
         let record = || Value::test_record([("voters".to_owned(), Value::test_int(3))].into_iter().collect());
         let given = [("plan", Value::test_list(vec![record()])), ("before", record()), ("after", record())];
         let mut report = build_row(columns, &given);
         arrange_result(&mut report, columns, &[TableStyle::Expanded(120)]);
         let names = list_names(&report);
-        assert_eq!((&names[..2], names.last()), (&["before", "after"][..], Some(&"plan")));
+        assert!(names.starts_with(&["ok", "summary"]) && names.ends_with(&["before", "after", "plan"]), "{names:?}");
     }
 
     #[test]

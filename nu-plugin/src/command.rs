@@ -14,6 +14,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::frontend::editor::run_editor;
+use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::frontend::piped_input::PipedCall;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
@@ -30,10 +31,11 @@ use rustix::process::{Signal, getpgid, getppid, kill_process};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
 use crate::display::ResultDisplay;
-use crate::error::to_labeled_error;
+use crate::error::{to_labeled_error, to_prompt_error};
 use crate::examples::list_pipelines;
 use crate::piped_input::{convert_input, mark_closure_input};
 use crate::progress_output::ProgressOutput;
+use crate::prompt::is_typed_at_prompt;
 use crate::secret_input::read_secret;
 use crate::settings::{CallerShell, wrap_shell_error};
 use crate::terminal::run_on_terminal;
@@ -78,14 +80,16 @@ impl OperationCommand {
         call: &EvaluatedCall,
         input: PipelineData,
         spans: &mut ArgumentSpans,
+        is_at_prompt: bool,
     ) -> Result<PipelineData> {
         let cancel = plugin.orphaned.child_token();
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
-        let ParsedCall { args, flags, closures } = parse_call(self.entry, call, spans)?;
+        let ParsedCall { mut args, flags, closures } = parse_call(self.entry, call, spans)?;
         let options = ClusterOptions::from_settings(&flags);
         spans.cluster_options = options.clone();
         let shell = CallerShell::new(engine)?;
         let is_multi_cluster = selects_multiple_clusters(&flags);
+        let demand = VerdictDemand::take_from(&mut args, self.entry, is_multi_cluster)?;
         let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(engine, input)?, &shell.dirs)?;
         // Ctrl-C ends a stream as if it were complete.
         if cancel.is_cancelled() {
@@ -109,7 +113,7 @@ impl OperationCommand {
             closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
         let read_input =
             |limit| piped.read_bytes(limit).unwrap_or_else(|| Err(std::io::Error::other("the pipeline has no text")));
-        let display = ResultDisplay::new(engine, self.entry, is_multi_cluster);
+        let display = ResultDisplay::new(engine, self.entry, is_multi_cluster, is_change && !is_at_prompt);
         let run = |args| {
             run_on_terminal(
                 plugin.driver()?,
@@ -139,10 +143,13 @@ impl OperationCommand {
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
-        let text = display.format_output(&answer, &piped.streams);
+        let screen = display.take_screen(&answer);
+        demand.check_output(&answer, screen.as_ref())?;
+        display.log_change(&notices, screen.as_ref());
+        let text = display.format_output(&answer, screen.as_ref(), &piped.streams);
         let shape = choose_shape(self.entry, is_multi_cluster);
         let result = pipeline::to_pipeline(answer, shape, engine, spans, (interrupts, piped.streams))?;
-        Ok(plugin.last_result.present(result, shape, text))
+        Ok(plugin.recent_results.present(result, shape, text))
     }
 }
 
@@ -304,7 +311,13 @@ impl PluginCommand for OperationCommand {
         input: PipelineData,
     ) -> Result<PipelineData, LabeledError> {
         let mut spans = ArgumentSpans::new(call.head);
-        self.run_operation(plugin, engine, call, input, &mut spans).map_err(|error| to_labeled_error(error, &spans))
+        // After Ctrl-C, Nushell could no longer be asked. For a plain read, the place makes no difference.
+        let is_plain_read = self.entry.spec.effect == OperationEffect::Reads && !self.entry.has_verdict();
+        let is_at_prompt = !is_plain_read && is_typed_at_prompt(engine, call.head);
+
+        self.run_operation(plugin, engine, call, input, &mut spans, is_at_prompt).map_err(|error| {
+            if is_at_prompt { to_prompt_error(error, &spans) } else { to_labeled_error(error, &spans) }
+        })
     }
 
     #[expect(deprecated, reason = "Nushell marks its completion hook as experimental in this way")]

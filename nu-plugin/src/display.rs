@@ -3,84 +3,135 @@
 //! A result carries a content type with its span. Most filters keep the content type, but give their output another span, so the hook
 //! passes that on without reading it. `etcd display` then compares the rest with the result that the plugin has kept.
 
+use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
-use std::sync::{Mutex, PoisonError};
 
+use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::ScreenEvents;
 use etcdsh_core::output::multi_cluster::overview::build_overview;
 use etcdsh_core::report::{OperationOutput, ReportShape};
+use etcdsh_core::screen::ResultScreen;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Value;
+use itertools::Itertools;
 use nu_plugin::{EngineInterface, EvaluatedCall, SimplePluginCommand};
 use nu_protocol::{Example, LabeledError, PipelineData, Signature, SyntaxShape, Type, Value as NuValue, record};
+use parking_lot::Mutex;
 
-use crate::column_order::is_findings_table;
+use crate::column_order::{is_answer, is_findings_table};
 use crate::progress_output::ProgressOutput;
+use crate::syntax::translate_text;
 use crate::terminal::choose_style;
 use crate::{EtcdPlugin, signature};
 
 const CONTENT_TYPE: &str = "application/x-etcdsh; at=";
 /// The variable that shows that the hook is installed. It is a record, so other programs do not inherit it.
 const VARIABLE: &str = "ETCDSH_DISPLAY";
+/// The length of the longest collected list whose answers the hook shows.
+const KEPT_RESULTS: usize = 200;
 
 /// What one call needs for the hook.
 pub struct ResultDisplay {
     entry: &'static CatalogueEntry,
     is_multi_cluster: bool,
     has_hook: bool,
+    /// True for a change whose result the user may never see.
+    is_logged: bool,
     screen: ScreenEvents,
 }
 
 impl ResultDisplay {
-    pub fn new(engine: &EngineInterface, entry: &'static CatalogueEntry, is_multi_cluster: bool) -> Self {
+    pub fn new(
+        engine: &EngineInterface,
+        entry: &'static CatalogueEntry,
+        is_multi_cluster: bool,
+        is_logged: bool,
+    ) -> Self {
         let has_hook =
             std::io::stderr().is_terminal() && matches!(engine.get_env_var(VARIABLE), Ok(Some(NuValue::Record { .. })));
-        ResultDisplay { entry, is_multi_cluster, has_hook, screen: ScreenEvents::default() }
+        let is_logged = is_logged && !has_hook;
+        ResultDisplay { entry, is_multi_cluster, has_hook, is_logged, screen: ScreenEvents::default() }
     }
 
-    /// Shows an event, unless the hook will say the same.
+    /// Shows an event, unless the hook or the log will say the same.
     pub fn show_event(&self, output: &ProgressOutput, event: &OperationEvent) {
-        let is_repeated =
-            self.has_hook && (self.screen.keep(event) || matches!(event, OperationEvent::ClusterCount { .. }));
-        if !is_repeated {
+        let is_on_screen = self.screen.keep(event);
+
+        if self.is_logged {
+            if !is_on_screen {
+                output.log_event(event);
+            }
+        } else if !(self.has_hook && (is_on_screen || matches!(event, OperationEvent::ClusterCount { .. }))) {
             output.show_event(event);
         }
     }
 
+    /// Returns the screen of a result. That of the last of several backups or clusters does not stand for all of them.
+    pub fn take_screen(&self, output: &OperationOutput) -> Option<ResultScreen> {
+        let is_list =
+            matches!((self.entry.shape, output), (ReportShape::Record(_), OperationOutput::Value(Value::List(_))));
+        if is_list || self.is_multi_cluster { None } else { self.screen.take_screen() }
+    }
+
+    pub fn log_change(&self, output: &ProgressOutput, screen: Option<&ResultScreen>) {
+        if let Some(screen) = screen
+            && self.is_logged
+        {
+            output.log_event(&OperationEvent::Summary { message: screen.answer.clone() });
+        }
+    }
+
     /// Formats a result for the hook. Streams, tables without a screen, and single keys or objects are left to Nushell.
-    pub fn format_output(&self, output: &OperationOutput, streams: &StandardStreams) -> Option<String> {
+    pub fn format_output(
+        &self,
+        output: &OperationOutput,
+        screen: Option<&ResultScreen>,
+        streams: &StandardStreams,
+    ) -> Option<ResultText> {
         let (OperationOutput::Value(value), true) = (output, self.has_hook) else { return None };
         let style = choose_style();
-        let text = match (self.entry.shape, value, self.screen.take_screen()) {
+        let text = match (self.entry.shape, value, screen) {
             _ if self.is_multi_cluster => {
                 let (overview, columns) = build_overview(self.entry, value);
                 style.format_value(&overview, columns)
             }
             (ReportShape::Record(columns), Value::Record(_), Some(screen))
-            | (ReportShape::Table(columns), _, Some(screen)) => style.format_screen(&screen, value, columns),
+            | (ReportShape::Table(columns), _, Some(screen)) => style.format_screen(screen, value, columns),
             (ReportShape::Record(columns), Value::Record(_), None) => style.format_value(value, columns),
             _ => return None,
         };
-        Some(streams.hide_copy(&text))
+        let answer = screen.map(|screen| escape_text(&streams.hide_copy(&translate_text(&screen.answer))));
+        Some(ResultText { whole: streams.hide_copy(&text), answer })
     }
 }
 
-/// The last result that has a text for the hook.
-#[derive(Default)]
-pub struct LastResult(Mutex<Option<(NuValue, String)>>);
+/// What the hook shows for a result.
+pub struct ResultText {
+    whole: String,
+    /// The sentence that stands for it in a list.
+    answer: Option<String>,
+}
 
-impl LastResult {
+/// The results that have a text for the hook, the newest first.
+#[derive(Default)]
+pub struct RecentResults(Mutex<VecDeque<(NuValue, ResultText)>>);
+
+impl RecentResults {
     /// Keeps a result that has a text, and marks it for the hook.
-    pub fn present(&self, result: PipelineData, shape: ReportShape, text: Option<String>) -> PipelineData {
+    pub fn present(&self, result: PipelineData, shape: ReportShape, text: Option<ResultText>) -> PipelineData {
         let PipelineData::Value(value, metadata) = result else { return result };
         let Some(text) = text else {
             print_findings(&value, shape);
             return PipelineData::value(value, metadata);
         };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((value.clone(), text));
+
+        let mut kept = self.0.lock();
+        kept.push_front((value.clone(), text));
+        kept.truncate(KEPT_RESULTS);
+
         let content_type = format!("{CONTENT_TYPE}{}", value.span().start);
         PipelineData::value(value, metadata.unwrap_or_default().with_content_type(Some(content_type)))
     }
@@ -110,7 +161,11 @@ impl SimplePluginCommand for DisplayCommand {
 
     fn signature(&self) -> Signature {
         let types = vec![(Type::Nothing, Type::String), (Type::Any, Type::String)];
-        Signature::build(self.name()).category(signature::command_category()).input_output_types(types)
+        Signature::build(self.name()).category(signature::command_category()).input_output_types(types).switch(
+            "answer",
+            "Return only the first sentence, for any recent result.",
+            None,
+        )
     }
 
     fn description(&self) -> &'static str {
@@ -124,8 +179,12 @@ impl SimplePluginCommand for DisplayCommand {
         call: &EvaluatedCall,
         input: &NuValue,
     ) -> Result<NuValue, LabeledError> {
-        let kept = plugin.last_result.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let text = kept.filter(|(value, _)| value == input).map(|(_, text)| text);
+        let mut kept = plugin.recent_results.0.lock();
+        let text = if call.has_flag("answer")? {
+            kept.iter().find(|(value, _)| value == input).and_then(|(_, text)| text.answer.clone())
+        } else {
+            kept.pop_front().filter(|(value, _)| value == input).map(|(_, text)| text.whole)
+        };
         Ok(NuValue::string(text.unwrap_or_default(), call.head))
     }
 }
@@ -180,6 +239,9 @@ impl SimplePluginCommand for HookCommand {
             }
         };
         engine.add_env_var(VARIABLE, NuValue::record(record! { "previous" => previous }, call.head))?;
+
+        // Without `peek`, the hook could not look at a stream without collecting it.
+        let pass_on = if engine.find_decl("peek")?.is_some() { build_list_hook(&pass_on) } else { pass_on };
         Ok(NuValue::string(build_hook(&pass_on), call.head))
     }
 }
@@ -194,6 +256,27 @@ fn build_hook(pass_on: &str) -> String {
                 if $text != '' {{ $text }} else {{ $value | do {{
                     {pass_on}
                 }} }} }}
+            }} else {{
+                {pass_on}
+            }}
+        }}"
+    )
+}
+
+/// Returns the code that replaces the results in a list by their answers. It calls the plugin only if the first item begins like a result.
+fn build_list_hook(pass_on: &str) -> String {
+    let columns = CATALOGUE.iter().flat_map(|entry| entry.shape.columns());
+    let names = columns.filter(|column| is_answer(column)).map(|column| column.name).unique().join(" ");
+
+    format!(
+        "peek 1 | metadata access {{|about|
+            if (try {{ ($about.peek.value.0 | columns | first) in [{names}] }} catch {{ false }}) {{
+                each --keep-empty {{|item|
+                    let answer = try {{ $item | etcd display --answer }} catch {{ '' }}
+                    if $answer != '' {{ $answer }} else {{ $item }}
+                }} | do {{
+                    {pass_on}
+                }}
             }} else {{
                 {pass_on}
             }}

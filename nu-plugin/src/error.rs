@@ -7,16 +7,61 @@ use etcdsh_core::value::Value;
 use nu_protocol::{LabeledError, ShellError};
 
 use crate::call::ArgumentSpans;
+use crate::progress_output::find_terminal_width;
 use crate::syntax::translate_text;
+
+/// The columns that Nushell uses beside the text of a help.
+const HELP_MARGIN: usize = 10;
 
 /// Converts an error of core into a Nushell error with a label on the argument at fault. An error that came from
 /// Nushell, such as from a closure or the configuration, is returned unchanged.
 pub fn to_labeled_error(error: Error, spans: &ArgumentSpans) -> LabeledError {
+    let data = list_change_data(&error);
+
+    let mut labeled = to_prompt_error(error, spans);
+    labeled.inner.extend(data.into_iter().map(ShellError::from));
+    labeled
+}
+
+/// Converts an error that no `catch` can read. It has no data, which Nushell would draw as further errors.
+pub fn to_prompt_error(error: Error, spans: &ArgumentSpans) -> LabeledError {
     let (native, error) = error.split_native::<ShellError>();
-    match native {
+    let mut labeled = match native {
         Some(native) => with_change_report(native, &error, spans),
         None => label_core_error(&error, spans),
+    };
+
+    if let Some(width) = find_terminal_width() {
+        let room = width.saturating_sub(HELP_MARGIN);
+        labeled.help = labeled.help.map(|help| keep_commands_copyable(&help, room));
     }
+    labeled
+}
+
+/// Gives each command with a hyphen lines of its own, because Nushell would break a flag or an ID there. A command that
+/// needs several lines is put in parentheses, in which it can be pasted.
+fn keep_commands_copyable(text: &str, room: usize) -> String {
+    let mut result = String::new();
+    let mut rest = text;
+
+    while let Some((before, after)) = rest.split_once('`')
+        && let Some((command, after)) = after.split_once('`')
+    {
+        if !command.starts_with("etcd ") || !command.contains('-') {
+            result.extend([before, "`", command, "`"]);
+            rest = after;
+            continue;
+        }
+
+        result.extend([before.trim_end(), "\n", &wrap_command(command, room), "\n"]);
+        rest = after.trim_start_matches(['.', ',', ';', ' ', '\n']);
+    }
+
+    format!("{result}{rest}").trim().to_owned()
+}
+
+fn wrap_command(command: &str, room: usize) -> String {
+    if command.len() <= room { command.to_owned() } else { format!("({})", command.replace(" --", "\n --")) }
 }
 
 /// Adds the state of the interrupted change to a Nushell error.
@@ -29,7 +74,6 @@ fn with_change_report(native: ShellError, error: &Error, spans: &ArgumentSpans) 
         let stopped = label_core_error(error, spans);
         let help: Vec<String> = labeled.help.take().into_iter().chain([stopped.msg]).chain(stopped.help).collect();
         labeled.help = Some(help.join("\n"));
-        labeled.inner.extend(list_change_data(error).into_iter().map(ShellError::from));
     }
     labeled
 }
@@ -66,7 +110,6 @@ fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
     for cause in causes.filter(|cause| !is_repeated(cause)) {
         labeled = labeled.with_inner(LabeledError::new(cause));
     }
-    labeled.inner.extend(list_change_data(error).into_iter().map(ShellError::from));
     if help.is_empty() { labeled } else { labeled.with_help(help) }
 }
 
@@ -133,6 +176,18 @@ mod tests {
         let help = labeled.help.unwrap();
         let lines: Vec<_> = help.lines().collect();
         assert_eq!(lines, ["start the member", "endpoint: http://a:1", outcome.as_str()]);
+    }
+
+    #[test]
+    fn a_long_command_can_be_pasted() {
+        let help = "see `etcd health`, and run `etcd change resume 2026-defrag --profile prod` again";
+        let start = "see `etcd health`, and run";
+
+        let wide = format!("{start}\netcd change resume 2026-defrag --profile prod\nagain");
+        assert_eq!(keep_commands_copyable(help, 70), wide);
+
+        let narrow = format!("{start}\n(etcd change resume 2026-defrag\n --profile prod)\nagain");
+        assert_eq!(keep_commands_copyable(help, 40), narrow);
     }
 
     #[test]

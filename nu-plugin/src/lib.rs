@@ -18,6 +18,7 @@ pub mod log;
 pub mod piped_input;
 pub mod pipeline;
 pub mod progress_output;
+mod prompt;
 pub mod secret_input;
 pub mod settings;
 pub mod signature;
@@ -42,7 +43,7 @@ use nu_plugin::{Plugin, PluginCommand};
 
 use crate::command::OperationCommand;
 use crate::complete::MemberCache;
-use crate::display::{DisplayCommand, HookCommand, LastResult};
+use crate::display::{DisplayCommand, HookCommand, RecentResults};
 use crate::group_command::GroupCommand;
 use crate::wire::NushellVersion;
 
@@ -90,7 +91,7 @@ pub struct EtcdPlugin {
     orphaned: CancelToken,
     nushell: NushellVersion,
     has_warned: AtomicBool,
-    last_result: LastResult,
+    recent_results: RecentResults,
 }
 
 impl EtcdPlugin {
@@ -105,7 +106,7 @@ impl EtcdPlugin {
             orphaned,
             nushell,
             has_warned: AtomicBool::new(false),
-            last_result: LastResult::default(),
+            recent_results: RecentResults::default(),
         }
     }
 

@@ -1,5 +1,5 @@
 //! Progress output on the terminal. It goes to standard error, because Nushell uses standard output. Without a
-//! terminal, only warnings are written.
+//! terminal, only warnings and the log of changes are written.
 
 use std::io::{IsTerminal, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -33,6 +33,15 @@ impl ProgressOutput {
                 write_stderr(&format!("{}\n", event.to_line()))
             }
             None => {}
+        }
+    }
+
+    /// Shows an event of a change. Its steps and summaries are also written without a terminal.
+    pub fn log_event(&self, event: &OperationEvent) {
+        if self.0.is_none() && matches!(event, OperationEvent::Step { of: 2.., .. } | OperationEvent::Summary { .. }) {
+            write_stderr(&format!("{}\n", event.map_messages(translate_text).to_line()));
+        } else {
+            self.show_event(event);
         }
     }
 

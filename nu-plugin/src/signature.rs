@@ -1,6 +1,7 @@
 //! Builds command signatures and help texts from operation specs.
 
 use etcdsh_core::args::{Kind, Param};
+use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{Column, ReportShape};
 use etcdsh_core::spec::{OperationTarget, PipedInput};
@@ -32,7 +33,7 @@ pub fn command_category() -> Category {
 
 /// Returns the parameters of a command: those of the operation, then those that select the cluster or file.
 pub fn command_params(entry: &CatalogueEntry) -> impl Iterator<Item = &'static Param> {
-    entry.all_params().chain(entry.spec.source_params())
+    list_script_params(entry).all_params().chain(entry.spec.source_params())
 }
 
 /// Builds the signature of an operation.

@@ -185,8 +185,12 @@ fn resolve_value(
 pub struct ParamList {
     /// Parameters of this operation, those for reading backups, and those that it shares with other changes.
     pub params: [&'static [Param]; 3],
-    fits: fn(&str, Value) -> Result<(), BadArgument>,
+    fits: FitsFn,
+    /// Parameters that the front end handles itself.
+    front_end: (&'static [Param], FitsFn),
 }
+
+type FitsFn = fn(&str, Value) -> Result<(), BadArgument>;
 
 impl ParamList {
     /// Returns the parameters that `A` declares.
@@ -197,18 +201,24 @@ impl ParamList {
     /// Returns the parameters of `A`, with those of `B` for reading backups.
     pub const fn for_both<A: Args, B: Args>() -> Self {
         let fits = |name: &str, value: Value| A::fits(name, value.clone()).and_then(|()| B::fits(name, value));
-        ParamList { params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS], fits }
+        ParamList { params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS], fits, front_end: (&[], NoArgs::fits) }
     }
 
     /// Returns the parameters that `A` and `B` declare.
     pub const fn for_groups<A: Args, B: Args>() -> Self {
         let fits = |name: &str, value: Value| A::fits(name, value.clone()).and_then(|()| B::fits(name, value));
-        ParamList { params: [A::PARAMS, B::PARAMS, &[]], fits }
+        ParamList { params: [A::PARAMS, B::PARAMS, &[]], fits, front_end: (&[], NoArgs::fits) }
+    }
+
+    /// Adds the parameters of `A`, which the front end takes out of a call before the operation runs.
+    #[must_use]
+    pub fn with_front_end<A: Args>(self) -> Self {
+        ParamList { front_end: (A::PARAMS, A::fits), ..self }
     }
 
     /// Returns all parameters: positional, named, shared.
     pub fn all_params(&self) -> impl Iterator<Item = &'static Param> + use<> {
-        self.params.into_iter().flatten()
+        self.params.into_iter().flatten().chain(self.front_end.0)
     }
 
     /// Returns the positional parameters in order.
@@ -256,14 +266,17 @@ impl ParamList {
     /// # Errors
     /// There is no such parameter, or the value does not fit it.
     pub fn check_arg(&self, name: &str, value: Option<Value>) -> Result<(), BadArgument> {
-        if let Some(unknown) = find_unknown(&self.params, name) {
+        let (front_end, fits_front_end) = self.front_end;
+        if let Some(unknown) = find_unknown(&[self.params.as_slice(), &[front_end]].concat(), name) {
             return Err(unknown);
         }
         let (Some(param), Some(value)) = (self.all_params().find(|param| param.name == name), value) else {
             return Ok(());
         };
         let value = resolve_value(param, Some(value), &|path| path.into())?;
-        (self.fits)(name, value).map_err(|bad| bad.for_argument(name))
+        fits_front_end(name, value.clone())
+            .and_then(|()| (self.fits)(name, value))
+            .map_err(|bad| bad.for_argument(name))
     }
 
     /// Returns an error for the first required parameter that is not in `given`.

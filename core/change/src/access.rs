@@ -13,6 +13,7 @@ use etcdsh_client::rpc::{
 use etcdsh_observe::access::{AccessView, LoginCheck, ROOT};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::label_key;
+use etcdsh_observe::prediction::predict_access;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::snapshot::save_snapshot;
 use etcdsh_observe::view::ClusterView;
@@ -64,13 +65,13 @@ pub async fn add_access_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) ->
     if ctx.replay().is_some() {
         return add_lockout_inputs(ctx, view).await;
     }
-    view.inputs.access = Some(observe_access(ctx.require_cluster()?).await?);
+    view.inputs.access = Some(predict_access(ctx, observe_access(ctx.require_cluster()?).await?));
     Ok(())
 }
 
 /// Like [`add_access_inputs`], for a change that can lock out Kubernetes API servers.
 pub async fn add_lockout_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
-    view.inputs.access = Some(observe_lockout(ctx).await?);
+    view.inputs.access = Some(predict_access(ctx, observe_lockout(ctx).await?));
     Ok(())
 }
 

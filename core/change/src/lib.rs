@@ -20,6 +20,7 @@ pub mod observe_keys;
 pub mod overrides;
 pub mod own_procedure;
 mod planned_stops;
+mod predicted_steps;
 pub mod recovery;
 pub mod refusals;
 mod rejected_writes;
@@ -52,6 +53,7 @@ use etcdsh_observe::call::spec::{Capability, OperationSpec};
 use etcdsh_observe::edits::KeyDifference;
 use etcdsh_observe::keys::NewValue;
 use etcdsh_observe::members::compare_statuses;
+use etcdsh_observe::prediction::assume_started;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::replaced_cluster::check_not_replaced;
 use etcdsh_observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
@@ -91,6 +93,8 @@ pub trait ClusterChange: 'static {
     const FINAL_REFUSALS: &'static [RefusalCode] = &[];
     /// The arguments, without the shared options.
     type Args: Args;
+    /// True if it waits for a member that was added to start.
+    const AWAITS_NEW_MEMBER: bool = false;
 
     /// Plans the change. All decisions are made here.
     ///
@@ -307,12 +311,9 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
 
         let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
         let ctx = for_keys.as_ref().unwrap_or(ctx);
-        let may_lack_input = ctx.follows_dry_run && args.options.dry_run;
+        let is_dry_run = args.options.dry_run;
         match run_change::<C>(ctx, args).await {
-            Err(error)
-                if may_lack_input
-                    && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease")) =>
-            {
+            Err(error) if is_dry_run && may_follow_from_dry_run(ctx, &error) => {
                 let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
                 let name = C::SPEC.name;
                 let problem = error.to_single_line();
@@ -335,6 +336,14 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     }
 }
 
+/// Returns whether an error may be due to an effect of a script that its dry run cannot predict.
+fn may_follow_from_dry_run(ctx: &CallContext<'_>, error: &Error) -> bool {
+    if error.code() == codes::KEYS_CHANGED {
+        return predicted_steps::follows_writes(ctx);
+    }
+    ctx.follows_dry_run && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease"))
+}
+
 /// The errors for something that an earlier change can create.
 const MISSING_INPUT_CODES: [&str; 4] =
     [codes::LEASE_NOT_FOUND, codes::MEMBER_NOT_FOUND, codes::ROLE_NOT_FOUND, codes::USER_NOT_FOUND];
@@ -350,6 +359,9 @@ async fn run_change<C: ClusterChange>(
         Ok(view) => view,
         Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
     };
+    if C::AWAITS_NEW_MEMBER {
+        assume_started(ctx, &mut view, |added| !added.member.has_started());
+    }
     let requirements = C::host_requirements(&args);
     complete_view(ctx, &mut view, requirements.as_ref()).await?;
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
@@ -418,11 +430,9 @@ async fn carry_out(
             _ => None,
         };
         let start = plan.actions().find_map(predict_start);
-        return Ok(ChangeReport {
-            start,
-            diff: view.inputs.diff.clone(),
-            ..report_dry_run(plan, &view, &options.allow)
-        });
+        let report = report_dry_run(plan.clone(), &view, &options.allow);
+        let member_id = if report.ok { predicted_steps::record_plan(ctx, &plan, &view)? } else { None };
+        return Ok(ChangeReport { start, member_id, diff: view.inputs.diff.clone(), ..report });
     }
     // Without a quorum the lock cannot be acquired.
     let needs_lock = view.confirmed && plan.has_step(|it| it.needs_lock);

@@ -8,6 +8,7 @@ use etcdsh_host::{DataOwner, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::{find_driver, observe_hosts};
 use etcdsh_observe::local_history::runs::list_runs;
+use etcdsh_observe::prediction::{find_real_view, list_awaited};
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberView, same_urls};
 use serde::Deserialize;
 
@@ -19,7 +20,7 @@ use crate::actions::ChangeAction;
 /// # Errors
 /// The host settings in the profile are invalid.
 pub async fn name_unstarted(ctx: &CallContext<'_>, view: &ClusterView, member: &Member) -> Result<Option<String>> {
-    for (name, peer_urls) in list_additions(ctx, view) {
+    for (name, peer_urls) in list_awaited(ctx).into_iter().chain(list_additions(ctx, view)) {
         if same_urls(&peer_urls, &member.peer_urls) && !is_listed(view, &name) {
             return Ok(Some(name));
         }
@@ -110,10 +111,13 @@ async fn find_host_name(ctx: &CallContext<'_>, view: &ClusterView, wanted: &Memb
 
 /// Finds the name of a removed member, unless its replacement has that name now.
 async fn name_removed(ctx: &CallContext<'_>, view: &ClusterView, id: MemberId) -> Result<Option<String>> {
-    let mut former = match ctx.replay() {
+    let mut former: Vec<Member> = match ctx.replay() {
         Some(replay) => replay.lock().former.iter().map(|(former, _)| former.member.clone()).collect(),
         None => ctx.require_cluster()?.list_members_ever_seen(&ctx.caller_dirs().state, view.cluster_id),
     };
+    if let Some(real) = find_real_view(ctx, view) {
+        former.extend(real.members.into_iter().map(|listed| listed.member));
+    }
     former.retain(|member| member.id == id && member.has_started() && !is_listed(view, &member.name));
     if let Some(member) = former.pop() {
         return Ok(Some(member.name));

@@ -25,6 +25,7 @@ use etcdsh_storage::kube::stored_value::StoredValue;
 use futures_util::future::try_join_all;
 
 use crate::engine::lock::LOCK_KEY;
+use crate::predicted_steps::predict_keys;
 
 /// The beginnings of values that Kubernetes writes: protobuf, and encrypted data. Its keys can have any prefix.
 const KUBERNETES_VALUES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];
@@ -83,6 +84,7 @@ pub async fn observe_keys(ctx: &CallContext<'_>, keys: &KeySelection) -> Result<
         mod_revision: items.first().filter(|_| is_key).map(|item| item.mod_revision),
         kubernetes: by_name.max(items.iter().find_map(|item| find_use_by_value(&item.value))),
     };
+    let observed = predict_keys(ctx, &node, keys, observed).await?;
     Ok((observed, items.into_iter().next()))
 }
 

@@ -19,22 +19,38 @@ use crate::actions::{AddMember, ChangeAction, RestartMember, find_reason_to_skip
 use crate::hosts::HostClosures;
 use crate::report::{ChangeReport, QuorumReport, StepReport};
 
-/// Applies a step as the planner predicts it. Predictions omit elections.
+/// Applies a step as the planner predicts it.
 pub(crate) fn apply_step(recording: &mut Recording, action: &ChangeAction) {
     let mut view = recording.to_view();
-    simulate_step(&mut view, action);
-    let is_target = |m: &&MemberView| action.host_name() == Some(&m.member.name);
-    let started = view.members.iter().find(is_target).filter(|_| action.traits().starts_process).map(|m| m.member.id);
-    if let Some(id) = started {
-        start_without_leader(recording, &mut view, id);
-    }
+    let former = recording.former.iter().rev().find_map(|(member, _)| member.known_status());
+    simulate_with_election(&mut view, action, former);
     replace_view(recording, view);
 }
 
+/// Applies a step, with the loss or the return of the quorum. If no member responds, one that starts gets the `former` status.
+pub(crate) fn simulate_with_election(view: &mut ClusterView, action: &ChangeAction, former: Option<&StatusResponse>) {
+    simulate_step(view, action);
+
+    let target = view.members.iter().find(|listed| action.host_name() == Some(&listed.member.name));
+    if let Some(id) = target.map(|listed| listed.member.id)
+        && action.traits().starts_process
+    {
+        start_without_leader(view, id, former);
+    }
+    drop_leader_without_quorum(view);
+}
+
+/// Counts responses instead of reads, which not every observation makes.
+fn drop_leader_without_quorum(view: &mut ClusterView) {
+    let responding = view.voters().filter(|voter| voter.known_status().is_some() || view.is_not_reached(voter));
+    if view.confirmed && responding.count() < view.quorum_size() {
+        set_leader(view, None);
+    }
+}
+
 /// Lets a member respond while there is no leader, and elects one if enough voters run.
-fn start_without_leader(recording: &Recording, view: &mut ClusterView, id: MemberId) {
-    let former = recording.former.iter().rev().filter_map(|(member, _)| member.known_status());
-    let Some(status) = view.statuses().chain(former).next().cloned().filter(|_| !view.confirmed) else { return };
+fn start_without_leader(view: &mut ClusterView, id: MemberId, former: Option<&StatusResponse>) {
+    let Some(status) = view.statuses().next().or(former).cloned().filter(|_| !view.confirmed) else { return };
     if let Some(m) = view.get_mut(id) {
         m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..status }));
         m.serializable = Some(Ok(()));

@@ -22,6 +22,7 @@ use futures_util::future::join_all;
 pub use self::hasher::{LocalSnapshot, MemberHasher, NeededMember, can_spare, may_scan_keys};
 use crate::call::context::CallContext;
 use crate::members::{ObserveDepth, observe_cluster};
+use crate::prediction::find_real_view;
 use crate::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView};
 
 choice! {
@@ -150,6 +151,10 @@ pub async fn compare_for_plan(
     if let Some(replay) = ctx.replay() {
         return replay.recall(DATA_COMPARISON);
     }
+
+    let real = find_real_view(ctx, view);
+    let view = real.as_ref().unwrap_or(view);
+
     let cluster = ctx.require_cluster()?;
     let compare = keys::compare_data(
         ctx,

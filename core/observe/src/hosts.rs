@@ -9,6 +9,7 @@ use etcdsh_host::{DataOwner, HostProcessState, HostView, JoinMethod, MemberDrive
 use futures_util::future::{join, join_all};
 
 use crate::call::context::CallContext;
+use crate::prediction::predict_hosts;
 use crate::serving_pods::open_unless_serving;
 use crate::view::{HostAccess, HostObservation};
 
@@ -30,7 +31,8 @@ pub async fn observe_hosts_except(
     names: &[String],
     unresponsive: &[&str],
 ) -> Result<HostAccess> {
-    observe_hosts_within(ctx, names, unresponsive, Duration::MAX).await
+    let real = observe_hosts_within(ctx, names, unresponsive, Duration::MAX).await?;
+    Ok(predict_hosts(ctx, real))
 }
 
 /// Like [`observe_hosts_except`], with a time limit for each host. The state of a late one is unknown.

@@ -22,6 +22,7 @@ pub mod keys;
 pub mod local_history;
 pub mod members;
 pub mod platform;
+pub mod prediction;
 pub mod refusal;
 pub mod replaced_cluster;
 pub mod replay;

@@ -19,6 +19,7 @@ use futures_util::future::{join, join_all};
 use crate::call::context::CallContext;
 use crate::diagnosis::evidence::add_peer_evidence;
 use crate::diagnosis::metrics::MemberMetrics;
+use crate::prediction::predict_members;
 use crate::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView, PeerEvidence};
 
 /// The time for two leaders to confirm their member lists.
@@ -69,10 +70,11 @@ pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Res
 /// # Errors
 /// As for [`observe_cluster`].
 pub async fn observe_members(ctx: &CallContext<'_>, depth: ObserveDepth) -> Result<ClusterView> {
-    match ctx.replay() {
-        Some(replay) => replay.observe_members(),
-        None => observe_cluster(ctx.require_cluster()?, depth).await,
-    }
+    let real = match ctx.replay() {
+        Some(replay) => replay.observe_members()?,
+        None => observe_cluster(ctx.require_cluster()?, depth).await?,
+    };
+    Ok(predict_members(ctx, real))
 }
 
 /// Observes a cluster. If the endpoints lead only to learners or gRPC proxies, the members behind them are observed, without their names.

@@ -182,7 +182,10 @@ impl Replay {
     /// Returns the facts for a view of this replay, with a single metrics sample.
     pub(crate) fn gather_facts(&self, view: &ClusterView) -> ClusterFacts {
         let ClusterFacts { members, now, has_hosts, is_auth_enabled, .. } = self.lock().facts.clone();
-        let members = members.into_iter().map(|known| {
+        let members = view.members.iter().map(|listed| {
+            let Some(known) = members.iter().find(|known| known.id == listed.member.id).cloned() else {
+                return MemberFacts::unknown(listed.member.id, "the member is not in the recording");
+            };
             let [first, _] = known.metrics;
             MemberFacts { metrics: [first, Err(String::new())], ..known }
         });

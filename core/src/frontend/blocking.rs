@@ -30,6 +30,7 @@ use etcdsh_observe::call::context::{CallContext, ClosureFn, EditorFn, InputFn, N
 use etcdsh_observe::call::data_source::DataSource;
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::call::spec::{Capability, HostReading, OperationEffect, OperationSpec, OperationTarget};
+use etcdsh_observe::prediction::PredictionUse;
 use etcdsh_observe::replaced_cluster::warn_if_replaced;
 use etcdsh_observe::replay::Replay;
 use etcdsh_observe::unreachable_cluster::{advise_start, find_other_members, is_no_response};
@@ -223,6 +224,8 @@ pub struct OperationCall<'a> {
     pub predicts_result: bool,
     /// True if an earlier change of the script was only a dry run, so that what it would have created is missing.
     pub follows_dry_run: bool,
+    /// Present if the call sees the cluster as the earlier changes of a script's dry run would have left it.
+    pub prediction: Option<PredictionUse<'a>>,
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub simulated_runs: Option<etcdsh_observe::call::context::SimulatedRunsFn<'a>>,
     /// Stops the closure that is running, if the caller can do that.
@@ -247,6 +250,7 @@ impl<'a> OperationCall<'a> {
             cancel: CancellationToken::new(),
             predicts_result: false,
             follows_dry_run: false,
+            prediction: None,
             simulated_runs: None,
             stop_closure: None,
         }
@@ -364,6 +368,7 @@ impl OperationRunner {
                 editor: call.editor,
                 predicts_result: call.predicts_result,
                 follows_dry_run: call.follows_dry_run,
+                prediction: call.prediction,
                 simulated_runs: call.simulated_runs,
                 stop_closure: call.stop_closure,
                 has_larger_backup: |ctx, list| Box::pin(etcdsh_backup::status::has_larger_backup(ctx, list)),

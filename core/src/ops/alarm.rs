@@ -32,6 +32,7 @@ impl Operation for AlarmList {
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
         examples: &[example!("List the alarms"), example!("List the alarms in a snapshot", db = "backup.db")],
+        shows_prediction: true,
         ..READS
     };
     type Args = NoArgs;

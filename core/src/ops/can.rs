@@ -91,6 +91,7 @@ impl Operation for CanOperation {
             example!("Check whether a member can be removed", action = "remove", member = "infra2"),
         ],
         examines_hosts: true,
+        shows_prediction: true,
         ..READS
     };
     type Args = Args;

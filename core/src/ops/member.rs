@@ -72,6 +72,7 @@ impl Operation for MemberList {
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
         examples: &[example!("List the members"), example!("List the members in a snapshot", db = "backup.db")],
+        shows_prediction: true,
         ..READS
     };
     type Args = NoArgs;
@@ -204,6 +205,7 @@ args! {
 pub(crate) struct MemberPromote;
 
 impl ClusterChange for MemberPromote {
+    const AWAITS_NEW_MEMBER: bool = true;
     const SPEC: OperationSpec = OperationSpec {
         name: "member promote",
         summary: "Promote a learner to a voter.",

@@ -53,6 +53,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     checks_backup: false,
     runs_after_expiry: false,
     examines_hosts: false,
+    shows_prediction: false,
     read_only_hosts: HostReading::Never,
     runs_until_stopped: false,
     multi_cluster: None,

@@ -16,6 +16,7 @@ use etcdsh_observe::diagnosis::finding::ClusterFinding;
 use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
 use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::observe_servers;
+use etcdsh_observe::prediction::assume_started;
 use etcdsh_observe::state::{MemberState, RECOVER_ADVICE};
 use etcdsh_observe::unreachable_cluster::{add_known_rows, is_no_response, observe_with_hosts, prove_lost_quorum};
 use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
@@ -86,6 +87,7 @@ impl Operation for StatusOperation {
         multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
         examples: &[example!("Show the status of every member")],
+        shows_prediction: true,
         ..READS
     };
     type Args = StatusArgs;
@@ -212,6 +214,7 @@ impl Operation for HealthOperation {
             example!("Wait for a restarted member", wait = "1min"),
             example!("Check multiple clusters at once", profiles = "prod-*"),
         ],
+        shows_prediction: true,
         ..READS
     };
     type Args = HealthArgs;
@@ -292,6 +295,11 @@ async fn wait_until_healthy(ctx: &CallContext<'_>, limit: ElapsedTime) -> Result
     {
         return Ok(rows);
     }
+    if ctx.replay().is_some()
+        && let Ok(mut view) = observe_members(ctx, ObserveDepth::Reads).await
+    {
+        assume_started(ctx, &mut view, |_| true);
+    }
     // However the wait has failed, this check reports the cause.
     let rows = HealthOperation::check_members(ctx).await?;
     let names = list_unhealthy(&rows);
@@ -313,7 +321,8 @@ async fn poll_health(ctx: &CallContext<'_>) -> Result<WaitStatus<Vec<HealthRow>>
         }
     };
     let quiet = ctx.for_part().with_events(&keep_screen);
-    let view = observe_members(&quiet, ObserveDepth::Reads).await?.require_access()?;
+    let mut view = observe_members(&quiet, ObserveDepth::Reads).await?.require_access()?;
+    assume_started(ctx, &mut view, |_| true);
     let mut rows: Vec<_> = view.members.iter().map(|member| build_health_row(&view, member, &[], None)).collect();
     if list_unhealthy(&rows).is_empty() {
         rows = HealthOperation::check_members(&quiet).await?;
@@ -411,6 +420,7 @@ impl Operation for QuorumOperation {
         search: &["etcdctl", "majority", "tolerance", "raft", "voters"],
         examines_hosts: true,
         examples: &[example!("Check the quorum")],
+        shows_prediction: true,
         ..READS
     };
     type Args = NoArgs;

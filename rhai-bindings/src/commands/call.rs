@@ -16,7 +16,7 @@ use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::value::Record;
 
-use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY, has_verdict};
+use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY};
 use super::monitor::CallReadings;
 use super::own_command::OwnCommand;
 use super::params::{ParamGroup, read_own_command};
@@ -151,7 +151,7 @@ impl CliCall {
         let source = entry.spec.target.source_params().chain(SelectionArgs::PARAMS);
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
         let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
-        if output.is_for_monitoring() && !has_verdict(entry) {
+        if output.is_for_monitoring() && !entry.has_verdict() {
             let problem = format!("is a monitoring format, but `{name}` is not a check command");
             return Err(BadArgument::invalid(OUTPUT, problem, "use this format with `doctor`, `health` or `maintain`"));
         }

@@ -10,7 +10,7 @@ use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::wrap_text;
 use etcdsh_core::output::multi_cluster::ClusterColumns;
-use etcdsh_core::report::{ColumnRole, ReportShape, Row};
+use etcdsh_core::report::{ReportShape, Row};
 
 use super::call::FailLevel;
 use super::help::{
@@ -118,7 +118,7 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let selection =
         SelectionArgs::PARAMS.iter().map(|param| ParamGroup::Connection.build_argument(None, param, options));
     let source = source.chain(selection.map(|option| option.hide(entry.spec.multi_cluster.is_none())));
-    let fail_on = has_verdict(entry).then(build_verdict_options).into_iter().flatten();
+    let fail_on = entry.has_verdict().then(build_verdict_options).into_iter().flatten();
     let command = command.args(own).args(entry.all_params().find_map(build_host_option));
     let command = command
         .args(build_output_options())
@@ -134,11 +134,6 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let long = if details.is_empty() { about.clone() } else { format!("{about}.\n\n{details}") };
     let command = command.about(about).long_about(format!("{long}\n\n{}", describe_examples(entry)));
     if entry.shape.columns().is_empty() { command } else { command.after_long_help(describe_columns(entry)) }
-}
-
-/// Returns whether an operation is a check, whose result decides the exit code.
-pub(super) fn has_verdict(entry: &CatalogueEntry) -> bool {
-    entry.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict)
 }
 
 fn build_verdict_options() -> [Arg; 2] {

@@ -3,12 +3,12 @@
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::change::hosts::{HostTask, RestartTask};
-use etcdsh_core::error::{Error, ErrorInfo, Result};
+use etcdsh_core::error::{Error, Result};
 use etcdsh_core::profile::CommandLine;
 use etcdsh_core::report::Row;
-use etcdsh_core::value::{Record, Value};
+use etcdsh_core::value::{Record, Value, to_value};
 
-use crate::script::program::{ProgramArgs, run_program};
+use crate::script::program::{ProgramArgs, check_success, run_program};
 use crate::script::session::ScriptSession;
 
 /// A command line with fields such as `{name}`.
@@ -70,17 +70,12 @@ impl CommandTemplate {
             cwd: None,
             env: None,
             live: false,
+            check: true,
             timeout: None,
             dry_run: false,
         };
         let result = session.driver()?.block_on(run_program(session, args, env))?;
-        if !result.success {
-            return Err(Error::from(CommandFailed {
-                command: shell_words::join(&words),
-                status: result.status,
-                output: result.stderr.lines().chain(result.stdout.lines()).last().unwrap_or_default().to_owned(),
-            }));
-        }
+        check_success(&words, &to_value(&result).map_err(Error::internal)?)?;
         let output = result.stdout.trim_end();
         Ok(if output.is_empty() { Value::Null } else { Value::from(output) })
     }
@@ -103,23 +98,6 @@ pub(super) fn format_field(value: &Value) -> String {
         Value::Int(number) => number.to_string(),
         other => other.as_text().unwrap_or_default().to_owned(),
     }
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the command {command:?} failed{}{}", describe_status(*status), describe_output(output))]
-#[info(code = "command_failed")]
-struct CommandFailed {
-    command: String,
-    status: Option<i64>,
-    output: String,
-}
-
-fn describe_status(status: Option<i64>) -> String {
-    status.map_or_else(|| " (terminated by a signal)".to_owned(), |status| format!(" with exit code {status}"))
-}
-
-fn describe_output(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!(": {output}") }
 }
 
 #[cfg(test)]

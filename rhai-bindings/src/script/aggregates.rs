@@ -1,6 +1,8 @@
-//! Functions that reduce an array or a stream: `last`, `sum` and `group_by`.
+//! Functions that reduce an array or a stream: `last`, `sum`, `min`, `max` and `group_by`.
 
 use std::any::TypeId;
+use std::cmp::Ordering;
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use etcdsh_core::args::BadArgument;
@@ -12,7 +14,7 @@ use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::quantities::NumberUnit;
 use crate::script::session::ScriptSession;
 use crate::script::stream::Rows;
-use crate::script::tables::{check_column, read_cell};
+use crate::script::tables::{SortKey, check_column, read_cell};
 
 /// Adds an item, and the value that the column or the closure gives for it, to the result so far.
 type FoldFn = fn(&mut Dynamic, Dynamic, Dynamic) -> Result<(), BadArgument>;
@@ -20,7 +22,7 @@ type FoldFn = fn(&mut Dynamic, Dynamic, Dynamic) -> Result<(), BadArgument>;
 /// The name, the result for no items, the type of the result, the help, and whether a column or a closure is needed, or possible.
 type Aggregate = (&'static str, fn() -> Dynamic, &'static str, &'static str, &'static [bool], FoldFn);
 
-const AGGREGATES: [Aggregate; 3] = [
+const AGGREGATES: [Aggregate; 5] = [
     (
         "last",
         || Dynamic::UNIT,
@@ -40,6 +42,24 @@ const AGGREGATES: [Aggregate; 3] = [
          /// # Example\n/// ```rhai\n/// format_size(etcd.status().sum(\"db_size\"))\n/// ```",
         &[false, true],
         |sum, _, value| add_number(sum, &value),
+    ),
+    (
+        "min",
+        || Dynamic::UNIT,
+        "any",
+        "/// Returns the smallest item, value of a column, or result of a closure. `()` is skipped, and is the result if nothing is left.\n///\n\
+         /// # Example\n/// ```rhai\n/// etcd.status().min(\"revision\")\n/// ```",
+        &[false, true],
+        |smallest, _, value| keep_extreme(smallest, value, Ordering::Less),
+    ),
+    (
+        "max",
+        || Dynamic::UNIT,
+        "any",
+        "/// Returns the largest item, value of a column, or result of a closure. `()` is skipped, and is the result if nothing is left.\n///\n\
+         /// # Example\n/// ```rhai\n/// etcd.status().max(\"db_size\")\n/// ```",
+        &[false, true],
+        |largest, _, value| keep_extreme(largest, value, Ordering::Greater),
     ),
     (
         "group_by",
@@ -75,6 +95,26 @@ fn add_number(sum: &mut Dynamic, value: &Dynamic) -> Result<(), BadArgument> {
         (.., Ok(old), Ok(new)) => (old + new).into(),
         _ => return Err(refuse(format!("has a value of type {}", value.type_name()))),
     };
+    Ok(())
+}
+
+/// Replaces the value so far by one that is on the wanted side of it.
+fn keep_extreme(extreme: &mut Dynamic, value: Dynamic, wanted: Ordering) -> Result<(), BadArgument> {
+    if value.is_unit() || value.as_float().is_ok_and(f64::is_nan) {
+        return Ok(());
+    }
+
+    let new = SortKey::new(&value);
+    let old = SortKey::new(extreme);
+    let has_order = value.is_int() || value.is_float() || value.is_string();
+    if !has_order || !extreme.is_unit() && discriminant(&new) != discriminant(&old) {
+        let help = "pass only numbers, only times or only strings; for rows, name a column: rows.max(\"db_size\")";
+        return Err(BadArgument::invalid("rows", "has values that cannot be compared", help));
+    }
+
+    if extreme.is_unit() || new.partial_cmp(&old) == Some(wanted) {
+        *extreme = value;
+    }
     Ok(())
 }
 

@@ -10,6 +10,7 @@ mod operators;
 mod script;
 mod traps;
 mod types;
+mod unread_verdicts;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

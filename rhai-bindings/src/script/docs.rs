@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN, suggest_operation};
+use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::multi_cluster::ClusterColumns;
@@ -91,7 +92,7 @@ pub fn call_usage(entry: &CatalogueEntry) -> String {
     let required = |param: &&Param| param.required && !param.positional;
     let mut words: Vec<String> = entry.positional_params().map(|param| param.name.to_owned()).collect();
     let mut named: Vec<_> = entry.all_params().filter(required).map(|param| param.name).collect();
-    if entry.all_params().any(|param| !param.positional && !param.required) {
+    if list_script_params(entry).all_params().any(|param| !param.positional && !param.required) {
         named.push("…");
     }
     if !named.is_empty() {
@@ -195,7 +196,11 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
         let _ = write!(page, "\n\n{}", translate_text(entry.spec.details.trim()));
     }
     write_section(&mut page, "Arguments", entry.positional_params().map(param_line));
-    write_section(&mut page, "Options", entry.all_params().filter(|param| !param.positional).map(param_line));
+    write_section(
+        &mut page,
+        "Options",
+        list_script_params(entry).all_params().filter(|param| !param.positional).map(param_line),
+    );
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
     if entry.spec.multi_cluster.is_some() {

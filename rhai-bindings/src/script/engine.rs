@@ -114,6 +114,7 @@ impl Interpreter {
         json::register_conversions(&mut engine, &session);
         encoding::register_base64(&mut engine, &session);
         aggregates::register_aggregates(&mut engine, &session);
+        crate::script::time_format::register_format_time(&mut engine, &session);
         patterns::register_patterns(&mut engine, &session);
         let deferred = Arc::<DeferredCalls>::default();
         let caught = Arc::<CaughtValues>::default();

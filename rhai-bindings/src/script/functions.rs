@@ -6,6 +6,7 @@ use std::sync::Arc;
 use etcdsh_core::Result;
 use etcdsh_core::args::{BadArgument, ParamList, from_record};
 use etcdsh_core::data_source::SelectionArgs;
+use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::profile::ConnectionSettings;
 use etcdsh_core::units::{ElapsedTime, format_rfc3339};
 use etcdsh_core::value::{Record, Value};
@@ -50,7 +51,7 @@ pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
         "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
         _ => find_io_function(function)
             .map(|io_function| (io_function.name, io_function.params))
-            .or_else(|| docs::find_operation(function).map(|entry| (entry.spec.name, entry.param_list))),
+            .or_else(|| docs::find_operation(function).map(|entry| (entry.spec.name, list_script_params(entry)))),
     }
 }
 

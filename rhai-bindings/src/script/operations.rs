@@ -16,7 +16,9 @@ use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::member::MemberRef;
+use etcdsh_core::observe::prediction::PredictionUse;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
 use etcdsh_core::report::OperationOutput;
@@ -28,10 +30,12 @@ use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::options::DRY_RUN_TAG;
 use crate::script::screens::lend_terminal;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
+use crate::script::tables::read_cell;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::terminal::secret_input::read_secret;
 use crate::terminal::typeahead::open_editor;
@@ -86,7 +90,9 @@ fn run_operation(
 ) -> Result<Dynamic> {
     let session = cluster.session();
     let mut closures = ArgumentClosures::default();
+    let passes_own_dry_run = values.iter().any(|options| read_cell(options, DRY_RUN).tag() == DRY_RUN_TAG);
     let mut args = read_arguments(entry.spec.name, entry.param_list, values, &mut closures)?;
+    let demand = VerdictDemand::take_from(&mut args, entry, cluster.is_multi_cluster(&Record::new()))?;
     if selects_multiple_clusters(&args) {
         return Err(refuse_selection(entry).into());
     }
@@ -122,8 +128,11 @@ fn run_operation(
         check_allowed(session, Capability::Exec, "an editor").and_then(|()| open_editor(&session.setup.dirs, path))
     };
     session.has_effect.fetch_or(capability != Capability::Read, Ordering::Relaxed);
+    let sees_prediction = is_dry_run && (entry.spec.shows_prediction || entry.is_switched_on(&args, DRY_RUN));
+    let prediction = PredictionUse { script: &session.prediction, is_step: is_held_back || passes_own_dry_run };
     let answer = run_with_screen(
         session,
+        &demand,
         OperationCall {
             source: source.clone(),
             simulated_runs: simulation.is_some().then_some(&count_runs),
@@ -133,6 +142,7 @@ fn run_operation(
             editor: simulation.is_none().then_some(&editor),
             cancel: session.interrupt.stop_token(),
             predicts_result: is_dry_run,
+            prediction: sees_prediction.then_some(prediction),
             follows_dry_run: is_held_back && session.has_held_back.swap(true, Ordering::Relaxed),
             ..OperationCall::new(entry, args, &session.setup.dirs)
         },
@@ -148,7 +158,11 @@ fn run_operation(
 }
 
 /// Runs a call on the user's terminal, and keeps its screen.
-fn run_with_screen(session: &ScriptSession, mut call: OperationCall<'_>) -> Result<OperationOutput> {
+fn run_with_screen(
+    session: &ScriptSession,
+    demand: &VerdictDemand,
+    mut call: OperationCall<'_>,
+) -> Result<OperationOutput> {
     let entry = call.entry;
     if entry.has_param(YES) && session.audience().has_confirmed {
         call.args.insert(YES, true);
@@ -165,7 +179,10 @@ fn run_with_screen(session: &ScriptSession, mut call: OperationCall<'_>) -> Resu
     let output = lend_terminal(session, style, |terminal| {
         session.driver()?.run_call(OperationCall { terminal, events: &events, ..call })
     })?;
-    if let (Some(screen), OperationOutput::Value(value)) = (kept.take_screen(), &output) {
+    let screen = kept.take_screen();
+    demand.check_output(&output, screen.as_ref())?;
+
+    if let (Some(screen), OperationOutput::Value(value)) = (screen, &output) {
         if is_reported {
             (session.setup.events)(&OperationEvent::Summary { message: screen.answer.clone() });
         }

@@ -21,6 +21,9 @@ pub fn list_run_options() -> impl Iterator<Item = String> {
     list_source_params().map(|param| param.name.replace('_', "-")).chain(own)
 }
 
+/// Marks the value of the script's own option `dry_run`. A call that gets it acts in the real run, unlike one with `dry_run: true`.
+pub(super) const DRY_RUN_TAG: i32 = 0x6574_0000;
+
 /// Registers the function.
 pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let describe = |params: &[&str]| {
@@ -46,9 +49,14 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let call = move |ctx: &NativeCallContext<'_>, words: Array, defaults: Map| -> EngineResult<Map> {
         shared.mark_arguments_read();
         let parsed = parse_arguments(&shared.setup, words, defaults);
-        let parsed = parsed.map_err(|error| to_engine_error(error, &shared, Some(ctx)))?;
+        let mut parsed = parsed.map_err(|error| to_engine_error(error, &shared, Some(ctx)))?;
         let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
         shared.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
+        for (name, value) in &mut parsed {
+            if is_dry_run_flag(&flag_name(name)) {
+                value.set_tag(DRY_RUN_TAG);
+            }
+        }
         Ok(parsed)
     };
     let short = call.clone();

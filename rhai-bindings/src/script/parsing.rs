@@ -14,7 +14,7 @@ pub(super) const CAUGHT_SUFFIX: &str = "$caught";
 
 /// The methods that call a closure, and leave their receiver as it is.
 const READING_METHODS: &str =
-    "all filter find find_map group_by index_of map order order_by reduce reduce_rev some sum zip";
+    "all filter find find_map group_by index_of map max min order order_by reduce reduce_rev some sum zip";
 /// Those that change it.
 const CHANGING_METHODS: &str = "dedup drain for_each retain sort sort_by";
 

@@ -32,6 +32,8 @@ args! {
         env: Option<AnyValue>,
         /// Also show the program's output while it runs.
         live: bool,
+        /// Throw `command_failed` unless the exit code is 0.
+        check: bool,
         /// Time limit.
         timeout: Option<ElapsedTime>,
         /// Print the command instead of running it, and return success. No capability is required.
@@ -69,6 +71,39 @@ enum RunProgramError {
     #[error("{program} did not exit within {limit}")]
     #[info(code = "command_timeout")]
     Timeout { program: String, limit: ElapsedTime },
+}
+
+/// Checks the result of a program, which may be real or simulated.
+///
+/// # Errors
+/// The program has failed.
+pub(crate) fn check_success(words: &[String], result: &Value) -> Result<()> {
+    let field = |name: &str| result.as_record()?.get(name);
+    if field("success") == Some(&Value::Bool(true)) && field("status") == Some(&Value::Int(0)) {
+        return Ok(());
+    }
+
+    let status = if let Some(Value::Int(status)) = field("status") { Some(*status) } else { None };
+    let last_line = |name: &str| field(name)?.as_text()?.trim_end().lines().next_back();
+    let output = last_line("stderr").or(last_line("stdout")).unwrap_or_default().to_owned();
+    Err(CommandFailed { command: shell_words::join(words), status, output }.into())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the command {command:?} failed{}{}", describe_status(*status), describe_output(output))]
+#[info(code = "command_failed")]
+struct CommandFailed {
+    command: String,
+    status: Option<i64>,
+    output: String,
+}
+
+fn describe_status(status: Option<i64>) -> String {
+    status.map_or_else(|| " (terminated by a signal)".to_owned(), |status| format!(" with exit code {status}"))
+}
+
+fn describe_output(output: &str) -> String {
+    if output.is_empty() { String::new() } else { format!(": {output}") }
 }
 
 /// Reads the argument `env`.

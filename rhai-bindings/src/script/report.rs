@@ -13,6 +13,7 @@ use serde_json::Value as Json;
 use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
 use crate::script::check::ScriptFinding;
+use crate::script::command_hint::suggest_rhai_call;
 use crate::script::docs;
 use crate::script::engine::{Interpreter, MAX_CALL_LEVELS, ScriptFailure};
 use crate::script::error::{ETCD_ERROR, describe_error};
@@ -159,7 +160,7 @@ impl Interpreter {
                 "there is no finally; call defer(|| …) before the code that needs the cleanup"
             }
             _ if rest.starts_with(':') && !before.contains("#{") => "a map begins with #{, as in #{ prefix: \"/a\" }",
-            other => return wrong_character_help(other),
+            other => return suggest_rhai_call(before, rest).or_else(|| wrong_character_help(other)),
         };
         Some(help.to_owned())
     }

@@ -24,7 +24,7 @@ use rhai::{
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::operations::{check_allowed, read_arguments};
-use crate::script::program::{ProgramArgs, ProgramResult, list_variables, run_program};
+use crate::script::program::{ProgramArgs, ProgramResult, check_success, list_variables, run_program};
 use crate::script::session::ScriptSession;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
@@ -318,14 +318,19 @@ fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
         let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
         return to_value(&skipped).map_err(Error::internal);
     }
-    call.execute(&args, || {
+    let result = call.execute(&args, || {
         if call.dry_run.is_none() && call.session.is_dry_run() {
             let name = program.words.first().map_or("", String::as_str);
             call.session.debug(&format!("dry run: {name} runs anyway, because the call of run has no dry_run"));
         }
-        let result = call.session.driver()?.block_on(run_program(call.session, program, env))?;
+        let result = call.session.driver()?.block_on(run_program(call.session, program.clone(), env))?;
         to_value(&result).map_err(Error::internal)
-    })
+    })?;
+
+    if program.check {
+        check_success(&program.words, &result)?;
+    }
+    Ok(result)
 }
 
 fn webhook(call: &IoCall<'_>, args: Record) -> Result<Value> {

@@ -13,6 +13,7 @@ use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationRunner;
+use etcdsh_core::observe::prediction::ScriptPrediction;
 use etcdsh_core::profile::{self, SettingLayers};
 use etcdsh_core::spec::Capability;
 use etcdsh_core::units::{UtcTimestamp, escape_text};
@@ -135,6 +136,8 @@ pub struct ScriptSession {
     has_printed: AtomicBool,
     /// True once the dry run of the script has made a change a dry run.
     pub(super) has_held_back: AtomicBool,
+    /// What those changes would have done.
+    pub(super) prediction: ScriptPrediction,
     /// True once an operation has been called that may change something.
     pub(crate) has_effect: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
@@ -162,6 +165,7 @@ impl ScriptSession {
             has_read_words,
             has_printed,
             has_held_back: AtomicBool::new(false),
+            prediction: ScriptPrediction::default(),
             has_effect: AtomicBool::new(false),
             declared_dry_run,
             script_io,

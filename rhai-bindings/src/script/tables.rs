@@ -89,7 +89,7 @@ pub(super) fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgu
 
 /// A cell in the order of sorting. Cells of different types are sorted by their type.
 #[derive(PartialEq, PartialOrd)]
-enum SortKey {
+pub(super) enum SortKey {
     Number(f64, i64),
     Time(i64),
     Text(String),
@@ -101,7 +101,7 @@ impl SortKey {
         clippy::cast_precision_loss,
         reason = "the integer itself orders those that are rounded to the same float"
     )]
-    fn new(cell: &Dynamic) -> Self {
+    pub(super) fn new(cell: &Dynamic) -> Self {
         match (cell.as_int(), cell.as_float()) {
             (Ok(number), _) => SortKey::Number(number as f64, number),
             (_, Ok(number)) if !number.is_nan() => SortKey::Number(number, 0),

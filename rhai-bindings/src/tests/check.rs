@@ -131,6 +131,14 @@ fn examples_of_operations_have_no_mistakes() {
 }
 
 #[rstest]
+#[case("for m in [] { defrag --members $m.name }", "etcd.defrag(#{ members: m.name })")]
+#[case("for m in [] { member remove $m.name --dry-run; }", "etcd.member_remove(m.name, #{ dry_run: true })")]
+#[case("if true { leader move infra1 }", "etcd.leader_move(\"infra1\")")]
+fn a_command_in_a_block_gets_its_call(#[case] script: &str, #[case] call: &str) {
+    assert!(error_report(script).contains(call), "{}", error_report(script));
+}
+
+#[rstest]
 #[case("etcd.get('/a')")]
 #[case("etcd.backup_list(~/backups)")]
 #[case("let a = \u{201c}x\u{201d};")]
@@ -153,6 +161,13 @@ fn unquoted_strings_get_help(#[case] script: &str) {
 #[case(r#"print(run(["sh", "-c", "echo ${HOME}", `%s\n`]).stdout + "a\\n".regex_replace(`\n`, "${1}"));"#, "")]
 #[case(r#"run(["true"]);"#, "ignored_result")]
 #[case(r#"fn f() { run(["true"]); } for a in args { if a == "" { f(); } }"#, "ignored_result")]
+#[case(r#"run(["true"], #{ check: true }); let done = run(["true"], #{ check: true });"#, "")]
+#[case(r#"etcd.health(); let answer = etcd.can("restart", "a");"#, "ignored_result ignored_result")]
+#[case(r#"for file in args { etcd.snapshot_verify(file) } etcd.quorum();"#, "ignored_result ignored_result")]
+#[case(r#"etcd.change_lock("a", || { etcd.health(); etcd.defrag(); });"#, "ignored_result")]
+#[case(r#"etcd.health(#{ wait: "1s" }); etcd.quorum(#{ fail_on: "error" }); etcd.defrag(); etcd.doctor()"#, "")]
+#[case(r#"etcd.health(#{ fail_on: "eror" });"#, "invalid_argument")]
+#[case(r#"etcd.status().max("db_sise")"#, "unknown_field")]
 #[case(r#"let done = run(["true"]);"#, "ignored_result")]
 #[case(r#"fn f() { run(["true"]) } let _ignored = run(["true"]); print(f().success); defer(|| run(["true"]));"#, "")]
 #[case(r#"options(#{ dry_run: false }); fn f() { run(["true"]).success } f()"#, "missing_dry_run")]

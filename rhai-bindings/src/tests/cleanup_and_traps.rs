@@ -60,6 +60,9 @@ fn whatever_is_caught_has_the_fields_of_an_error(#[case] call: &str, #[case] exp
 #[case("let rows = [1]; let f = || rows.map(|it| rows.len()); rows.push(2); f.call()", "[2, 2]")]
 #[case("fn f(rows) { rows.filter(|a| rows.some(|b| b > a)) } f([1, 2])", "[1]")]
 #[case("let f = (); f = |n| if n == 0 { 0 } else { call(f, n - 1) + 1 }; call(f, 2)", "2")]
+#[case("[[2, (), 10, 2.5].max(), [2, (), 0.5].min(), [].max(), max(1, 2)]", "[10, 0.5, (), 2]")]
+#[case(r#"[etcd.test_count(3).max("number"), ["bb", "c"].min(|text| text.len())]"#, "[2, 1]")]
+#[case(r#"format_time("2027-01-01T23:30:00-01:00", "%a %u %Y%m%d-%H%M")"#, r#""Sat 6 20270102-0030""#)]
 #[case("[[1, 2].last(), [].last(), etcd.test_count(3).last().number]", "[2, (), 2]")]
 #[case(
     "[[1, 2, ()].sum(), [1, 0.5].sum(), etcd.test_count(4).sum(\"number\"), [1].sum(|it| it * 2)]",
@@ -106,4 +109,15 @@ fn program_gets_variables_and_shows_its_output() {
     let script = r#"run(["sh", "-c", "echo $A"], #{ env: #{ A: 1 }, cwd: "/", live: true }).stdout"#;
     assert_eq!(interpreter.run("test", script).unwrap().to_string(), "1\n");
     assert_eq!(*printed.lock().unwrap(), ["1"]);
+}
+
+#[rstest]
+#[case(r#"[1, "2"].max()"#, "invalid_argument")]
+#[case("[#{ a: 1 }].min()", "invalid_argument")]
+#[case(r#"format_time(now(), "%Q")"#, "invalid_argument")]
+#[case(r#"format_time("%F", now())"#, "invalid_argument")]
+#[case(r#"run(["true"], #{ check: true }); run(["false"]); throw 1"#, "thrown")]
+#[case(r#"run(["false"], #{ check: true })"#, "command_failed")]
+fn wrong_values_and_checked_programs_throw(#[case] call: &str, #[case] code: &str) {
+    assert_eq!(run_to_end(&format!("try {{ {call}; }} catch (error) {{ print(error.code); }}")), format!("{code}: ok"));
 }

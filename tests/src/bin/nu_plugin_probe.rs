@@ -43,6 +43,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         runs_after_expiry: false,
         read_only_hosts: HostReading::Never,
         examines_hosts: false,
+        shows_prediction: false,
         runs_until_stopped: false,
         multi_cluster: None,
         examples: &[],

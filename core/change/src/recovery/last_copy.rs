@@ -5,6 +5,7 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_host::DataOwner;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hash::MemberHasher;
+use etcdsh_observe::prediction::find_real_view;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::evidence::ClusterEvidence;
 use etcdsh_observe::state::gather::gather_about;
@@ -24,6 +25,9 @@ pub async fn refuse_last_copy(
     name: &str,
     hasher: MemberHasher,
 ) -> Result<Option<StepRefusal>> {
+    let real = find_real_view(ctx, view);
+    let view = real.as_ref().unwrap_or(view);
+
     let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
     let differs = view.inputs.comparison.as_ref().is_some_and(|it| it.is_undecided || !it.differing.is_empty());
     // A host that does not respond has a refusal of its own.

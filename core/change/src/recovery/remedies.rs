@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use etcdsh_base::error::Result;
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::prediction::find_real_view;
 use etcdsh_observe::state::gather::{gather_quickly, has_same_faults, observe_briefly};
 use etcdsh_observe::state::{ClusterAdvice, MemberState};
 use etcdsh_observe::view::ClusterView;
@@ -18,6 +19,10 @@ use super::endpoints::find_lone_member;
 /// # Errors
 /// The call was interrupted.
 pub async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    // The hosts would contradict a prediction.
+    if find_real_view(ctx, view).is_some() {
+        return Ok(());
+    }
     if let Some(replay) = ctx.replay() {
         let recording = replay.lock();
         view.diagnosis.clone_from(&recording.facts.view.diagnosis);

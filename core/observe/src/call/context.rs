@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::call::confirmation::PendingConfirmation;
 use crate::call::data_source::DbFile;
+use crate::prediction::PredictionUse;
 use crate::replay::Replay;
 
 /// Token that Ctrl-C cancels; each call has its own.
@@ -159,6 +160,8 @@ pub struct CallContext<'a> {
     pub predicts_result: bool,
     /// True if an earlier change of the script was only a dry run.
     pub follows_dry_run: bool,
+    /// Present if the call sees the cluster as the earlier changes of a script's dry run would have left it.
+    pub prediction: Option<PredictionUse<'a>>,
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub simulated_runs: Option<SimulatedRunsFn<'a>>,
     pub stop_closure: Option<StopFn>,
@@ -195,6 +198,7 @@ impl<'a> CallContext<'a> {
             has_larger_backup: |_, _| Box::pin(std::future::ready(false)),
             predicts_result: false,
             follows_dry_run: false,
+            prediction: None,
             simulated_runs: None,
             stop_closure: None,
             new_password: OnceLock::new(),
@@ -383,6 +387,7 @@ impl CallContext<'_> {
             has_larger_backup: self.has_larger_backup,
             predicts_result: self.predicts_result,
             follows_dry_run: self.follows_dry_run,
+            prediction: self.prediction,
             simulated_runs: self.simulated_runs,
             stop_closure: self.stop_closure.clone(),
             new_password: OnceLock::new(),

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use etcdsh_base::args::{Args, BadArgument, DRY_RUN, Kind, Param, ParamList, complete_args};
+use etcdsh_base::args::{Args, BadArgument, ColumnRole, DRY_RUN, Kind, Param, ParamList, complete_args};
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::report::{OperationOutput, OperationReport, ReportShape};
@@ -165,6 +165,11 @@ impl CatalogueEntry {
     /// Returns true if the operation has a dry run.
     pub fn has_dry_run(&self) -> bool {
         self.has_param(DRY_RUN)
+    }
+
+    /// Returns true if the result has a column that says whether something is wrong.
+    pub fn has_verdict(&self) -> bool {
+        self.shape.columns().iter().any(|column| column.role == ColumnRole::Verdict)
     }
 
     pub fn has_param(&self, name: &str) -> bool {

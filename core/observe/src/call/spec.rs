@@ -28,6 +28,8 @@ pub struct OperationSpec {
     pub runs_after_expiry: bool,
     /// True for a check that reads the hosts of the members.
     pub examines_hosts: bool,
+    /// True for a read that, in the dry run of a script, shows the predicted result of the earlier changes.
+    pub shows_prediction: bool,
     /// When it reads the hosts that no change may use.
     pub read_only_hosts: HostReading,
     /// It runs until Ctrl-C, which is then a normal exit.

@@ -31,6 +31,7 @@ use super::metrics::MemberMetrics;
 use super::samples::{DoctorSample, read_doctor_samples};
 use crate::call::context::CallContext;
 use crate::hosts::{describe_late_host, observe_hosts_within};
+use crate::prediction::is_only_predicted;
 use crate::revision_samples::{find_last_sample, list_terms};
 use crate::unreachable_cluster::{NO_RESPONSE_CODES, observe_with_hosts};
 use crate::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
@@ -471,6 +472,9 @@ pub async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<C
     let cluster = ctx.require_cluster()?;
     let mut facts = ClusterFacts::from_profile(cluster.profile(), view);
     let samplings = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
+        if is_only_predicted(ctx, member.member.id) {
+            return;
+        }
         if member.known_status().is_some() {
             known.settings = read_flags(cluster, member).await;
         }
@@ -808,6 +812,9 @@ pub async fn add_process_facts(
     member: &MemberView,
     known: &mut MemberFacts,
 ) {
+    if is_only_predicted(ctx, member.member.id) {
+        return;
+    }
     if let Some(replay) = ctx.replay()
         && let Some(recorded) = replay.lock().facts.members.iter().find(|other| other.id == known.id)
     {

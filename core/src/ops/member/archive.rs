@@ -42,8 +42,7 @@ impl ClusterChange for MemberArchive {
         }
         driver.check_preflight(ctx, None).await?;
 
-        // After the earlier steps of a script's dry run, the disk is not in the predicted state.
-        if view.process_state(name) == Some(HostProcessState::Stopped) && !ctx.follows_dry_run {
+        if view.process_state(name) == Some(HostProcessState::Stopped) {
             let hasher = MemberHasher::new(NeededMember::UseSnapshot);
             view.inputs.last_copy = refuse_last_copy(ctx, view, name, hasher).await?;
         }

@@ -9,6 +9,7 @@ use etcdsh_change::refusals::refuse_futile_starts;
 use etcdsh_change::{ChangeArgs, ChangeReport, HostRequirements};
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files_of;
+use etcdsh_observe::prediction::find_real_view;
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 
 use super::target::{MemberStepArgs, StepTarget};
@@ -143,7 +144,10 @@ async fn examine_host(
 
     // The guards refuse missing data. After the earlier steps of a script's dry run, the disk is not in the predicted
     // state.
-    if !listed.member.has_started() || view.host_data(name) == Some(&DataOwner::None) || ctx.follows_dry_run {
+    if !listed.member.has_started()
+        || view.host_data(name) == Some(&DataOwner::None)
+        || find_real_view(ctx, view).is_some()
+    {
         return Ok(());
     }
 

@@ -4,6 +4,7 @@
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::catalogue::{CLOSURE_RECORDS, COMMAND_PARAM};
 use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
+use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::member::MemberRef;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::{Capability, OperationTarget};
@@ -35,7 +36,8 @@ struct NamedArgument<'a> {
 impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_operation(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
         let args = site.args.get(1..).unwrap_or_default();
-        let given = self.inspect_arguments(entry.spec.name, entry.param_list, args, site.pos);
+        let given = self.inspect_arguments(entry.spec.name, list_script_params(entry), args, site.pos);
+        self.note_verdict(entry, site);
         let is_multi_cluster = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
         if is_multi_cluster
             && entry.spec.multi_cluster.is_none()

@@ -285,7 +285,7 @@ impl<'a> FlowChecker<'a> {
             }
             ("regex_find_all", _) => Some((ScriptType::list_of(TEXT), None)),
             (
-                "sum" | "group_by",
+                "sum" | "min" | "max" | "group_by",
                 [rows @ (ScriptType::List(item) | ScriptType::Rows(item)), column @ ScriptType::Text(_)],
             ) => {
                 self.choose_columns(site, rows, column);
@@ -296,7 +296,11 @@ impl<'a> FlowChecker<'a> {
                     .filter(|cell| matches!(cell, ScriptType::Int(..)))
                     .map_or(ScriptType::Any, |it| it.without_value());
                 Some((
-                    if site.name == "sum" { sum } else { ScriptType::open_map(ScriptType::list_of((**item).clone())) },
+                    if site.name == "group_by" {
+                        ScriptType::open_map(ScriptType::list_of((**item).clone()))
+                    } else {
+                        sum
+                    },
                     None,
                 ))
             }
@@ -344,7 +348,7 @@ impl<'a> FlowChecker<'a> {
                 "map" | "filter" | "find" | "find_map" | "some" | "all" | "retain" | "drain" | "index_of" => {
                     (vec![item, &INTEGER], (!has_params).then_some(item))
                 }
-                "sum" | "group_by" => (vec![item], None),
+                "sum" | "min" | "max" | "group_by" => (vec![item], None),
                 _ => (Vec::new(), None),
             };
             if !passed.is_empty() {

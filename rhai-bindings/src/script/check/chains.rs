@@ -10,8 +10,8 @@ use crate::script::docs::{call_usage, find_operation};
 /// The methods that only change their receiver, and those that read a stream to its end.
 const CHANGING_METHODS: [&str; 10] =
     ["push", "append", "insert", "set", "clear", "mixin", "sort", "reverse", "trim", "replace"];
-const TAKING_METHODS: [&str; 9] =
-    ["len", "to_array", "sum", "last", "group_by", "sort_by", "table", "to_json", "to_csv"];
+const TAKING_METHODS: [&str; 11] =
+    ["len", "to_array", "sum", "min", "max", "last", "group_by", "sort_by", "table", "to_json", "to_csv"];
 
 /// One step of a chain.
 #[derive(Clone, Copy)]

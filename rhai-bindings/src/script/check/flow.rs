@@ -167,7 +167,7 @@ impl<'a> FlowChecker<'a> {
                 (self.script, self.script_index, self.is_running) = (script, index, true);
                 self.traps.is_guarded = false;
                 self.walk_block(&script.statements);
-                script.statements.last().into_iter().for_each(|last| self.inspect_unused(last, 0));
+                script.statements.last().into_iter().for_each(|last| self.inspect_last_statement(last));
                 let is_library = index + 1 < self.scripts.len();
                 for function in script.functions.iter().filter(|function| !function.is_closure()) {
                     self.is_running =

@@ -13,7 +13,7 @@ use crate::script::quantities::NumberUnit;
 
 const INTEGER_DIVISION: &str = "integer_division";
 const WRONG_QUOTES: &str = "wrong_quotes";
-const IGNORED_RESULT: &str = "ignored_result";
+pub(super) const IGNORED_RESULT: &str = "ignored_result";
 const MISSING_DRY_RUN: &str = "missing_dry_run";
 const LOST_CHANGE: &str = "lost_change";
 const TEXT_AS_NUMBER: &str = "string_as_number";
@@ -48,6 +48,10 @@ pub(super) struct TrapState {
     /// True in the arguments of a function that has escape sequences of its own.
     pub(super) has_own_escapes: bool,
     pub(super) loops: usize,
+    /// The calls that only return their verdict, by script and position, with the name of the function.
+    pub(super) verdicts: HashMap<(usize, Position), String>,
+    /// The calls of `run` that have the option `check`.
+    checked_runs: HashSet<(usize, Position)>,
     /// The variables that were read, and those whose last use has changed a part of them.
     pub(super) read: HashSet<ValueSlot>,
     changed: HashMap<ValueSlot, Position>,
@@ -231,8 +235,10 @@ impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_unused(&mut self, statement: &'a Stmt, depth: usize) {
         let call = find_call(statement);
         let last: Vec<&Stmt> = match (statement, call) {
+            (Stmt::Expr(expr), None) => return self.inspect_unread_verdict(expr),
+            (_, Some((_, pos))) if self.traps.checked_runs.contains(&(self.script_index, pos)) => return,
             (_, Some((call, pos))) if call.name == "run" && self.script.find_functions("run").next().is_none() => {
-                let help = "run does not throw if the program fails: test .success, or write let _ignored = run(…)";
+                let help = "run does not throw if the program fails: pass #{ check: true }, or test .success";
                 return self.report(
                     IGNORED_RESULT,
                     "the result of run is ignored".to_owned(),
@@ -254,11 +260,19 @@ impl<'a> FlowChecker<'a> {
 
     /// Checks the declarations of a block at its end.
     pub(super) fn inspect_unread(&mut self, statement: &Stmt, slot: ValueSlot) {
-        if let Stmt::Var(var, flags, _) = statement
-            && matches!(&var.1, Expr::FnCall(call, _) if call.name == "run" && call.namespace.is_empty())
-            && !(var.0.name.starts_with('_')
-                || flags.intersects(ASTFlags::EXPORTED | ASTFlags::CONSTANT)
-                || self.traps.read.contains(&slot))
+        let Stmt::Var(var, flags, _) = statement else { return };
+        if var.0.name.starts_with('_')
+            || flags.intersects(ASTFlags::EXPORTED | ASTFlags::CONSTANT)
+            || self.traps.read.contains(&slot)
+        {
+            return;
+        }
+
+        self.inspect_unread_verdict(&var.1);
+        if let Expr::FnCall(call, pos) = &var.1
+            && call.name == "run"
+            && call.namespace.is_empty()
+            && !self.traps.checked_runs.contains(&(self.script_index, *pos))
         {
             let help = format!("run does not throw if the program fails: test {}.success", var.0.name);
             self.report(IGNORED_RESULT, "the result of run is ignored".to_owned(), Some(help), var.0.pos);
@@ -266,6 +280,12 @@ impl<'a> FlowChecker<'a> {
     }
 
     pub(super) fn inspect_run(&mut self, site: &CallSite<'a>) {
+        if let Some(TypedExpr { value: ScriptType::Map(options), .. }) = site.args.get(1)
+            && options.find_field("check").is_some()
+        {
+            self.traps.checked_runs.insert((self.script_index, site.pos));
+        }
+
         let may_have_dry_run = match site.args.get(1).map(|options| &options.value) {
             Some(ScriptType::Map(options)) => options.find_field(DRY_RUN).is_some(),
             other => other.is_some(),

@@ -75,8 +75,8 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
         "{doctor}"
     );
     let put = draw("put a b");
-    let last_field = put.lines().rfind(|line| line.starts_with('│') && !line.starts_with("│  ")).unwrap();
-    assert!(last_field.starts_with("│ summary") && !put.contains("step 1") && !has_narrow_column(&put), "{put}");
+    let second_field = put.lines().filter(|line| line.starts_with('│')).nth(1).unwrap();
+    assert!(second_field.starts_with("│ summary") && !put.contains("step 1") && !has_narrow_column(&put), "{put}");
 
     // A long cause and a plan are shown too.
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();

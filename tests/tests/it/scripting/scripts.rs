@@ -15,6 +15,7 @@ mod backups;
 mod kubernetes;
 mod refusals;
 mod safety;
+mod sequences;
 
 /// Runs a script of the directory `scripts` in Nushell or Rhai, according to its name.
 fn run_script(cluster: &TestCluster, name: &str, dry: bool, args: &[&str]) -> Output {

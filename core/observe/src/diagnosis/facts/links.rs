@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::{MetricsSource, PORT_TIMEOUT};
 use crate::call::context::CallContext;
 use crate::diagnosis::metrics::MemberMetrics;
+use crate::prediction::is_only_predicted;
 use crate::view::{ClusterView, MemberView, to_i64};
 
 /// Time in which two running members connect. They dial each other every 100 ms.
@@ -48,6 +49,9 @@ impl BrokenLinks {
     async fn sample(ctx: &CallContext<'_>, view: &ClusterView) -> Self {
         let limit = ctx.limits().explicit_or(PORT_TIMEOUT);
         let reads = view.members.iter().filter(|member| is_healthy_voter(member)).map(async |member| {
+            if is_only_predicted(ctx, member.member.id) {
+                return None;
+            }
             let (_, (metrics, _)) = MetricsSource::open(ctx, member, limit).await.ok()?;
             Some((member.member.id, metrics))
         });

@@ -1,0 +1,133 @@
+//! Adds the steps of a dry run to the [prediction](etcdsh_observe::prediction) of its script.
+
+use std::collections::BTreeSet;
+
+use etcdsh_base::error::Result;
+use etcdsh_base::id::MemberId;
+use etcdsh_base::units::KeyBytes;
+use etcdsh_client::rpc::Node;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::keys::{KeySelection, NAMED_KEYS, ObservedKeys};
+use etcdsh_observe::prediction::{AwaitedStart, ClusterPrediction, EffectFn, PredictedWrite, find_prediction};
+use etcdsh_observe::view::{ClusterView, to_i64};
+
+use crate::ChangePlan;
+use crate::actions::{ChangeAction, StartMember, find_reason_to_skip, simulate_step};
+use crate::replay::simulate_with_election;
+
+/// Records an approved plan, if the real run of the script would execute it. Returns the ID of the member that it adds.
+pub(crate) fn record_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView) -> Result<Option<MemberId>> {
+    if !ctx.prediction.is_some_and(|usage| usage.is_step) {
+        return Ok(None);
+    }
+    let Some(mut prediction) = find_prediction(ctx) else { return Ok(None) };
+
+    let mut view = view.clone();
+    let mut added = None;
+    for action in plan.actions() {
+        if find_reason_to_skip(&view, action).is_none() {
+            record_step(&mut prediction, action, &view);
+            simulate_step(&mut view, action);
+        }
+        added = added.or(action.find_added_member(&view));
+    }
+
+    if let Some(difference) = &plan.difference {
+        let mut edits = difference.edits.read_edits()?;
+        while let Some(edit) = edits.read_edit()? {
+            prediction.writes.push(match edit.value {
+                Some(_) => PredictedWrite::Put(edit.key),
+                None => PredictedWrite::Delete(KeySelection::Key(KeyBytes(edit.key))),
+            });
+        }
+    }
+    Ok(added)
+}
+
+fn record_step(prediction: &mut ClusterPrediction, action: &ChangeAction, view: &ClusterView) {
+    match action {
+        ChangeAction::PutKey(put) => prediction.writes.push(PredictedWrite::Put(put.key.0.clone())),
+        ChangeAction::DeleteKeys(deletion) => prediction.writes.push(PredictedWrite::Delete(deletion.keys.clone())),
+        ChangeAction::AddMember(add) => await_start(prediction, &add.name, &add.peer_urls),
+        ChangeAction::StopMember(stop) if let Some(stopped) = view.get(stop.id) => {
+            await_start(prediction, &stop.name, &stopped.member.peer_urls);
+        }
+        _ => {}
+    }
+
+    if !action.traits().writes_keys {
+        prediction.effects.push(build_effect(action.clone(), &prediction.real));
+    }
+}
+
+fn await_start(prediction: &mut ClusterPrediction, name: &str, peer_urls: &[String]) {
+    let action = StartMember { name: name.to_owned(), peer_urls: peer_urls.to_vec() };
+    let start = build_effect(action.into(), &prediction.real);
+
+    prediction.awaited.retain(|earlier| earlier.peer_urls != peer_urls);
+    prediction.awaited.push(AwaitedStart { name: name.to_owned(), peer_urls: peer_urls.to_vec(), start });
+}
+
+fn build_effect(action: ChangeAction, real: &ClusterView) -> EffectFn {
+    let status = real.statuses().next().cloned();
+    Box::new(move |view| simulate_with_election(view, &action, status.as_ref()))
+}
+
+/// Returns whether an earlier step would have written keys. Their revisions cannot be predicted.
+pub(crate) fn follows_writes(ctx: &CallContext<'_>) -> bool {
+    find_prediction(ctx).is_some_and(|prediction| !prediction.writes.is_empty())
+}
+
+/// Corrects an observation by the keys that earlier steps would have created or deleted.
+pub(crate) async fn predict_keys(
+    ctx: &CallContext<'_>,
+    node: &Node,
+    selection: &KeySelection,
+    observed: ObservedKeys,
+) -> Result<ObservedKeys> {
+    let writes = list_writes(ctx, selection);
+    if writes.is_empty() {
+        return Ok(observed);
+    }
+
+    let query = selection.to_query(observed.revision, true);
+    let page = node.read_range(&query, ctx.require_cluster()?.call_deadline()).await?;
+    let mut keys: BTreeSet<_> = page.items.into_iter().map(|item| item.key).collect();
+    for write in writes {
+        match write {
+            PredictedWrite::Put(key) => drop(keys.insert(key)),
+            PredictedWrite::Delete(KeySelection::Key(key)) => drop(keys.remove(&key.0)),
+            PredictedWrite::Delete(deleted) => keys.retain(|key| !is_selected(&deleted, key)),
+        }
+    }
+
+    let is_existing_key = matches!(selection, KeySelection::Key(_)) && !keys.is_empty();
+    Ok(ObservedKeys {
+        count: to_i64(keys.len()),
+        first: keys.into_iter().take(NAMED_KEYS).map(KeyBytes).collect(),
+        mod_revision: is_existing_key.then_some(observed.mod_revision.unwrap_or(observed.revision)),
+        ..observed
+    })
+}
+
+/// Lists the predicted writes that affect a key or a prefix.
+fn list_writes(ctx: &CallContext<'_>, selection: &KeySelection) -> Vec<PredictedWrite> {
+    let Some(prediction) = find_prediction(ctx) else { return Vec::new() };
+
+    let affects = |write: &&PredictedWrite| match write {
+        PredictedWrite::Put(key) => is_selected(selection, key),
+        PredictedWrite::Delete(KeySelection::List(keys)) => keys.iter().any(|key| is_selected(selection, &key.0)),
+        PredictedWrite::Delete(deleted) => {
+            is_selected(selection, deleted.first_key()) || is_selected(deleted, selection.first_key())
+        }
+    };
+    prediction.writes.iter().filter(affects).cloned().collect()
+}
+
+fn is_selected(selection: &KeySelection, key: &[u8]) -> bool {
+    match selection {
+        KeySelection::Key(selected) => selected.0 == key,
+        KeySelection::Prefix(prefix) => key.starts_with(&prefix.0),
+        KeySelection::List(keys) => keys.binary_search_by(|listed| listed.0.as_slice().cmp(key)).is_ok(),
+    }
+}
