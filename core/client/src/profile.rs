@@ -11,7 +11,9 @@ mod limits;
 mod read_only_hosts;
 mod set_layout;
 mod statefulset;
+mod stored_profile;
 mod summary;
+mod toml_text;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,6 +36,7 @@ pub use limits::{DefaultLimit, TimeLimits};
 pub use read_only_hosts::{HostOrigin, ReadOnlyHosts};
 pub use set_layout::SetLayout;
 pub use statefulset::{DEFAULT_ACCESS_IMAGE, MemberPod, StatefulSetHosts, split_object_path};
+pub use stored_profile::StoredProfile;
 pub use summary::{EffectiveSetting, ProfileSummary, SettingOrigin, describe_profiles};
 
 use crate::args::BadArgument;

@@ -129,7 +129,7 @@ fn find_heading(table: &toml_edit::Table) -> Option<usize> {
 }
 
 /// Returns spans that touch each line of an item and of all items in it. A value begins on the line of its key.
-fn list_spans(item: &Item) -> Vec<Range<usize>> {
+pub(super) fn list_spans(item: &Item) -> Vec<Range<usize>> {
     let mut spans = Vec::from_iter(item.as_value().and_then(toml_edit::Value::span));
     for table in list_tables(item) {
         spans.extend(find_heading(table).map(|offset| offset..offset + 1));
@@ -143,11 +143,11 @@ fn append_table(text: &mut String, table: &str) {
     text.extend([if text.is_empty() { "" } else { "\n\n" }, table]);
 }
 
-fn format_key(key: &str) -> String {
+pub(super) fn format_key(key: &str) -> String {
     Table::from_iter([(key.to_owned(), Toml::from(0))]).to_string().trim_end_matches(" = 0\n").to_owned()
 }
 
-fn format_settings(settings: &[(impl AsRef<str>, Toml)]) -> String {
+pub(super) fn format_settings(settings: &[(impl AsRef<str>, Toml)]) -> String {
     settings.iter().map(|(name, value)| format!("{} = {value}\n", format_key(name.as_ref()))).collect()
 }
 
@@ -204,26 +204,31 @@ impl EditedConfig {
     /// # Errors
     /// The file cannot be written.
     pub fn save(&self) -> Result<()> {
-        let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
-        let mut file = create_private_file(&path, &self.text)?;
-        if let Ok(old) = path.metadata() {
-            chown(file.part_path(), Some(old.uid()), Some(old.gid()))
-                .and_then(|()| fs::set_permissions(file.part_path(), old.permissions()))
-                .map_err(|source| FileWriteError::from_io("write", &path, source))?;
-        }
-        file.finish()
+        prepare_replacement(&self.path, self.text.as_bytes())?.finish()
     }
+}
+
+/// Prepares the new content of a file, or of the target of a link, with its owner and mode.
+pub(super) fn prepare_replacement(path: &Path, content: &[u8]) -> Result<NewFile> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let file = create_private_file(&path, content)?;
+    if let Ok(old) = path.metadata() {
+        chown(file.part_path(), Some(old.uid()), Some(old.gid()))
+            .and_then(|()| fs::set_permissions(file.part_path(), old.permissions()))
+            .map_err(|source| FileWriteError::from_io("write", &path, source))?;
+    }
+    Ok(file)
 }
 
 /// Prepares a file with mode 0600, and creates its directory.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn create_private_file(path: &Path, text: &str) -> Result<NewFile> {
+pub fn create_private_file(path: &Path, content: impl AsRef<[u8]>) -> Result<NewFile> {
     let directory = path.parent().unwrap_or(path);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     created.map_err(|source| FileWriteError::from_io("create", directory, source))?;
     let mut file = NewFile::create(path, true)?;
-    file.write(text.as_bytes())?;
+    file.write(content.as_ref())?;
     Ok(file)
 }
