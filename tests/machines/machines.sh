@@ -2,6 +2,7 @@
 # Three Debian machines with systemd, sshd, sudo and etcd, and the operator's machine beside them. Needs root.
 #
 #   machines.sh serve HOME BASE ETCD   boots them, prints a process id, and removes them when its standard input ends
+#   machines.sh serve HOME BASE ETCD N the same with N machines, each with an etcd of its own as a package leaves it
 #   machines.sh on|off|cut HOME N      boots machine N, shuts it down, or cuts its power; in the namespaces of that process
 #
 # All processes, mounts and addresses are in new namespaces, which have no link to the outside. BASE is the Debian of `cargo xtask setup`,
@@ -60,7 +61,10 @@ print_tls() {
 # Three ways in which people set etcd up: 1 has an environment file, 2 a config file, 3 flags.
 write_unit() {
     local root=$lab/$1/root start=/usr/local/bin/etcd more=
-    case $1 in
+    case ${packaged:+package}$1 in
+    package*)
+        more=$'Environment=ETCD_NAME=%H ETCD_DATA_DIR=/var/lib/etcd/default\nEnvironmentFile=-/etc/default/etcd'
+        ;;
     1)
         more=EnvironmentFile=/etc/etcd/etcd.env
         { print_settings 1 && print_tls '' && print_tls peer-; } |
@@ -102,7 +106,8 @@ serve) serve "${@:2}" ;;
 inside)
     set_up_operator "$3"
     install -D "$4" "$lab/programs/usr/local/bin/etcd"
-    for n in 1 2 3; do
+    packaged=${5:-}
+    for n in $(seq "${packaged:-3}"); do
         install_machine $n
         boot $n
     done

@@ -19,6 +19,7 @@ pub mod kubeadm;
 pub mod load;
 pub mod machines;
 pub mod operator;
+pub mod packaged_machines;
 pub mod pages;
 pub mod patroni;
 pub mod ports;

@@ -23,11 +23,14 @@ pub mod restore_cluster;
 pub(crate) mod restore_keys;
 pub mod revoke_lease;
 pub mod save_snapshot;
+pub(crate) mod start_at_boot;
 pub mod start_member;
 pub(crate) mod start_without_quorum;
 pub(crate) mod stop_member;
 mod stop_without_quorum;
 pub(crate) mod update_peer_urls;
+pub(crate) mod update_profile;
+pub mod vacate_host;
 pub(crate) mod write_join_wal;
 pub mod write_keys;
 
@@ -111,6 +114,10 @@ list_actions! {
     move_leader::MoveLeader = "move_leader",
     stop_member::StopMember = "stop_member",
     archive_data::ArchiveData = "set_data_aside",
+    vacate_host::VacateHost = "vacate_host",
+    start_at_boot::EnableAtBoot = "enable_at_boot",
+    start_at_boot::DisableAtBoot = "disable_at_boot",
+    update_profile::UpdateProfile = "update_profile",
     write_join_wal::WriteJoinWal = "write_join_wal",
     start_member::StartMember = "start_member",
     restart_member::RestartMember = "restart_member",

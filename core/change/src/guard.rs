@@ -6,6 +6,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::units::escape_word;
 use etcdsh_base::value::Value;
 use etcdsh_client::rpc::AlarmKind;
+use etcdsh_host::discovery::list_routable;
 use etcdsh_observe::diagnosis::checks::REACH_ALL;
 use etcdsh_observe::diagnosis::finding::add_conditions;
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
@@ -237,6 +238,12 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
 fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
     if view.healthy_voters() < view.voters().count() {
         return suggest_healthy_voters(view, except);
+    }
+    // No voter can join until this one has been restarted with another address.
+    if let [only] = view.members.as_slice()
+        && list_routable(&only.member.peer_urls).next().is_none()
+    {
+        return "clients have no service while the only member is down; override this if they can wait".to_owned();
     }
     "the cluster cannot tolerate any failure; add a voter first, with `member add` and `member promote`".to_owned()
 }

@@ -295,7 +295,7 @@ pub(crate) fn check_data_present(
 #[help(
     "write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that \
      stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other \
-     endpoints, name the profile with `--profile`"
+     endpoints, name the profile with `--profile`. For a host that is no member yet, see docs/guides/members.md"
 )]
 pub struct NoHostDriver {
     pub member: String,

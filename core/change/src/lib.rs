@@ -47,6 +47,8 @@ use etcdsh_base::screen::ResultScreen;
 use etcdsh_base::units::ElapsedTime;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_client::profile::Profile;
+use etcdsh_client::rpc::Cluster;
 use etcdsh_observe::call::context::{CallContext, ResumeState};
 use etcdsh_observe::call::operation::Operation;
 use etcdsh_observe::call::spec::{Capability, OperationSpec};
@@ -56,6 +58,7 @@ use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::prediction::assume_started;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::replaced_cluster::check_not_replaced;
+use etcdsh_observe::unreachable_cluster::find_other_members;
 use etcdsh_observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
 use serde::Serialize;
 
@@ -110,6 +113,16 @@ pub trait ClusterChange: 'static {
     /// Returns the user who gets a new password, if the change sets one. It is read after the plan is approved, and the plan never has it.
     fn password_request(_args: &Self::Args) -> Option<PasswordRequest> {
         None
+    }
+
+    /// Runs before the cluster is observed, and without the lock. Returns the profile for the change, if that needs a host which the
+    /// call's own profile lacks.
+    fn prepare_call(
+        _ctx: &CallContext<'_>,
+        _args: &Self::Args,
+        _options: &ChangeOptions,
+    ) -> impl Future<Output = Result<Option<Profile>>> {
+        std::future::ready(Ok(None))
     }
 
     /// Gathers further data for the plan, and completes the arguments.
@@ -309,6 +322,13 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
             ctx.hosts.may_create.store(true, std::sync::atomic::Ordering::Relaxed);
         }
 
+        let prepared = ctx.run_cancellable(Box::pin(C::prepare_call(ctx, &args.args, &args.options))).await;
+        let extended = match prepared.map_err(Error::mark_not_sent)? {
+            Some(profile) => Some(Box::pin(connect_with(ctx, profile)).await?),
+            None => None,
+        };
+        let ctx = extended.as_ref().unwrap_or(ctx);
+
         let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
         let ctx = for_keys.as_ref().unwrap_or(ctx);
         let is_dry_run = args.options.dry_run;
@@ -374,6 +394,15 @@ async fn run_change<C: ClusterChange>(
         plan => plan?,
     };
     carry_out(ctx, plan, view, options, requirements.unwrap_or_default().closures, password).await
+}
+
+/// Returns the context of the same call with another profile.
+async fn connect_with<'c>(ctx: &'c CallContext<'_>, profile: Profile) -> Result<CallContext<'c>> {
+    let mut connected = ctx.with_cluster(Cluster::new(profile)?.into());
+    connected.resume_state.clone_from(&ctx.resume_state);
+
+    ctx.run_cancellable(find_other_members(&connected)).await?;
+    Ok(connected)
 }
 
 /// Adds what every plan needs to the view: the hosts, the interrupted run, and the comparison of the members.
@@ -475,6 +504,7 @@ async fn report_without_hosts<C: ClusterChange>(
 /// Adds what the interrupted run did to the inputs of planning.
 pub fn add_resume_inputs(view: &mut ClusterView, resumed: Option<&ResumeState>) {
     view.inputs.taken_down = resumed.and_then(|state| resume::find_stopped_member(state, view));
+    view.inputs.retiring = resumed.and_then(resume::find_retiring);
     view.inputs.removed = resumed.map(resume::list_removed).unwrap_or_default();
 }
 

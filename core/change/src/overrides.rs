@@ -65,10 +65,13 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
         "compact" => &[&[MemberNotReached, CorruptAlarm]],
         "alarm disarm" => &[&[MemberNotReached, CorruptAlarm, SpaceNotFree]],
         "leader move" => &[&[MemberNotReached, CorruptAlarm, StalePlan, BadTransferee]],
-        "member add" => &[MEMBERS, LINKS, JOIN],
+        "member add" => &[MEMBERS, LINKS, JOIN, &[DataInUse, DataMissing, DiskFull, LearnerLagging, UnitChanged]],
         "member update" => &[MEMBERS, LINKS, JOIN, &[UpdatePromotesLearner]],
         "member promote" => &[MEMBERS, &[LearnerLagging]],
-        "member remove" => &[MEMBERS, &[LastVoter]],
+        "member remove" => &[
+            MEMBERS,
+            &[LastVoter, DataInUse, ProcessRuns, ProcessUnknown, HistoriesDiffer, WritesMissing, CheckFailed],
+        ],
         "member replace" => &[
             MEMBERS,
             DOWNTIME,

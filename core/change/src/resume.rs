@@ -5,6 +5,7 @@
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_observe::call::context::ResumeState;
+use etcdsh_observe::inputs::RetiringMember;
 use etcdsh_observe::view::ClusterView;
 use serde::Deserialize;
 
@@ -63,4 +64,12 @@ pub(crate) fn list_removed(resumed: &ResumeState) -> Vec<MemberId> {
         _ => None,
     });
     removed.collect()
+}
+
+/// Returns the member whose host the run was going to retire.
+pub(crate) fn find_retiring(resumed: &ResumeState) -> Option<RetiringMember> {
+    resumed.planned.iter().find_map(|step| match ChangeAction::deserialize(step) {
+        Ok(ChangeAction::UpdateProfile(update)) => update.retired,
+        _ => None,
+    })
 }

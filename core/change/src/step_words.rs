@@ -21,9 +21,11 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("delete_keys", "delete {}", "deleted {}"),
     ("delete_role", "delete the role {}", "deleted the role {}"),
     ("delete_user", "delete the user {}", "deleted the user {}"),
+    ("disable_at_boot", "keep {} from starting at boot", ""),
     ("disable_auth", "disable authentication", "disabled authentication"),
     ("disarm_alarm", "disarm the alarm of {}", "disarmed the alarm of {}"),
     ("edit_keys", "edit {}", "edited {}"),
+    ("enable_at_boot", "make {} start at boot", ""),
     ("enable_auth", "enable authentication", "enabled authentication"),
     ("enable_downgrade", "enable the downgrade to {}", "enabled the downgrade to {}"),
     ("fence_members", "stop {}", ""),
@@ -55,6 +57,8 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("stop_member", "stop {}", "stopped {}"),
     ("stop_members", "stop all members", ""),
     ("update_peer_urls", "update the peer URLs of {}", "updated the peer URLs of {}"),
+    ("update_profile", "update the profile", ""),
+    ("vacate_host", "stop the old etcd on the host of {}, and archive its data", ""),
     ("write_join_wal", "write a join WAL for {}", ""),
 ];
 

@@ -9,8 +9,8 @@ use etcdsh_base::value::Value;
 use etcdsh_observe::refusal::StepRefusal;
 
 use crate::actions::{
-    AddMember, ArchiveData, CompactHistory, DeleteKeys, EditKeys, GrantLease, MoveLeader, PutKey, RemoveMember,
-    ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember, StopMember,
+    AddMember, ArchiveData, CompactHistory, DeleteKeys, DisableAtBoot, EditKeys, GrantLease, MoveLeader, PutKey,
+    RemoveMember, ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember, StopMember, VacateHost,
 };
 use crate::report::{ChangeReport, StepReport};
 use crate::step_words::{describe_step, find_words, shorten_target};
@@ -73,6 +73,7 @@ impl ChangeReport {
             let words = match find_words(&step.step) {
                 _ if step.step == MoveLeader::WORD && self.steps.len() > 1 => continue,
                 _ if step.step == ArchiveData::WORD && self.steps.len() == 1 => "archived the data of {}",
+                _ if has_step(DisableAtBoot::WORD, target) => "retired {}",
                 None | Some((_, "")) => continue,
                 _ if has_joined && has_step(RemoveMember::WORD, target) => "replaced {}",
                 _ if has_joined => "added and started {}",
@@ -135,7 +136,7 @@ impl ChangeReport {
     pub fn list_kept_files(&self) -> Vec<String> {
         let describe = |step: &StepReport| match &*step.step {
             SaveSnapshot::WORD => Some(format!("Snapshot from before: {}", step.find_result("path")?.as_text()?)),
-            ArchiveData::WORD => {
+            ArchiveData::WORD | VacateHost::WORD => {
                 Some(format!("Old data of {}: {}", step.target, step.find_result("data_dir_aside")?.as_text()?))
             }
             _ => None,

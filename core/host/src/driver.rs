@@ -15,7 +15,8 @@ use crate::settings::EtcdSettings;
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
-    DATA_KEPT, DataOwner, EtcdProgram, HostProcessState, HostWork, JoinMethod, MemberSite, find_owner_of_missing_dir,
+    BootChange, DATA_KEPT, DataOwner, EtcdProgram, HostProcessState, HostWork, JoinMethod, MemberSite,
+    find_owner_of_missing_dir,
 };
 
 /// The way in which one member is run.
@@ -141,6 +142,21 @@ pub trait ProcessControl: MemberLocation {
 
     /// Reads what the member's supervisor reports. What the driver cannot tell stays unknown.
     async fn read_supervisor(&self, ctx: &CallerContext<'_>) -> Result<SupervisorReport>;
+
+    /// Sets whether the member starts when its host boots.
+    async fn set_start_at_boot(&self, _: &CallerContext<'_>, _starts: bool) -> Result<BootChange> {
+        Ok(BootChange::NotManaged)
+    }
+
+    /// Checks the permission for that.
+    async fn precheck_start_at_boot(&self, _: &CallerContext<'_>, _starts: bool) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks the settings that a new member needs beyond its start settings, as far as they can be read.
+    async fn check_lasting_settings(&self, _: &CallerContext<'_>, _has_remote_peers: bool) -> Result<()> {
+        Ok(())
+    }
 
     /// Returns the path of the member's manifest if it is parked. A kubelet without an API server keeps the pod running
     /// for now.

@@ -123,6 +123,15 @@ pub enum HostWork {
     Restore,
 }
 
+/// The result of setting whether a member starts at boot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BootChange {
+    Made,
+    NotNeeded,
+    /// Something other than the driver decides that.
+    NotManaged,
+}
+
 /// The host driver of one member, whichever the profile names.
 #[derive(Debug, Clone)]
 pub struct MemberDriver(Arc<dyn HostDriver>);
@@ -318,6 +327,13 @@ impl MemberDriver {
     /// Checks that the member can be started with this flag of [`defragment_flag`].
     pub async fn check_defragmenting_start(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<()> {
         self.find_setting_problem(ctx, flag).await?.map_or(Ok(()), |why| Err(self.site().setting_error(why, flag)))
+    }
+
+    /// Checks that the member's data can be archived, and that it can be kept from starting.
+    pub async fn precheck_retirement(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        self.check_can_archive(ctx).await?;
+        self.precheck_work(ctx, HostWork::Replace).await?;
+        self.precheck_start_at_boot(ctx, false).await
     }
 
     /// Tries the commands for some work, before anything is stopped.

@@ -231,6 +231,14 @@ impl Sandbox {
         self.write_profile(&session.state)
     }
 
+    /// Takes a stopped member out of the sandbox and its profile. Its files stay.
+    pub async fn forget_member(&self, name: &str) -> Result<()> {
+        let mut session = self.lock_and_load().await?;
+        session.state.members.retain(|member| member.name != name);
+        session.save_state()?;
+        self.write_profile(&session.state)
+    }
+
     /// Wraps the cluster in a guard that kills its processes when it is dropped.
     pub fn into_guard(self) -> SandboxGuard {
         SandboxGuard(self)

@@ -1,10 +1,11 @@
 //! What is observed for the plan of one change only.
 
+use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::id::{LeaseId, MemberId};
 
 use crate::access::AccessView;
 use crate::keys::{NewValue, ObservedKeys};
-use crate::view::DataComparison;
+use crate::view::{DataComparison, MemberView};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlanInputs {
@@ -20,6 +21,8 @@ pub struct PlanInputs {
     pub live: Option<i64>,
     /// The members that the interrupted run removed, or may have removed.
     pub removed: Vec<MemberId>,
+    /// The member whose host the plan retires. The member list may lack it, or its name.
+    pub retiring: Option<RetiringMember>,
     /// The member that the interrupted run took down, if it does not serve.
     pub taken_down: Option<MemberId>,
     /// The result of comparing the members' data, if the plan depends on it.
@@ -50,4 +53,25 @@ pub struct LeaseView {
     pub id: LeaseId,
     /// The keys that are attached to it; none if the lease does not exist.
     pub keys: Option<Vec<Vec<u8>>>,
+}
+
+/// A member whose host leaves the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct RetiringMember {
+    /// The name of its host in the profile.
+    pub name: String,
+    /// None if it was removed before the first run.
+    pub id: Option<MemberId>,
+    /// The endpoints that it has advertised, or responded at.
+    pub endpoints: Vec<Endpoint>,
+}
+
+impl RetiringMember {
+    pub fn new(name: String, listed: Option<&MemberView>) -> Self {
+        let Some(listed) = listed else { return RetiringMember { name, id: None, endpoints: Vec::new() } };
+
+        let mut endpoints = Endpoint::parse_list(&listed.member.client_urls, false).unwrap_or_default();
+        endpoints.extend(listed.endpoint.clone());
+        RetiringMember { name, id: Some(listed.member.id), endpoints }
+    }
 }

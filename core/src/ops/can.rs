@@ -157,7 +157,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
 }
 
 fn to_replace_args(member: &MemberRef) -> replace::Args {
-    replace::Args { member: member.clone(), name: None, peer_urls: vec![], snapshot: None, host: None }
+    replace::Args { member: member.clone(), name: None, peer_urls: vec![], snapshot: None, host: None, retire: false }
 }
 
 /// Plans the change with its own code, so that `can` and the change agree.
@@ -166,17 +166,24 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
         CheckedChange::Add => {
             let is_free = |name: &String| view.members.iter().all(|m| m.member.name != *name);
             let name = (0..).map(|number| format!("new-{number}")).find(is_free).unwrap_or_default();
-            let args =
-                member::MemberAddArgs { name, peer_urls: vec![member.0.clone()], voter: false, if_missing: false };
+            let args = member::MemberAddArgs {
+                name,
+                peer_urls: vec![member.0.clone()],
+                voter: false,
+                if_missing: false,
+                start: false,
+                ssh: None,
+            };
             // `can` takes the URL in the argument `member`, so the error names that argument.
             member::MemberAdd::plan(view, args).map_err(|error| {
                 let help = error.help().unwrap_or_default();
                 BadArgument::invalid("member", format!("is not a valid peer URL: {error}"), help).into()
             })
         }
-        CheckedChange::Remove => {
-            member::MemberRemove::plan(view, member::MemberRemoveArgs { member: member.clone(), if_exists: false })
-        }
+        CheckedChange::Remove => member::MemberRemove::plan(
+            view,
+            member::MemberRemoveArgs { member: member.clone(), if_exists: false, retire: false },
+        ),
         CheckedChange::Promote => member::MemberPromote::plan(
             view,
             member::MemberPromoteArgs { member: member.clone(), if_missing: false, if_exists: false },

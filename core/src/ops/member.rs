@@ -1,7 +1,11 @@
 //! The operations `member list`, `add`, `promote`, `remove` and `update`.
 
 pub(crate) mod archive;
+mod join;
+mod learner;
+mod platform_steps;
 pub(crate) mod replace;
+mod retire;
 pub(crate) mod start;
 pub(crate) mod stop;
 mod target;
@@ -10,6 +14,10 @@ use etcdsh_base::endpoint::parse_peer_urls;
 use etcdsh_base::member::{NoSuchMember, check_member_name};
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
 use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
+use etcdsh_change::member_hosts::find_unstarted;
+use etcdsh_change::{ChangeOptions, HostRequirements};
+use etcdsh_client::profile::Profile;
+use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::MemberRole;
 
 use super::prelude::*;
@@ -138,12 +146,17 @@ args! {
         /// Name of the new member.
         name: String,
     ) {
-        /// Peer URLs of the new member, for example https://10.0.0.4:2380. Required.
+        /// Peer URLs of the new member, for example https://10.0.0.4:2380. Required, unless `--start` finds them
+        /// on the host.
         peer_urls: Vec<String>,
         /// Add the member directly as a voter, instead of as a learner that is promoted later.
         voter: bool,
         /// Do nothing if a member with this name and these peer URLs has already joined.
         if_missing: bool,
+        /// Also start the member on its host, promote it, enable its unit, and update the profile.
+        start: bool,
+        /// With `--start`, the host of the new member, if the profile does not have it yet.
+        ssh: Option<String>,
     }
 }
 
@@ -152,8 +165,12 @@ pub(crate) struct MemberAdd;
 impl ClusterChange for MemberAdd {
     const SPEC: OperationSpec = OperationSpec {
         name: "member add",
-        summary: "Add a member as a learner.",
-        details: "The command only adds the member to the membership list. Next, start the member with an empty \
+        summary: "Add a member as a learner, or let a new host join.",
+        details: "With `--start`, a host on which etcd is installed becomes a voter: the member is added as a learner, \
+                  started, promoted, compared with the others, set to start at boot, and written to the profile. A \
+                  host whose etcd has keys or other members is refused. After an interruption, run the command \
+                  again.\n\n\
+                  Otherwise it only adds the member to the membership list. Next, start the member with an empty \
                   data directory and the settings in the start column of the report: ETCD_NAME, \
                   ETCD_INITIAL_CLUSTER, ETCD_INITIAL_ADVERTISE_PEER_URLS and ETCD_INITIAL_CLUSTER_STATE.\n\n\
                   A learner does not vote, so adding one cannot break quorum. When the learner has caught up, \
@@ -169,13 +186,30 @@ impl ClusterChange for MemberAdd {
                 dry_run = true
             ),
             example!("Add a learner", name = "infra4", peer_urls = &["https://10.0.0.4:2380"]),
+            example!("Let a new host join as a voter", name = "infra4", start = true, ssh = "root@10.0.0.4"),
         ],
+        value_names: &[("ssh", "USER@HOST")],
         ..changes(Capability::Membership)
     };
     type Args = MemberAddArgs;
 
+    fn host_requirements(args: &MemberAddArgs) -> Option<HostRequirements> {
+        args.start.then(|| HostRequirements { extra_members: vec![args.name.clone()], ..HostRequirements::default() })
+    }
+
+    async fn prepare_call(ctx: &CallContext<'_>, args: &MemberAddArgs, _: &ChangeOptions) -> Result<Option<Profile>> {
+        join::add_host_to_profile(ctx, args).await
+    }
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
+        if args.start {
+            join::examine_host(ctx, view, &mut args).await?;
+        }
+        Ok(args)
+    }
+
     fn plan(view: &ClusterView, args: MemberAddArgs) -> Result<ChangePlan> {
-        let MemberAddArgs { name, peer_urls: given, voter, if_missing } = args;
+        let MemberAddArgs { name, peer_urls: given, voter, if_missing, start, .. } = args;
         let name = check_member_name(name)?;
         let reason = if voter {
             "`--voter` was given"
@@ -183,6 +217,9 @@ impl ClusterChange for MemberAdd {
             "a learner does not vote, so it cannot break quorum while it catches up"
         };
         let peer_urls = parse_peer_urls(&given)?;
+        if start {
+            return join::plan_join(view, name, peer_urls);
+        }
         if if_missing && view.confirmed && view.find_by_peer_urls(&peer_urls).is_some_and(|it| it.member.name == name) {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
@@ -210,10 +247,10 @@ impl ClusterChange for MemberPromote {
         name: "member promote",
         summary: "Promote a learner to a voter.",
         details: "The learner must be at most 100 Raft entries behind the leader. The command waits up to `--wait` \
-                  for it to catch up; `can` and `--dry-run` report the lag instead of waiting. This check is \
+                  for it to start and catch up; `can` and `--dry-run` report the lag instead of waiting. This check is \
                   stricter than that of etcd, which accepts a learner with 90% of the leader's log, even if \
                   millions of entries are missing.\n\n\
-                  The promotion is refused if the learner does not respond. It is also refused if the member is \
+                  The promotion is refused if the learner still does not respond. It is also refused if the member is \
                   already a voter, unless you pass `--if-missing`.",
         search: &["etcdctl", "voter", "learner", "vote"],
         input: Some(PipedInput::Members),
@@ -221,6 +258,22 @@ impl ClusterChange for MemberPromote {
         ..changes(Capability::Membership)
     };
     type Args = MemberPromoteArgs;
+
+    /// Waits before the lock is taken, because `member start` needs that.
+    async fn prepare_call(
+        ctx: &CallContext<'_>,
+        args: &Self::Args,
+        options: &ChangeOptions,
+    ) -> Result<Option<Profile>> {
+        if !options.dry_run && ctx.replay().is_none() && !options.allow.contains(&RefusalCode::LearnerLagging) {
+            learner::wait_for_learner(ctx, &args.member, options.wait.to_duration()).await?;
+        }
+        Ok(None)
+    }
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+        Ok(MemberPromoteArgs { member: learner::resolve_learner(ctx, view, &args.member).await?, ..args })
+    }
 
     fn plan(view: &ClusterView, args: MemberPromoteArgs) -> Result<ChangePlan> {
         if args.if_exists && is_absent(view, &args.member) {
@@ -253,6 +306,8 @@ args! {
     ) {
         /// Do nothing if the member does not exist.
         if_exists: bool,
+        /// Also stop the member, archive its data, disable its unit, and take it out of the profile.
+        retire: bool,
     }
 }
 
@@ -264,6 +319,8 @@ impl ClusterChange for MemberRemove {
         summary: "Remove a member.",
         details: "If the member is the leader, leadership is transferred first. Alarms of removed members are \
                   disarmed. The removal is refused if the remaining voters would have no quorum.\n\n\
+                  Without `--retire`, the member's host and the profile stay as they are. `--retire` also works for \
+                  a member that was removed earlier, while the profile has its host.\n\n\
                   A member ID is never reused. To bring the host back, add it as a new member with an empty data \
                   directory.",
         search: &["etcdctl", "evict", "shrink", "delete"],
@@ -271,17 +328,53 @@ impl ClusterChange for MemberRemove {
         examples: &[
             example!("Show what the removal would do", member = "infra2", dry_run = true),
             example!("Remove a member", member = "infra2"),
+            example!("Remove a member, and take its host out of service", member = "infra2", retire = true),
         ],
         ..destroys(Capability::Membership)
     };
     type Args = MemberRemoveArgs;
 
-    fn plan(view: &ClusterView, MemberRemoveArgs { member, if_exists }: MemberRemoveArgs) -> Result<ChangePlan> {
-        if if_exists && is_absent(view, &member) {
+    fn host_requirements(args: &MemberRemoveArgs) -> Option<HostRequirements> {
+        args.retire
+            .then(|| HostRequirements { extra_members: vec![args.member.0.clone()], ..HostRequirements::default() })
+    }
+
+    async fn prepare_call(ctx: &CallContext<'_>, args: &Self::Args, _: &ChangeOptions) -> Result<Option<Profile>> {
+        if args.retire {
+            platform_steps::check_platform(ctx, false, Some(&args.member))?;
+        }
+        Ok(None)
+    }
+
+    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
+        if args.retire {
+            if let Some(unstarted) = find_unstarted(ctx, view, &args.member.0).await? {
+                args.member = MemberRef(unstarted.member.id.to_string());
+            }
+            retire::observe_retiring(ctx, view, &args.member).await?;
+            retire::compare_retiring(ctx, view, &args.member).await?;
+        }
+        Ok(args)
+    }
+
+    fn plan(
+        view: &ClusterView,
+        MemberRemoveArgs { member, if_exists, retire }: MemberRemoveArgs,
+    ) -> Result<ChangePlan> {
+        if !retire || retire::find_retiring(view, &member).is_none() {
+            return Self::plan_removal(view, &member, if_exists);
+        }
+        retire::plan_retirement(Self::plan_removal(view, &member, true)?, view, &member, None)
+    }
+}
+
+impl MemberRemove {
+    fn plan_removal(view: &ClusterView, member: &MemberRef, if_exists: bool) -> Result<ChangePlan> {
+        if if_exists && is_absent(view, member) {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
         // An interrupted run may have removed the member and left its alarms.
-        let id = view.select_alarm_owner(&member)?;
+        let id = view.select_alarm_owner(member)?;
         // The ID is stored, because another member may get the name.
         let mut plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("member", id.to_string());
         let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);

@@ -120,7 +120,7 @@ fn guards_refuse_dangerous_actions() {
         remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
     promote_member infra9 (9)
       learner_lagging: the learner does not respond, so its lag is unknown
-        remedy: start the learner, and wait until it has caught up
+        remedy: start the learner; its first start needs an empty data directory, or etcd ignores the settings to join
       quorum_at_risk: promoting the learner would leave 2 of 4 voters healthy, but a quorum requires 3
         remedy: make the other voters healthy first: run `cluster recover --dry-run`, which diagnoses all members and shows the way back
       server_would_refuse: etcd would reject the request: etcdserver: can only promote a learner member which is in sync with leader
@@ -146,7 +146,7 @@ fn guards_refuse_dangerous_actions() {
         remedy: check `health` and `member list`
     promote_member infra9 (9)
       learner_lagging: the learner does not respond, so its lag is unknown
-        remedy: start the learner, and wait until it has caught up
+        remedy: start the learner; its first start needs an empty data directory, or etcd ignores the settings to join
       server_would_refuse: etcd would reject the request: etcdserver: can only promote a learner member which is in sync with leader
         remedy: check `health` and `member list`
     update_peer_urls infra9 (9)
@@ -178,8 +178,14 @@ fn invalid_arguments_of_changes() {
     let wanted = |name: &str| MemberRef(name.to_owned());
     let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
     let added = |name: &str, given: &[&str]| {
-        let args =
-            member::MemberAddArgs { name: name.to_owned(), peer_urls: urls(given), voter: false, if_missing: false };
+        let args = member::MemberAddArgs {
+            name: name.to_owned(),
+            peer_urls: urls(given),
+            voter: false,
+            if_missing: false,
+            start: false,
+            ssh: None,
+        };
         member::MemberAdd::plan(&alone, args).map(drop).unwrap_err()
     };
     let errors = [

@@ -56,6 +56,7 @@ fn remaining_steps_follow_from_member_list_and_data() {
         peer_urls: vec![url(2)],
         snapshot: None,
         host: None,
+        retire: false,
     };
     let rest = |steps: &str| format!("save_snapshot {steps}{}{FINISH}", if steps.is_empty() { "" } else { " " });
     let cases = [

@@ -264,8 +264,11 @@ fn only_member_can_move() {
 #[test]
 fn alarms_are_disarmed_with_their_member() {
     let view = with_alarm(view(healthy(), vec![]), 2, AlarmKind::NoSpace);
-    let plan = MemberRemove::plan(&view, member::MemberRemoveArgs { member: args("infra2").member, if_exists: false })
-        .unwrap();
+    let plan = MemberRemove::plan(
+        &view,
+        member::MemberRemoveArgs { member: args("infra2").member, if_exists: false, retire: false },
+    )
+    .unwrap();
     assert_eq!(step_words(&plan), "remove_member disarm_alarm");
     // An alarm of an unknown member does not end with the removal of another one.
     let zero = with_alarm(

@@ -59,7 +59,14 @@ pub(super) fn readded_member(id: u64, state: TestMemberState, learner: bool) -> 
 }
 
 pub(super) fn args(member: &str) -> Args {
-    Args { member: MemberRef(member.to_owned()), name: None, peer_urls: vec![], snapshot: None, host: None }
+    Args {
+        member: MemberRef(member.to_owned()),
+        name: None,
+        peer_urls: vec![],
+        snapshot: None,
+        host: None,
+        retire: false,
+    }
 }
 
 pub(super) fn step_words(plan: &ChangePlan) -> String {

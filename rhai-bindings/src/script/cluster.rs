@@ -2,11 +2,12 @@
 //! `connect` and `open_db`. It is cheap to clone; the driver holds the connections.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_core::Result;
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
-use etcdsh_core::profile::Profile;
+use etcdsh_core::profile::{Profile, StoredProfile};
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Record;
 
@@ -23,13 +24,20 @@ struct ClusterHandleState {
     settings: Option<Record>,
     /// The resolved cluster or file. It is resolved once, so that a script does not switch clusters while it runs.
     source: Mutex<Option<DataSource>>,
+    /// The number of saved profiles when its members were last read.
+    seen_saves: AtomicU64,
 }
 
 impl Cluster {
     /// Creates the handle for the default cluster. The settings are read on first use, so scripts that need no cluster
     /// run without valid settings.
     pub fn from_settings(session: &Arc<ScriptSession>) -> Self {
-        Cluster(Arc::new(ClusterHandleState { session: Arc::clone(session), settings: None, source: Mutex::new(None) }))
+        Cluster(Arc::new(ClusterHandleState {
+            session: Arc::clone(session),
+            settings: None,
+            source: Mutex::new(None),
+            seen_saves: StoredProfile::save_count().into(),
+        }))
     }
 
     /// Creates the handle of the cluster or file that a script names.
@@ -38,7 +46,12 @@ impl Cluster {
     /// A setting is unknown or invalid. The error names its source.
     pub fn from_script(session: &Arc<ScriptSession>, settings: Record) -> Result<Self> {
         let source = Mutex::new(Some(session.resolve_source(settings.clone())?));
-        Ok(Cluster(Arc::new(ClusterHandleState { session: Arc::clone(session), settings: Some(settings), source })))
+        Ok(Cluster(Arc::new(ClusterHandleState {
+            session: Arc::clone(session),
+            settings: Some(settings),
+            source,
+            seen_saves: StoredProfile::save_count().into(),
+        })))
     }
 
     /// Returns the session of the handle.
@@ -52,10 +65,33 @@ impl Cluster {
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_source(&self) -> Result<DataSource> {
         let mut source = self.0.source.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(DataSource::Cluster(profile)) = &mut *source {
+            self.refresh_members(profile)?;
+        }
+
         match &*source {
             Some(source) => Ok(source.clone()),
             None => Ok(source.insert(self.0.session.resolve_default_source()?).clone()),
         }
+    }
+
+    /// Takes over the members that a change of this script has written to the profile.
+    fn refresh_members(&self, profile: &mut Profile) -> Result<()> {
+        let saves = StoredProfile::save_count();
+        if self.0.seen_saves.swap(saves, Ordering::Relaxed) == saves {
+            return Ok(());
+        }
+
+        let current = match &self.0.settings {
+            Some(settings) => self.0.session.resolve_source(settings.clone())?,
+            None => self.0.session.resolve_default_source()?,
+        };
+        if let DataSource::Cluster(current) = current
+            && current.name == profile.name
+        {
+            *profile = current;
+        }
+        Ok(())
     }
 
     /// Returns the settings that select this cluster or file on the command line.

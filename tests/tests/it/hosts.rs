@@ -6,6 +6,7 @@ mod container_units;
 mod cut_off_kubelet;
 mod discovery;
 mod docker;
+mod growing;
 mod hosted_cluster;
 mod interrupted;
 mod join_wal;

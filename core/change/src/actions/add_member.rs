@@ -241,7 +241,11 @@ pub(super) fn check_local_urls(
             let message = format!("{label} has the peer URL {urls}, which members on other hosts cannot reach");
             (
                 message,
-                format!("correct the peer URL with `member update {} --peer-urls URL`", existing.member.command_name()),
+                format!(
+                    "make {label} listen at its host's address, and run `member update {} --peer-urls URL`; \
+                     docs/guides/members.md has the steps",
+                    existing.member.command_name()
+                ),
             )
         }
         None => {
@@ -274,6 +278,11 @@ pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
     let name = learner.map_or_else(|| "MEMBER".to_owned(), |m| m.member.command_name());
     if learner.is_some_and(MemberView::is_serving) {
         format!("promote the existing learner with `member promote {name}`, or remove it with `member remove {name}`")
+    } else if learner.is_some_and(|learner| !learner.member.has_started()) {
+        format!(
+            "add one member at a time: start the learner {name}, and run `member promote {name}`; if it was added by mistake, run \
+             `member remove {name}`"
+        )
     } else {
         format!("remove the unhealthy learner with `member remove {name}`")
     }

@@ -62,7 +62,7 @@ impl Action for PromoteMember {
             ),
             None => (
                 "the learner does not respond, so its lag is unknown".to_owned(),
-                "start the learner, and wait until it has caught up",
+                "start the learner; its first start needs an empty data directory, or etcd ignores the settings to join",
             ),
         };
         refusals.push(refusal(RefusalCode::LearnerLagging, message, remedy));

@@ -7,6 +7,7 @@
 //! persist across reboots: one makes a member that is being replaced join the existing cluster, and two keep a member
 //! that awaits restored data or a join WAL from starting without a WAL.
 
+mod boot;
 mod join;
 mod k3s;
 mod supervisor;
@@ -28,7 +29,7 @@ use crate::settings::{
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
-    DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
+    BootChange, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
 };
 
@@ -247,6 +248,18 @@ impl ProcessControl for SystemdDriver {
             id => format!("_SYSTEMD_INVOCATION_ID={id}"),
         };
         self.read_journal(ctx, &invocation).await
+    }
+
+    async fn set_start_at_boot(&self, ctx: &CallerContext<'_>, starts: bool) -> Result<BootChange> {
+        self.switch_unit_file(ctx, starts).await
+    }
+
+    async fn precheck_start_at_boot(&self, ctx: &CallerContext<'_>, starts: bool) -> Result<()> {
+        self.precheck_unit_file(ctx, starts).await
+    }
+
+    async fn check_lasting_settings(&self, ctx: &CallerContext<'_>, has_remote_peers: bool) -> Result<()> {
+        self.check_name_and_urls(ctx, has_remote_peers).await
     }
 
     async fn read_supervisor(&self, ctx: &CallerContext<'_>) -> Result<SupervisorReport> {

@@ -13,7 +13,8 @@ use etcdsh_change::actions::{
 };
 use etcdsh_change::hosts::{NoHostDriver, observe_member_hosts};
 use etcdsh_change::recovery::refuse_last_copy;
-use etcdsh_change::{HostClosures, HostRequirements, PlanStep};
+use etcdsh_change::{ChangeOptions, HostClosures, HostRequirements, PlanStep};
+use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
@@ -22,6 +23,8 @@ use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use etcdsh_observe::view::{DataComparison, MemberVerdict, same_urls};
 
+use super::platform_steps::check_platform;
+use super::retire::{compare_retiring, find_retiring, observe_retiring, plan_retirement};
 use crate::ops::prelude::*;
 
 args! {
@@ -38,6 +41,8 @@ args! {
         snapshot: Option<PathBuf>,
         /// Closure that stops and starts members and archives their data directories, instead of the profile's `hosts`.
         host: Option<ClosureId>,
+        /// After a move, archive the old member's data, disable its unit, enable the new one, and update the profile.
+        retire: bool,
     }
 }
 
@@ -68,7 +73,8 @@ impl ClusterChange for MemberReplace {
                 "Move a member to another host",
                 member = "infra2",
                 name = "infra4",
-                peer_urls = &["https://10.0.0.4:2380"]
+                peer_urls = &["https://10.0.0.4:2380"],
+                retire = true
             ),
             example!("Replace a member using your own script", member = "infra2", host = HOST_CLOSURE),
         ],
@@ -82,6 +88,13 @@ impl ClusterChange for MemberReplace {
         Some(HostRequirements { closures, extra_members: names })
     }
 
+    async fn prepare_call(ctx: &CallContext<'_>, args: &Args, _: &ChangeOptions) -> Result<Option<Profile>> {
+        if args.retire {
+            check_platform(ctx, true, Some(&args.member))?;
+        }
+        Ok(None)
+    }
+
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
         if args.name.is_none()
             && args.host.is_none()
@@ -91,18 +104,7 @@ impl ClusterChange for MemberReplace {
                 observe_member_hosts(ctx, view, HostClosures::default(), std::slice::from_ref(&name)).await?;
             args.name = Some(name);
         }
-        let (HostRequirements { closures, extra_members: names }, start) =
-            (Self::host_requirements(&args).unwrap_or_default(), Instant::now());
-        // A process that has just started may not have written its member ID yet.
-        let lacks_member_id = |view: &ClusterView| {
-            let mut hosts = names.iter().filter_map(|name| view.hosting.find_host(name)).map(|host| &host.view);
-            hosts
-                .any(|host| host.process == HostProcessState::Running && !matches!(host.data, DataOwner::Member { .. }))
-        };
-        while lacks_member_id(view) && start.elapsed() < MEMBER_ID_WAIT {
-            sleep_cancellable(ctx, MAX_PAUSE).await?;
-            view.hosting = observe_member_hosts(ctx, view, closures, &names).await?;
-        }
+        wait_for_member_ids(ctx, view, &Self::host_requirements(&args).unwrap_or_default().extra_members).await?;
         // A member can respond to all requests and still have different data. Only hashes prove that.
         let by_status = view.inputs.comparison.take();
         let needs_hashes = has_corrupt_alarm(view)
@@ -121,13 +123,23 @@ impl ClusterChange for MemberReplace {
         if let Some(old) = old.filter(|_| ctx.replay().is_none() && args.host.is_none()) {
             view.inputs.last_copy = refuse_last_copy(ctx, view, &old, hasher).await?;
         }
+        if args.retire {
+            observe_retiring(ctx, view, &args.member).await?;
+            if view.select_member(&args.member).is_err() {
+                compare_retiring(ctx, view, &args.member).await?;
+            }
+        }
         Ok(args)
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let args = Args { name: args.name.map(check_member_name).transpose()?, ..args };
         let case = MemberReplacement::from_view(view, &args)?;
-        let plan = case.build_plan(view, args.snapshot)?;
+        let mut plan = case.build_plan(view, args.snapshot.clone())?;
+        if args.retire {
+            case.check_move(view, &args)?;
+            plan = plan_retirement(plan, view, &args.member, Some(case.name.clone()))?;
+        }
         let urls = case.peer_urls.iter().cloned().map(Value::Text).collect();
         let member = case.old.map_or_else(|| args.member.0.clone(), |old| old.member.id.to_string());
         Ok(plan
@@ -143,6 +155,21 @@ fn has_corrupt_alarm(view: &ClusterView) -> bool {
 
 /// Time for a started process to write its member ID to its data directory.
 const MEMBER_ID_WAIT: Duration = Duration::from_secs(3);
+
+/// Observes some hosts again while a process that has just started there has not written its member ID.
+pub(super) async fn wait_for_member_ids(ctx: &CallContext<'_>, view: &mut ClusterView, names: &[String]) -> Result<()> {
+    let lacks_member_id = |view: &ClusterView| {
+        let mut hosts = names.iter().filter_map(|name| view.hosting.find_host(name)).map(|host| &host.view);
+        hosts.any(|host| host.process == HostProcessState::Running && !matches!(host.data, DataOwner::Member { .. }))
+    };
+
+    let start = Instant::now();
+    while lacks_member_id(view) && start.elapsed() < MEMBER_ID_WAIT {
+        sleep_cancellable(ctx, MAX_PAUSE).await?;
+        view.hosting = observe_member_hosts(ctx, view, HostClosures::default(), names).await?;
+    }
+    Ok(())
+}
 
 /// The old and the new member of a replacement.
 struct MemberReplacement<'v> {
@@ -251,6 +278,26 @@ impl<'v> MemberReplacement<'v> {
             .with_step(AwaitHealthy { who: self.new_member() }, "confirm that the new member is healthy"))
     }
 
+    /// Checks that there is an old host to retire. The profile has one host for each name.
+    fn check_move(&self, view: &ClusterView, args: &Args) -> Result<(), BadArgument> {
+        if args.host.is_some() {
+            return Err(BadArgument::invalid(
+                "retire",
+                "cannot be combined with `--host`",
+                "put both hosts into the profile",
+            ));
+        }
+
+        let keeps_name = find_retiring(view, &args.member).is_some_and(|old| old.name == self.name);
+        let keeps_urls =
+            view.select_member(&args.member).is_ok_and(|old| same_urls(&old.member.peer_urls, &self.peer_urls));
+        if keeps_name || keeps_urls {
+            let help = "pass another `--name` and other `--peer-urls`, or omit it";
+            return Err(BadArgument::invalid("retire", "is only for a member that moves to another host", help));
+        }
+        Ok(())
+    }
+
     /// Returns the new member by name and peer URLs, because it may have no ID yet.
     fn new_member(&self) -> MemberSelector {
         MemberSelector::At { name: self.name.clone(), peer_urls: self.peer_urls.clone() }
@@ -299,47 +346,19 @@ impl<'v> MemberReplacement<'v> {
 
     /// Returns the steps that add the new member.
     fn plan_addition(&self, view: &ClusterView) -> Vec<PlanStep> {
-        let name = self.name.clone();
-        let peer_urls = self.peer_urls.clone();
         let mut steps = Vec::new();
-        let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
         if let Some(id) = self.find_stray_process(view) {
-            let name = name.clone();
-            add_step(StopMember { id, name }.into(), "a removed member is still running on the host of the new member");
+            let reason = "a removed member is still running on the host of the new member".to_owned();
+            steps.push(PlanStep { action: StopMember { id, name: self.name.clone() }.into(), reason });
         }
-        let mut new = self.new;
-        if let Some(lost) = new.take_if(|new| !new.is_serving() && view.hosting.lacks_join_wal(&name, new.member.id)) {
-            let reason = "the member that was added earlier lacks its WAL, and only a new one may get a join WAL";
-            add_step(RemoveMember { id: lost.member.id }.into(), reason);
-        }
-        if self.has_foreign_data(view) {
-            let id = match view.host_data(&name) {
-                Some(DataOwner::Member { member, .. }) => Some(*member),
-                _ => self.old.map(|old| old.member.id),
-            };
-            add_step(
-                ArchiveData { name: name.clone(), id, other_cluster: None }.into(),
-                "a new member needs an empty data directory; the old one is archived",
-            );
-        }
-        if new.is_none() {
-            let action = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true }.into();
-            add_step(action, "a learner does not vote, so it cannot break quorum while it catches up");
-            if view.hosting.joins_by_wal(&name) {
-                let write = WriteJoinWal { name: name.clone(), peer_urls: peer_urls.clone(), stored_version: None };
-                add_step(write.into(), WriteJoinWal::REASON);
-            }
-        }
-        if new.is_none_or(|new| !new.is_serving()) {
-            let action = StartMember { name, peer_urls }.into();
-            add_step(action, "the new member copies the data from the leader");
-        }
-        if new.is_none_or(|new| new.member.is_learner) {
-            add_step(
-                PromoteMember { who: self.new_member() }.into(),
-                "make the new member a voter when it has caught up",
-            );
-        }
+
+        let id = match view.host_data(&self.name) {
+            Some(DataOwner::Member { member, .. }) => Some(*member),
+            _ => self.old.map(|old| old.member.id),
+        };
+        let archive =
+            self.has_foreign_data(view).then(|| ArchiveData { name: self.name.clone(), id, other_cluster: None });
+        steps.extend(plan_learner(view, &self.name, &self.peer_urls, self.new, archive));
         steps
     }
 
@@ -365,6 +384,47 @@ impl<'v> MemberReplacement<'v> {
             (_, Some(DataOwner::None) | None) => false,
         }
     }
+}
+
+/// Plans what is left of adding, starting and promoting a member. It is `new` if it is in the member list already.
+pub(super) fn plan_learner(
+    view: &ClusterView,
+    name: &str,
+    peer_urls: &[String],
+    mut new: Option<&MemberView>,
+    archive: Option<ArchiveData>,
+) -> Vec<PlanStep> {
+    let name = name.to_owned();
+    let peer_urls = peer_urls.to_vec();
+    let mut steps = Vec::new();
+    let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
+
+    if let Some(lost) = new.take_if(|new| !new.is_serving() && view.hosting.lacks_join_wal(&name, new.member.id)) {
+        let reason = "the member that was added earlier lacks its WAL, and only a new one may get a join WAL";
+        add_step(RemoveMember { id: lost.member.id }.into(), reason);
+    }
+    if let Some(archive) = archive {
+        add_step(archive.into(), "a new member needs an empty data directory; the old one is archived");
+    }
+
+    if new.is_none() {
+        let action = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true }.into();
+        add_step(action, "a learner does not vote, so it cannot break quorum while it catches up");
+        if view.hosting.joins_by_wal(&name) {
+            let write = WriteJoinWal { name: name.clone(), peer_urls: peer_urls.clone(), stored_version: None };
+            add_step(write.into(), WriteJoinWal::REASON);
+        }
+    }
+
+    if new.is_none_or(|new| !new.is_serving()) {
+        let action = StartMember { name: name.clone(), peer_urls: peer_urls.clone() }.into();
+        add_step(action, "the new member copies the data from the leader");
+    }
+    if new.is_none_or(|new| new.member.is_learner) {
+        let who = MemberSelector::At { name, peer_urls };
+        add_step(PromoteMember { who }.into(), "make the new member a voter when it has caught up");
+    }
+    steps
 }
 
 /// Returns true unless a host driver reports that the host lacks the member's data.

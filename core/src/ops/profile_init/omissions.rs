@@ -64,10 +64,10 @@ pub(super) fn explain_unused_node(survey: &ClusterSurvey, node: &NodeEtcds) -> O
 
     let explanation = match node.choose(None) {
         Ok(etcd) => format!(
-            "its etcd {} is not a member of this cluster. To add it, run `member add {} --peer-urls URL`, start it on an empty data \
-             directory with the settings that this prints, and {REPEAT}",
+            "its etcd {} is not a member of this cluster. To add it, run `member add {} --start --ssh {}`",
             escape_word(etcd.name()),
-            quote_argument(etcd.name())
+            quote_argument(etcd.name()),
+            quote_argument(etcd.ssh_destination().unwrap_or("USER@HOST"))
         ),
         Err(DiscoveryError::NoEtcd { .. }) => {
             format!("it has no etcd. If it is to run a member, install etcd there without starting it, and {REPEAT}")

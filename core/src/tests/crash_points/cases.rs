@@ -189,6 +189,32 @@ pub(super) const COMPACT: CrashCase = build_case::<CompactOperation>(|| build_ar
 pub(super) const ADD: CrashCase =
     build_case::<MemberAdd>(|| build_args([("name", Value::from("infra8")), ("peer_urls", build_list(url(8)))]));
 
+pub(super) const JOIN: CrashCase = CrashCase {
+    access: ModelHostAccess::Drivers,
+    args: || {
+        let name = ("name", Value::from("infra8"));
+        build_args([name, ("peer_urls", build_list(url(8))), ("start", Value::Bool(true)), allow_learners()])
+    },
+    ..ADD
+};
+
+pub(super) const JOIN_USED_HOST: CrashCase =
+    CrashCase { prepare: |cluster| cluster.start_default_etcd("infra8"), ..JOIN };
+
+pub(super) const RETIRE: CrashCase = CrashCase {
+    access: ModelHostAccess::Drivers,
+    ..build_case::<MemberRemove>(|| build_args([("member", Value::from("infra2")), ("retire", Value::Bool(true))]))
+};
+
+pub(super) const MOVE_AND_RETIRE: CrashCase = CrashCase {
+    args: || {
+        let mut args = (MOVE_MEMBER.args)();
+        args.insert("retire", true);
+        args
+    },
+    ..MOVE_MEMBER
+};
+
 pub(super) const PROMOTE: CrashCase = CrashCase {
     needs_learner: true,
     refused: &["invalid_argument"],

@@ -119,6 +119,13 @@ impl ModelCluster {
         self.find_host(name).data = DataOwner::None;
     }
 
+    /// Starts an etcd that has the same IDs as the first member, as if both had begun with default settings.
+    pub(super) fn start_default_etcd(&mut self, name: &str) {
+        let host = self.find_host(name);
+        host.process = HostProcessState::Running;
+        host.data = data_of(1);
+    }
+
     pub(super) fn raise_alarm(&mut self, id: MemberId, kind: AlarmKind) {
         self.state.alarms.push(Alarm { member_id: id, kind });
     }

@@ -124,6 +124,8 @@ fn select_journals(version_index: usize) -> &'static [RemainingJournal] {
 #[rstest]
 #[case::replace(&[REPLACE])]
 #[case::relocate(&[RELOCATE])]
+#[ignore = "slow"]
+#[case::grow_and_shrink(&[procedures::JOIN, procedures::RETIRE, procedures::RELOCATE_AND_RETIRE])]
 #[case::restart(&[RESTART])]
 #[case::space(&[DEFRAG, SPACE])]
 #[case::membership(&[ADD, UPDATE, REMOVE, PROMOTE])]

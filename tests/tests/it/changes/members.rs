@@ -170,7 +170,7 @@ fn check_joining_member(version: &str) {
     let second =
         expect_error(cluster, "member add", json!({ "name": "infra5", "peer_urls": [cluster.find_free_peer_url()] }));
     assert_eq!(second.code(), "server_would_refuse", "{second:?}");
-    let early = expect_error(cluster, "member promote", json!({ "member": added["member_id"] }));
+    let early = expect_error(cluster, "member promote", json!({ "member": added["member_id"], "wait": "1s" }));
     assert_eq!(early.code(), "learner_lagging", "{early:?}");
 
     let newcomer = JoiningMember::start(cluster, &start, &client_url);

@@ -3,16 +3,32 @@
 //! The unit keeps its cluster flags. With them, an etcd that has lost its data exits, instead of serving a cluster of its own.
 
 use etcdsh_base::caller::CallerContext;
-use etcdsh_base::error::Result;
+use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::error::{ErrorInfo, Result, SendState};
+use etcdsh_base::units::escape_word;
 
 use super::{SystemdDriver, UnitState, find_conflict, find_override};
-use crate::settings::{EtcdSettings, etcd_command, split_script};
+use crate::settings::{EtcdSettings, etcd_command, split_script, variable_for_flag};
 use crate::{HostError, HostWork, JoinMethod, ProcessControl, StartConfiguration, find_owner_of_missing_dir};
 
 const USE_JOIN_WAL: &str = "set `join = \"wal\"` in the profile, with which etcd needs no start settings. If etcd gets all its \
                             settings from one environment file, you can set `env_file` to that file instead";
 const CORRECT_NAME: &str =
     "correct --name or ETCD_NAME in the unit, or `hosts` in the profile if that host runs a different member";
+
+/// The URLs that are on localhost by default.
+const LOCAL_URL_FLAGS: [&str; 3] = ["listen-peer-urls", "listen-client-urls", "advertise-client-urls"];
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[info(code = "host_start_configuration", sent = SendState::Never)]
+enum UnitNotPrepared {
+    #[error("{by} has the member name {found}, to which {wanted} would return after a reboot")]
+    #[help("set ETCD_NAME or --name to {wanted} on that host, or call the new member {found}")]
+    OtherName { by: String, found: String, wanted: String },
+    #[error("{by} uses localhost, which other hosts cannot reach")]
+    #[help("on that host, set {variables} to URLs with its address; docs/guides/members.md has an example")]
+    LocalUrls { by: String, variables: String },
+}
 
 /// Everything that decides with which settings a unit starts etcd.
 pub(super) struct UnitSetup {
@@ -45,6 +61,34 @@ impl SystemdDriver {
         match self.explain_ignored_settings(&setup, with) {
             Some(why) => Err(self.site.ignored_error(why, USE_JOIN_WAL)),
             None => Ok(()),
+        }
+    }
+
+    /// Checks that other hosts can reach a new member, and that it keeps its name.
+    pub(super) async fn check_name_and_urls(&self, ctx: &CallerContext<'_>, has_remote_peers: bool) -> Result<()> {
+        let UnitSetup { settings, script, .. } = self.read_join_setup(ctx).await?;
+        let is_unreadable = settings.config_file.is_some() && settings.get("name").is_none();
+        if is_unreadable || !script.is_empty() {
+            return Ok(());
+        }
+
+        let by = self.site.about.clone();
+        let is_loopback = |url: &str| Endpoint::parse(url, false).is_ok_and(|url| url.is_loopback());
+        let is_local = |flag: &&str| settings.get(flag).is_none_or(|urls| urls.split(',').all(is_loopback));
+        let local: Vec<_> = LOCAL_URL_FLAGS.into_iter().filter(is_local).map(variable_for_flag).collect();
+        if has_remote_peers && !local.is_empty() {
+            return Err(UnitNotPrepared::LocalUrls { by, variables: local.join(", ") }.into());
+        }
+
+        // Start settings last only in one of these files, and etcd publishes its name at every start.
+        let is_name_written = settings.config_file.is_some() || self.env_file.is_some();
+        let name = if settings.get("name").is_some() { settings.literal_value("name") } else { Some("default") };
+        match name {
+            Some(name) if name != self.site.member && !is_name_written => {
+                Err(UnitNotPrepared::OtherName { by, found: escape_word(name), wanted: self.site.member.clone() }
+                    .into())
+            }
+            _ => Ok(()),
         }
     }
 

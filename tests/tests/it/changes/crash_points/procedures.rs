@@ -125,6 +125,71 @@ pub(super) const RELOCATE: Procedure = Procedure {
     repeat_errors: &[],
 };
 
+pub(super) const RELOCATE_AND_RETIRE: Procedure = Procedure {
+    points: &[
+        ("acted remove_member", 1),
+        ("acted remove_member", 1),
+        ("acted update_profile", 1),
+        ("step disable_at_boot", 1),
+    ],
+    prepare: |cluster| {
+        let (mut args, before) = (RELOCATE.prepare)(cluster);
+        args["retire"] = json!(true);
+        (args, before)
+    },
+    check: |cluster, before| {
+        (RELOCATE.check)(cluster, before);
+        check_retired(cluster, before["old"].as_str().unwrap());
+    },
+    ..RELOCATE
+};
+
+fn check_retired(cluster: &TestCluster, name: &str) {
+    assert!(!member_ids(cluster).contains_key(name));
+    assert!(!cluster.sandbox.directory().join(format!("{name}.data/member")).exists());
+    assert_eq!(cluster.profile().endpoints.len(), 3);
+}
+
+pub(super) const JOIN: Procedure = Procedure {
+    operation: "member add",
+    versions: ETCD_VERSIONS,
+    min_points: 28,
+    points: &[
+        ("acted add_member", 1),
+        ("acted start_member", 1),
+        ("acted start_member", 1),
+        ("acted promote_member", 1),
+    ],
+    prepare: |cluster| {
+        cluster.run_etcdctl(&["put", "kept", "before"]);
+        (json!({ "name": "infra5", "peer_urls": [cluster.find_free_peer_url()], "start": true }), Json::Null)
+    },
+    check: |cluster, _| {
+        check_old_key(cluster, "infra5");
+        assert_eq!(cluster.call("quorum", json!({})).unwrap()["voters"], 4);
+        cluster.call("member remove", json!({ "member": "infra5", "retire": true })).unwrap();
+    },
+    repeat_errors: &[],
+};
+
+pub(super) const RETIRE: Procedure = Procedure {
+    operation: "member remove",
+    versions: ETCD_VERSIONS,
+    min_points: 20,
+    points: &[
+        ("acted stop_member", 1),
+        ("acted remove_member", 1),
+        ("acted remove_member", 1),
+        ("acted set_data_aside", 1),
+    ],
+    prepare: |cluster| {
+        cluster.call("member add", (JOIN.prepare)(cluster).0).unwrap();
+        (json!({ "member": "infra5", "retire": true }), Json::Null)
+    },
+    check: |cluster, _| check_retired(cluster, "infra5"),
+    repeat_errors: &["member_not_found"],
+};
+
 pub(super) const RESTART: Procedure = Procedure {
     operation: "rolling-restart",
     versions: ETCD_VERSIONS,
