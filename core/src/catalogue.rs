@@ -18,6 +18,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::status::QuorumOperation>(),
     make_entry::<ops::can::CanOperation>(),
     make_entry::<ops::doctor::DoctorOperation>(),
+    make_entry::<ops::metrics::MetricsOperation>(),
     make_entry::<ops::maintain::MaintainOperation>(),
     make_entry::<ops::report::ReportOperation>(),
     make_entry::<ops::record::RecordOperation>(),
@@ -46,6 +47,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::delete::DeleteOperation>>(),
     make_entry::<ChangeOperation<ops::undelete::UndeleteOperation>>(),
     make_entry::<ChangeOperation<ops::import::ImportOperation>>(),
+    make_entry::<ChangeOperation<ops::txn::TxnOperation>>(),
     make_entry::<ops::lock::LockOperation>(),
     make_entry::<ops::lease::LeaseList>(),
     make_entry::<ChangeOperation<ops::lease::LeaseGrant>>(),
@@ -93,6 +95,8 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::member::start::MemberStart>>(),
     make_entry::<ChangeOperation<ops::member::start::MemberRestart>>(),
     make_entry::<ChangeOperation<ops::member::archive::MemberArchive>>(),
+    make_entry::<ops::member::logs::MemberLogs>(),
+    make_entry::<ops::member::exec::MemberExec>(),
     make_entry::<ops::recover::ClusterRecover>(),
     make_entry::<ChangeOperation<ops::leader::LeaderMove>>(),
     make_entry::<ChangeOperation<ops::rolling_restart::RollingRestart>>(),
@@ -314,7 +318,6 @@ mod tests {
     #[case("role get", Some("role list"))]
     #[case("role grant-permission", Some("role grant"))]
     #[case("role revoke-permission", Some("role revoke"))]
-    #[case("txn", None)]
     #[case("user get", Some("user list"))]
     #[case("user grant-role", Some("user grant"))]
     #[case("user passwd", Some("user password"))]

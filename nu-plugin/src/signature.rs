@@ -114,8 +114,6 @@ fn fixed_completion(kind: Kind) -> Option<Completion> {
 fn choose_syntax(param: &Param) -> SyntaxShape {
     match param.kind {
         _ if param.takes_seconds() => SyntaxShape::OneOf(vec![SyntaxShape::Duration, SyntaxShape::Int]),
-        // A record may also be written in JSON.
-        Kind::Map => SyntaxShape::OneOf(vec![SyntaxShape::record(), SyntaxShape::String]),
         kind => syntax_shape(kind),
     }
 }
@@ -140,6 +138,7 @@ fn syntax_shape(kind: Kind) -> SyntaxShape {
             SyntaxShape::OneOf(vec![names, rows, SyntaxShape::record(), SyntaxShape::String])
         }
         Kind::KeyBytes => SyntaxShape::OneOf(vec![SyntaxShape::Binary, SyntaxShape::String]),
+        Kind::Word => SyntaxShape::OneOf(vec![SyntaxShape::Boolean, SyntaxShape::String]),
         Kind::Size => SyntaxShape::Filesize,
         Kind::Elapsed => SyntaxShape::Duration,
         // A duration means that long ago.
@@ -151,7 +150,9 @@ fn syntax_shape(kind: Kind) -> SyntaxShape {
         Kind::List(item) => {
             SyntaxShape::OneOf(vec![SyntaxShape::List(Box::new(syntax_shape(*item))), syntax_shape(*item)])
         }
-        Kind::Record(_) | Kind::Map => SyntaxShape::record(),
+        Kind::Record(_) => SyntaxShape::record(),
+        // A record may also be written as text, such as JSON.
+        Kind::Map => SyntaxShape::OneOf(vec![SyntaxShape::record(), SyntaxShape::String]),
     }
 }
 
@@ -176,7 +177,13 @@ fn column_type(kind: Kind) -> Type {
         Kind::Bool => Type::Bool,
         Kind::Int => Type::Int,
         Kind::Float | Kind::Share => Type::Float,
-        Kind::Text | Kind::Message | Kind::Member | Kind::Profile | Kind::Sandbox | Kind::SandboxMember => Type::String,
+        Kind::Text
+        | Kind::Word
+        | Kind::Message
+        | Kind::Member
+        | Kind::Profile
+        | Kind::Sandbox
+        | Kind::SandboxMember => Type::String,
         Kind::Choice(_) | Kind::Path | Kind::SecretFile | Kind::Run { .. } => Type::String,
         Kind::Size => Type::Filesize,
         Kind::Elapsed => Type::Duration,

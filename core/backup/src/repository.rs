@@ -37,13 +37,16 @@ impl BackupLocation {
         if let Some(replay) = ctx.replay() {
             return recorded::choose_backup_dir(replay, given.as_deref()).map(Self::parse);
         }
-        let doc = "the backup location; a profile can name it as backups";
-        match given {
-            Some(path) => Ok(Self::parse(path)),
-            None => Ok(Self::parse(
-                ctx.require_settings()?.backups.clone().ok_or(BadArgument::Missing { name: "folder", doc })?,
-            )),
+        if let Some(path) = given {
+            return Ok(Self::parse(path));
         }
+
+        let Some(path) = ctx.require_settings()?.backups.clone() else {
+            let help = "pass a backup location, such as /var/backups/etcd or s3://BUCKET/etcd, or add \
+                        backups = \"/var/backups/etcd\" to the profile";
+            return Err(BadArgument::invalid("folder", "is missing", help).into());
+        };
+        Ok(Self::parse(path))
     }
 
     pub fn path(&self) -> &Path {

@@ -441,6 +441,8 @@ pub enum Kind {
     /// A share of a whole, from 0 to 1.
     Share,
     Text,
+    /// An argument of a program. It is never split, and on the command line a list of them follows `--`.
+    Word,
     /// A message from etcdsh, which may mention commands.
     Message,
     /// A key or value of the store: text if it is printable, bytes otherwise.

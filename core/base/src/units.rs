@@ -131,9 +131,12 @@ pub fn format_seconds(nanoseconds: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(nanoseconds).format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// Formats a point in time in UTC, and in the time zone of this host.
+/// Formats a point in time in UTC, and in the time zone of this host if that differs.
 pub fn format_with_local_time(nanoseconds: i64) -> String {
     let local = chrono::DateTime::from_timestamp_nanos(nanoseconds).with_timezone(&chrono::Local);
+    if local.offset().local_minus_utc() == 0 {
+        return format_seconds(nanoseconds);
+    }
     format!("{} (local time {})", format_seconds(nanoseconds), local.format("%Y-%m-%d %H:%M:%S %:z"))
 }
 

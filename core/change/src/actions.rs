@@ -2,6 +2,7 @@
 
 pub mod access;
 pub(crate) mod add_member;
+pub(crate) mod apply_transaction;
 pub(crate) mod archive_data;
 pub mod certificates;
 pub mod check_space;
@@ -22,6 +23,7 @@ pub mod restart_member;
 pub mod restore_cluster;
 pub(crate) mod restore_keys;
 pub mod revoke_lease;
+pub(crate) mod run_program;
 pub mod save_snapshot;
 pub(crate) mod start_at_boot;
 pub mod start_member;
@@ -135,6 +137,8 @@ list_actions! {
     write_keys::DeleteKeys = "delete_keys",
     restore_keys::RestoreKeys = "restore_keys",
     edit_keys::EditKeys = "edit_keys",
+    apply_transaction::ApplyTransaction = "apply_transaction",
+    run_program::RunProgram = "run_program",
     grant_lease::GrantLease = "grant_lease",
     renew_lease::RenewLease = "renew_lease",
     revoke_lease::RevokeLease = "revoke_lease",

@@ -85,7 +85,7 @@ pub async fn observe_host_of(ctx: &CallContext<'_>, view: &mut ClusterView, want
     Ok(name)
 }
 
-async fn find_host_name(ctx: &CallContext<'_>, view: &ClusterView, wanted: &MemberRef) -> Result<String> {
+pub async fn find_host_name(ctx: &CallContext<'_>, view: &ClusterView, wanted: &MemberRef) -> Result<String> {
     let unknown = match view.select_member(wanted) {
         Ok(listed) if listed.member.has_started() => return Ok(listed.member.name.clone()),
         Ok(listed) => {

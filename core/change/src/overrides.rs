@@ -59,7 +59,7 @@ const RECOVER: &[RefusalCode] = &[
 pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
     let groups: &[&[RefusalCode]] = match operation {
         "put" | "edit" | "undelete" => &[&[KubernetesKey, NoSnapshot]],
-        "delete" | "import" | "kube repair" => &[&[KubernetesKey, UnexpectedCount, NoSnapshot]],
+        "delete" | "txn" | "import" | "kube repair" => &[&[KubernetesKey, UnexpectedCount, NoSnapshot]],
         "lease revoke" => &[&[LeaseInUse, KubernetesKey, UnexpectedCount, NoSnapshot]],
         "lease grant" | "lease renew" => &[],
         "compact" => &[&[MemberNotReached, CorruptAlarm]],

@@ -35,6 +35,11 @@ impl PlannedWrites<'_> {
                 ChangeAction::PutKey(put) => {
                     self.add_key(put.key.clone(), plan.new_value.as_ref().map(|new| &*new.value));
                 }
+                ChangeAction::ApplyTransaction(apply) => {
+                    for edit in apply.transaction.edits() {
+                        self.add_key(KeyBytes(edit.key.clone()), edit.value.as_deref());
+                    }
+                }
                 ChangeAction::DeleteKeys(deletion) => self.check_permission(&deletion.keys),
                 ChangeAction::RestoreKeys(_) | ChangeAction::GrantLease(_) => self.needs_space = true,
                 _ => {}

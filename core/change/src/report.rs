@@ -242,6 +242,9 @@ record! {
         /// The ID of the run, for `change show` and `change undo`; null for a dry run.
         #[role(Detail)]
         change_id: Option<String>,
+        /// For `txn`, true if its comparisons held or, for a dry run, hold now.
+        #[role(Detail)]
+        succeeded: Option<bool>,
         /// The revision of the last write to keys; null if there was none.
         #[role(Detail)]
         revision: Option<Revision>,
@@ -260,6 +263,7 @@ impl ChangeReport {
             changed: false,
             change_id: journal.and_then(Path::file_stem).map(|id| id.to_string_lossy().into_owned()),
             revision: None,
+            succeeded: before.inputs.comparisons_hold,
             plan: build_plan_table(plan, before),
             refusals: Vec::new(),
             steps: Vec::new(),
@@ -343,7 +347,9 @@ impl ChangeStopped {
         };
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
         let full = self.source.code() == RefusalCode::SpaceNotFree.word();
-        let run = self.run_id().filter(|_| (self.of > 1 || help.is_none()) && !full && self.operation != "import");
+        let run = self.run_id().filter(|_| {
+            (self.of > 1 || help.is_none()) && !full && !matches!(&*self.operation, "import" | "txn" | "member exec")
+        });
         let closure = if self.by_closure { SAME_CLOSURE } else { "" };
         let profile = self.profile.as_ref().map(|name| format!(" --profile {}", quote_argument(name)));
         let profile = profile.unwrap_or_default();

@@ -19,7 +19,7 @@ use crate::step_words::{describe_step, find_words, shorten_target};
 const LINE_WIDTH: usize = 80;
 
 impl StepReport {
-    fn find_result(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn find_result(&self, name: &str) -> Option<&Value> {
         self.result.as_ref()?.as_record()?.get(name)
     }
 
@@ -33,6 +33,7 @@ impl ChangeReport {
     /// Adds the summary of a run that finished, with what its actions advise.
     pub(crate) fn with_result(self, cluster: &str, took: Duration, advice: Option<String>) -> Self {
         let answer = match self.describe_effects() {
+            _ if let Some(sentence) = self.describe_transaction(cluster) => sentence,
             Some(_) if let Some(sentence) = self.describe_write(cluster) => sentence,
             Some(mut effects) => {
                 effects.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);

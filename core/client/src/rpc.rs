@@ -24,6 +24,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod transaction;
 mod watch;
 mod writer;
 
@@ -64,6 +65,7 @@ pub use page::HttpPage;
 pub use rights::{covers_range, find_certificate_user, ignore_denial};
 pub use server_report::ServerReport;
 pub use snapshot::{SnapshotChunk, SnapshotStream};
+pub use transaction::{ComparedField, ComparisonOperator, KeyComparison, KeyTransaction, TransactionOutcome};
 pub use watch::{KeyChange, KeyChangeStream, WatchEvent, WatchQuery, WatchScope};
 pub use writer::{AccessChange, ClusterWriter, CreatedKeys, KeyEdit, LeaseLock, LeaseLockHolder, SandboxClient};
 

@@ -10,7 +10,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::member::StartConfiguration;
 
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
-use crate::machine::EtcdProcess;
+use crate::machine::{CommandOutput, EtcdProcess, UserProgram};
 use crate::settings::EtcdSettings;
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
@@ -134,10 +134,18 @@ pub trait ProcessControl: MemberLocation {
         Ok(None)
     }
 
-    /// Returns the end of the member's log.
+    /// Returns the end of the log of the member's last process.
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         let Some(file) = &self.site().log else { return Ok(Vec::new()) };
         self.site().machine.read_last_lines(ctx, file).await
+    }
+
+    /// Returns at least the last `count` lines that the log has, also of earlier processes, in a format of `LogLine`.
+    async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String>;
+
+    /// Runs a program of the user where the member runs. Any exit code is a result.
+    async fn run_program(&self, ctx: &CallerContext<'_>, program: UserProgram<'_>) -> Result<CommandOutput> {
+        program.run_on_host(ctx, &self.site().machine).await
     }
 
     /// Reads what the member's supervisor reports. What the driver cannot tell stays unknown.

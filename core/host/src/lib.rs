@@ -20,7 +20,9 @@ mod drivers;
 mod error;
 mod inspect;
 mod local_copy;
+pub mod log_line;
 mod machine;
+mod member_log;
 mod metrics_port;
 mod port_probe;
 mod process;
@@ -47,6 +49,7 @@ pub use driver::{DiskAccess, EtcdRunner, HostDriver, MemberLocation, ProcessCont
 pub use error::HostError;
 pub use etcdsh_client::profile::JoinMethod;
 pub use inspect::{DiskFacts, MachineFacts};
+pub use machine::{CommandOutput, UserProgram};
 pub use metrics_port::MetricsRoute;
 pub use port_probe::PortReach;
 pub use process::{DataAccess, ExitCause, StartObstacle};

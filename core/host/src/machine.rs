@@ -5,6 +5,7 @@
 //! and the standard output between the marks count. Its error output is for messages.
 
 mod pod_shell;
+mod user_program;
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use tokio::sync::Notify;
 use tokio::time;
 
 pub(crate) use pod_shell::PodShell;
+pub use user_program::UserProgram;
 
 use crate::HostError;
 use crate::local_copy::copy_local_file;
@@ -38,6 +40,8 @@ const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
 const PERSIST: u32 = 60;
 /// The most bytes that a command may print: a MiB, plus some space for login messages.
 const MAX_OUTPUT_BYTES: usize = (1024 + 256) * 1024;
+/// The same for a log, and for a program of the user.
+const LONG_OUTPUT_BYTES: usize = 256 << 20;
 /// The most bytes that a login may print before and after a command whose output is a file.
 const MAX_LOGIN_BYTES: usize = 256 * 1024;
 const HELD_BYTES: usize = 16 * 1024;
@@ -86,6 +90,7 @@ pub(crate) struct HostMachine {
     sockets: PathBuf,
     connect_timeout: Duration,
     timeout: Duration,
+    output_limit: usize,
     /// True if this host's ssh is older than 7.6 and lacks the option `RemoteCommand`.
     is_old_ssh: Arc<AtomicBool>,
     /// True once sudo has refused a shell: its rules name single programs.
@@ -95,16 +100,16 @@ pub(crate) struct HostMachine {
 }
 
 /// The exit code and output of a command.
-#[derive(Debug)]
-pub(crate) struct CommandOutput {
-    pub(crate) code: i32,
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CommandOutput {
+    pub code: i32,
     pub(crate) stdout: Vec<u8>,
-    pub(crate) stderr: String,
+    pub stderr: String,
 }
 
 impl CommandOutput {
     /// Returns the standard output as text.
-    pub(crate) fn stdout_text(&self) -> String {
+    pub fn stdout_text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
@@ -136,6 +141,7 @@ impl HostMachine {
             sockets: dirs.state.join("ssh"),
             connect_timeout,
             timeout: connect_timeout * 3,
+            output_limit: MAX_OUTPUT_BYTES,
             is_old_ssh: Arc::default(),
             has_narrow_sudo: Arc::default(),
             mark: format!("etcdsh-{:016x}", etcdsh_base::random::random_number()),
@@ -176,6 +182,10 @@ impl HostMachine {
     /// Returns the host with a time limit that is long enough for a command of this duration.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
         HostMachine { timeout: self.timeout.max(timeout.saturating_add(timeout / 2)), ..self.clone() }
+    }
+
+    pub(crate) fn with_long_output(&self) -> Self {
+        HostMachine { output_limit: LONG_OUTPUT_BYTES, ..self.clone() }
     }
 
     /// Returns the host's name for messages.
@@ -384,17 +394,17 @@ impl HostMachine {
                 let _ = stdin.write_all(input).await;
             }
         };
-        let done = time::timeout(self.timeout, exchange_io(&mut child, give)).await;
+        let done = time::timeout(self.timeout, exchange_limited_io(&mut child, give, self.output_limit)).await;
         let Ok(done) = done else {
             let _ = child.start_kill();
             return Err(self.timeout_error(words, self.timeout));
         };
         let done = CommandOutput::from_process(done.map_err(io_error(words))?);
-        if done.stdout.len() > MAX_OUTPUT_BYTES {
+        if done.stdout.len() > self.output_limit {
             return Err(HostError::OutputTooLarge {
                 place: self.machine_name(),
                 command: words.join(" "),
-                limit: MAX_OUTPUT_BYTES,
+                limit: self.output_limit,
             });
         }
         // In both cases nothing was run: sudo has refused the shell, or ssh has exited before it connected.
@@ -761,13 +771,21 @@ async fn exchange_io(
     child: &mut Child,
     give: impl Future<Output = ()>,
 ) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
+    exchange_limited_io(child, give, MAX_OUTPUT_BYTES).await
+}
+
+async fn exchange_limited_io(
+    child: &mut Child,
+    give: impl Future<Output = ()>,
+    limit: usize,
+) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
     let mut out = Vec::new();
     let mut output = Vec::new();
     let status = {
         let mut take = std::pin::pin!(async {
-            tokio::join!(give, read_limited(stdout, &mut out), read_limited(stderr, &mut output))
+            tokio::join!(give, read_limited(stdout, &mut out, limit), read_limited(stderr, &mut output, limit))
         });
         tokio::select! {
             biased;
@@ -804,14 +822,14 @@ async fn copy_stream(
 }
 
 /// Reads a pipe to its end. Keeps slightly more than the limit, so that the caller can detect too much output.
-async fn read_limited(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) {
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>, limit: usize) {
     let Some(mut pipe) = pipe else { return };
     let mut part = vec![0; 16 * 1024];
     while let Ok(length) = pipe.read(&mut part).await {
         if length == 0 {
             break;
         }
-        if into.len() <= MAX_OUTPUT_BYTES {
+        if into.len() <= limit {
             into.extend(part.iter().take(length));
         }
     }

@@ -5,6 +5,7 @@ mod layout;
 pub(crate) mod manifests;
 mod objects;
 pub(crate) mod obstacles;
+mod pod_log;
 mod pod_spec;
 pub(crate) mod pod_status;
 pub(crate) mod runner;

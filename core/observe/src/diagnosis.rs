@@ -6,7 +6,7 @@ pub mod checks;
 pub mod evidence;
 pub mod facts;
 pub mod finding;
-pub(crate) mod metrics;
+pub mod metrics;
 pub mod samples;
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::file::{FileWriteError, StagingDir};
 use etcdsh_base::id::{LeaseId, Revision};
 use etcdsh_base::units::KeyBytes;
-use etcdsh_client::rpc::KeyEdit;
+use etcdsh_client::rpc::{KeyComparison, KeyEdit};
 
 use crate::call::context::CallContext;
 use crate::keys::{NAMED_KEYS, ObservedKeys};
@@ -193,6 +193,8 @@ pub struct KeyDifference {
     pub deleted: ObservedKeys,
     /// True if no key exists among those that are created.
     pub is_range_empty: bool,
+    /// Comparisons of other keys, which every transaction includes.
+    pub guards: Vec<KeyComparison>,
 }
 
 impl KeyDifference {
@@ -235,6 +237,13 @@ impl DifferenceBuilder {
 
     pub fn finish(self, is_range_empty: bool) -> Result<KeyDifference> {
         let [created, changed, deleted] = self.keys;
-        Ok(KeyDifference { edits: self.writer.finish(false)?, created, changed, deleted, is_range_empty })
+        Ok(KeyDifference {
+            edits: self.writer.finish(false)?,
+            created,
+            changed,
+            deleted,
+            is_range_empty,
+            guards: Vec::new(),
+        })
     }
 }

@@ -36,6 +36,8 @@ pub struct PlanInputs {
     /// The keys that the plan is about.
     pub keys: Option<ObservedKeys>,
     pub new_value: Option<NewValue>,
+    /// Whether the comparisons of a transaction hold.
+    pub comparisons_hold: Option<bool>,
     /// The edits of many keys.
     pub difference: Option<crate::edits::KeyDifference>,
     /// The old and new values, for a dry run.

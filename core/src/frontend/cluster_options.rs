@@ -68,7 +68,9 @@ impl ClusterOptions {
         for (number, part) in text.split('`').enumerate() {
             let is_quoted = number % 2 == 1;
             if is_quoted && lacks_cluster(part) {
-                parts.push(format!("{part}{}", self.0));
+                // What follows `--` belongs to another program.
+                let (own, foreign) = part.split_at(part.find(" -- ").unwrap_or(part.len()));
+                parts.push(format!("{own}{}{foreign}", self.0));
             } else {
                 parts.push(part.to_owned());
             }

@@ -90,7 +90,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("export", "`etcdsh keys -o jsonl` writes the keys and values in a form that can be imported"),
     ("lease keep-alive", "`lease renew ID` renews a lease once; repeat it within the time to live"),
-    ("txn,elect", "use etcdctl for this command; `profile env` prints the connection settings for etcdctl"),
+    ("elect", "use etcdctl for this command; `profile env` prints the connection settings for etcdctl"),
     (
         "make-mirror",
         "to copy keys once, save the output of `keys --prefix PREFIX` with -o jsonl, and run `import FILE` on the other cluster",

@@ -109,6 +109,10 @@ fn parse_arguments(words: &[String], params: &[KnownParam]) -> Option<Vec<Comman
                 let known = *positional.next()?;
                 (known, parse_value(known.0.kind, word))
             }
+            Some("") => {
+                let known = *positional.next().filter(|(param, _)| param.kind == Kind::List(&Kind::Word))?;
+                (known, Value::List(words.by_ref().map(|word| Value::from(word.as_str())).collect()))
+            }
             Some(option) => {
                 let known = find_option(&option.replace('-', "_"), params)?;
                 let value = match (known.0.kind, words.next_if(|next| !next.starts_with("--"))) {
@@ -135,8 +139,8 @@ fn find_option(name: &str, params: &[KnownParam]) -> Option<KnownParam> {
 pub fn parse_value(kind: Kind, text: &str) -> Value {
     match kind {
         Kind::Int => kind.parse_literal(text),
-        // A comma can be part of a key.
-        Kind::List(item) if text.contains(',') && *item != Kind::KeyBytes => {
+        // A comma can be part of a key, of a program's argument, and of a record.
+        Kind::List(item) if text.contains(',') && !matches!(item, Kind::KeyBytes | Kind::Word | Kind::Map) => {
             Value::List(text.split(',').map(|text| parse_value(*item, text)).collect())
         }
         Kind::List(item) => parse_value(*item, text),

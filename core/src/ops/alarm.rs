@@ -31,6 +31,7 @@ impl Operation for AlarmList {
         search: &["etcdctl", "nospace", "corrupt", "quota"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "alarms",
         examples: &[example!("List the alarms"), example!("List the alarms in a snapshot", db = "backup.db")],
         shows_prediction: true,
         ..READS

@@ -55,6 +55,7 @@ impl Operation for CertList {
         search: &["certificate", "tls", "expire", "expiry", "x509", "ca"],
         multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
         read_only_hosts: HostReading::Always,
+        row_noun: "certificates",
         examples: &[example!("List the certificates")],
         ..READS
     };

@@ -24,6 +24,7 @@ use etcdsh_observe::view::to_i64;
 use super::cert::renew::CertRenew;
 use super::prelude::*;
 use super::recover::ClusterRecover;
+use crate::ops::member::exec::{MemberExec, ProgramNotResumable};
 use crate::ops::snapshot::restore::plan::{is_restore, resume_restore};
 
 record! {
@@ -58,6 +59,7 @@ impl Operation for ChangeList {
                   not listed.",
         search: &["audit", "history", "journal", "log", "interrupted"],
         target: OperationTarget::Nothing,
+        row_noun: "changes",
         examples: &[example!("List the changes")],
         ..READS
     };
@@ -246,6 +248,9 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         // The run had already taken all steps that free space.
         if run.stopped_by.as_deref() == Some(SpaceNotFreed::CODE) {
             return Err(SpaceStillExhausted { id: run.id, operation: run.operation }.into());
+        }
+        if run.operation == MemberExec::SPEC.name {
+            return Err(ProgramNotResumable { id: run.id }.into());
         }
         let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change() || is_restore(&run));
         let entry =

@@ -61,10 +61,7 @@ impl ClusterChange for CompactOperation {
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let newest = view.newest_revision().unwrap_or(Revision(0)).0;
         let (revision, reason) = match (args.revision, args.keep, args.age) {
-            _ if args.at.is_some() => {
-                let help = "pass exactly one of `--revision`, `--keep`, `--age` and `--at`";
-                return Err(BadArgument::invalid("at", "cannot be combined with revision, keep or age", help).into());
-            }
+            _ if args.at.is_some() => return Err(CompactionUnclear { argument: "at" }.into()),
             (Some(revision), None, None) => (revision, "the older history is no longer needed".to_owned()),
             (None, Some(keep), None) if keep < 0 => {
                 return Err(BadArgument::invalid("keep", "is negative", "use 0 or more").into());
@@ -79,15 +76,7 @@ impl ClusterChange for CompactOperation {
                     ),
                 )
             }
-            _ => {
-                let help = "pass exactly one of `--revision`, `--keep`, `--age` and `--at`";
-                return Err(BadArgument::invalid(
-                    "revision",
-                    "is missing, or is combined with `--keep` or `--age`",
-                    help,
-                )
-                .into());
-            }
+            _ => return Err(CompactionUnclear { argument: "revision" }.into()),
         };
         if args.revision.is_some_and(|revision| revision < 1) {
             let problem = format!("is {revision}, but revisions start at 1");
@@ -108,6 +97,13 @@ impl ClusterChange for CompactOperation {
         }
         Ok(plan.with_step(CompactHistory { revision: Revision(revision), physical: args.physical }, reason))
     }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("pass exactly one of `--revision`, `--keep`, `--age` and `--at`")]
+#[info(code = "invalid_argument", argument = *argument)]
+struct CompactionUnclear {
+    argument: &'static str,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

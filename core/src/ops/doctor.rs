@@ -64,6 +64,7 @@ impl Operation for DoctorOperation {
         search: &["check", "diagnose", "audit", "monitor", "certificates", "expiry", "problems", "morning"],
         target: OperationTarget::Settings(&[]),
         read_only_hosts: HostReading::Always,
+        row_noun: "problems",
         examples: &[
             example!("Check the whole cluster"),
             example!("Ignore known findings", ignore = &["backup_old", "traffic_unencrypted"]),

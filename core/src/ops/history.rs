@@ -219,6 +219,7 @@ impl Operation for HistoryOperation {
                   must send the events of all keys, if the user may read them.",
         search: &["etcdctl", "watch", "versions", "revisions", "audit", "who changed", "undelete"],
         target: OperationTarget::ClusterOrFile,
+        row_noun: "events",
         examples: &[
             example!("Read the history of a key", key = "/config/limit"),
             example!(

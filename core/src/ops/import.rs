@@ -1,14 +1,14 @@
 //! The operation `import`.
 
 use etcdsh_base::key_rows::{KeyRow, RowGroup, RowInput};
-use etcdsh_change::actions::edit_keys::list_keys;
+use etcdsh_change::actions::edit_keys::{MAX_GUARDS, list_keys};
 use etcdsh_change::actions::write_keys::{check_mod_revision, read_revision};
 use etcdsh_change::engine::lock::LOCK_KEY;
 use etcdsh_change::observe_keys::{
     find_kubernetes_use, find_storage_prefixes, find_use_below, find_use_by_value, refuse_kubernetes_key,
     refuse_unexpected_count,
 };
-use etcdsh_client::rpc::KeyEdit;
+use etcdsh_client::rpc::{KeyComparison, KeyEdit};
 use etcdsh_observe::edits::{DifferenceBuilder, EditFile, EditWriter};
 use etcdsh_observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
@@ -110,7 +110,17 @@ impl ClusterChange for ImportOperation {
                 comparison.detached
             ));
         }
-        let difference = comparison.builder.finish(!comparison.has_met_keys)?;
+
+        let mut difference = comparison.builder.finish(!comparison.has_met_keys)?;
+        if comparison.guards.len() <= MAX_GUARDS {
+            difference.guards = comparison.guards;
+        } else if difference.count() > 0 {
+            ctx.warn(format!(
+                "the rows that keep their value are compared only before the first write, because a transaction \
+                 has room for only {MAX_GUARDS} of them"
+            ));
+        }
+
         let (first, kubernetes) = comparison.kubernetes.map(|(key, kind)| (vec![KeyBytes(key)], kind)).unzip();
         let revision = comparison.revision;
         let first = first.unwrap_or_default();
@@ -247,6 +257,8 @@ struct Comparison {
     detached: usize,
     /// True if each key must have the mod_revision of its row.
     is_conditional: bool,
+    /// The conditions of the rows that keep their value, up to the first one that is too many.
+    guards: Vec<KeyComparison>,
     diff: ShortDiff,
 }
 
@@ -267,6 +279,7 @@ impl Comparison {
             has_met_keys: false,
             detached: 0,
             is_conditional,
+            guards: Vec::new(),
             diff: ShortDiff::default(),
         })
     }
@@ -274,6 +287,9 @@ impl Comparison {
     fn add_row(&mut self, row: KeyEdit, old: Option<&KeyValue>) -> Result<()> {
         if self.is_conditional {
             check_mod_revision(&KeyBytes(row.key.clone()), Some(row.unchanged.0), old.map(|old| old.mod_revision))?;
+            if is_stored(row.value.as_deref(), old) && self.guards.len() <= MAX_GUARDS {
+                self.guards.push(KeyComparison::for_unchanged(row.key.clone(), row.unchanged));
+            }
         }
         self.add_key(row.key, row.value, old)
     }
@@ -281,7 +297,7 @@ impl Comparison {
     /// Adds the edit that gives a key its new value, or deletes it, unless nothing would change.
     fn add_key(&mut self, key: Vec<u8>, value: Option<Vec<u8>>, old: Option<&KeyValue>) -> Result<()> {
         let has_lease = old.is_some_and(|old| old.lease.is_some());
-        if value.as_ref() == old.map(|old| &old.value) && !has_lease || key == LOCK_KEY.as_bytes() {
+        if is_stored(value.as_deref(), old) || key == LOCK_KEY.as_bytes() {
             return Ok(());
         }
         self.detached += usize::from(has_lease && value.is_some());
@@ -357,6 +373,11 @@ impl Comparison {
             }
         }
     }
+}
+
+/// Returns true if a key is already as the import would leave it.
+fn is_stored(value: Option<&[u8]>, old: Option<&KeyValue>) -> bool {
+    value == old.map(|old| old.value.as_slice()) && old.is_none_or(|old| old.lease.is_none())
 }
 
 struct FoundKeys(Vec<KeyValue>);

@@ -32,6 +32,7 @@ impl Operation for GetOperation {
         search: &["etcdctl", "read", "value", "fetch"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "key",
         examples: &[
             example!("Read a key", key = "/config/limit"),
             example!("Read a key at an older revision", key = "/config/limit", revision = 42),
@@ -73,7 +74,9 @@ impl Operation for GetOperation {
         let page = find_reader(cluster, query.consistency).await?.read_range(&query, cluster.call_deadline()).await;
         let page = page.map_err(name_revision_argument)?;
         if page.items.is_empty() && query.key.ends_with(b"/") {
-            let message = "nothing found; `keys --prefix PREFIX` lists the keys below a prefix".to_owned();
+            let key = KeySelection::Key(KeyBytes(query.key));
+            let message =
+                format!("no key found for {}; `keys {}` lists the keys below it", key.label(), key.to_arguments());
             ctx.send_event(&OperationEvent::Summary { message });
         }
         Ok(page.items.into_iter().next().map(|item| KeyValueRow::new(item, false)))
@@ -153,6 +156,7 @@ impl Operation for KeysOperation {
         search: &["etcdctl", "range", "scan", "prefix", "dump", "list"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "keys",
         examples: &[
             example!("List the keys with a prefix, without values", prefix = "/registry/pods/", keys_only = true),
             example!("List ten keys, starting at a specific key", from = "/registry/", limit = 10),

@@ -64,6 +64,7 @@ impl Operation for LeaseList {
         search: &["etcdctl", "ttl", "timetolive", "expire"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "leases",
         examples: &[example!("List the leases"), example!("List the leases in a snapshot", db = "backup.db")],
         ..READS
     };

@@ -46,6 +46,7 @@ impl Operation for LsOperation {
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
         raw_column: Some("key"),
+        row_noun: "keys",
         examples: &[
             example!("List the first level", prefix = "/"),
             example!("List a level of a snapshot", prefix = "/registry/", db = "backup.db"),

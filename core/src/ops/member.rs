@@ -1,8 +1,11 @@
 //! The operations `member list`, `add`, `promote`, `remove` and `update`.
 
 pub(crate) mod archive;
+pub(crate) mod exec;
+mod host_selection;
 mod join;
 mod learner;
+pub(crate) mod logs;
 mod platform_steps;
 pub(crate) mod replace;
 mod retire;

@@ -60,6 +60,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     examples: &[],
     listed_by: &[],
     value_names: &[],
+    row_noun: "results",
     raw_column: None,
     input: None,
 };

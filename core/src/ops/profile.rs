@@ -34,6 +34,7 @@ impl Operation for ProfileList {
                   loop. No connection is made.",
         search: &["clusters", "fleet", "config", "context", "settings"],
         target: OperationTarget::Settings(&[]),
+        row_noun: "profiles",
         examples: &[example!("List all profiles")],
         ..READS
     };

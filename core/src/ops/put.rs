@@ -176,7 +176,7 @@ async fn choose_lease(ctx: &CallContext<'_>, args: &Args) -> Result<Option<Lease
     }
 }
 
-async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
+pub(super) async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     match node.has_lease(lease, cluster.call_deadline()).await? {

@@ -84,6 +84,7 @@ impl Operation for RoleList {
         search: &["etcdctl", "auth", "permissions", "rbac"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "roles",
         examples: &[example!("List the roles"), example!("List the roles in a snapshot", db = "backup.db")],
         ..READS
     };

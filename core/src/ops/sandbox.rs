@@ -97,6 +97,7 @@ impl Operation for SandboxList {
                   `health` with the profile of the test cluster.",
         search: &["status", "processes", "ps"],
         target: OperationTarget::Nothing,
+        row_noun: "test clusters",
         examples: &[
             example!("List the members of all test clusters"),
             example!("List the members of one test cluster", name = "sandbox"),
@@ -140,6 +141,7 @@ impl Operation for SandboxStop {
                   still running after ten seconds.",
         search: &["remove", "delete", "clean", "down"],
         target: OperationTarget::Nothing,
+        row_noun: "test cluster",
         examples: &[
             example!("Stop and delete the test cluster"),
             example!("Stop one member and keep its data", member = "infra2"),
@@ -150,11 +152,21 @@ impl Operation for SandboxStop {
     type Report = Vec<MemberRow>;
 
     async fn run(ctx: &CallContext<'_>, args: StopArgs) -> Result<Vec<MemberRow>> {
-        run_on_sandbox(ctx, &args.name, async |sandbox| match args.member {
-            Some(member) => Ok(vec![sandbox.member(&member)?.stop().await?]),
+        let stop = async |sandbox: Sandbox| match &args.member {
+            Some(member) => Ok(vec![sandbox.member(member)?.stop().await?]),
             None => sandbox.stop(args.keep).await,
-        })
-        .await
+        };
+        let rows = run_on_sandbox(ctx, &args.name, stop).await?;
+
+        if let Some(first) = rows.first() {
+            let name: &str = &args.name;
+            ctx.show(ResultScreen::new(match args.member {
+                Some(_) => format!("Stopped {} on {name}, and kept its data.", first.name),
+                None if args.keep => format!("Stopped {name}, and kept its data."),
+                None => format!("Stopped and deleted {name}."),
+            }));
+        }
+        Ok(rows)
     }
 }
 

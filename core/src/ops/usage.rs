@@ -73,6 +73,7 @@ impl Operation for UsageOperation {
         search: &["space", "size", "disk", "biggest", "du", "quota", "prefix"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "keys",
         examples: &[
             example!("Show the disk usage of the cluster"),
             example!("Show the disk usage of Kubernetes pods by namespace", prefix = "/registry/pods/"),

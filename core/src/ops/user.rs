@@ -51,6 +51,7 @@ impl Operation for UserList {
         search: &["etcdctl", "auth", "accounts", "rbac"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "users",
         examples: &[example!("List the users"), example!("List the users in a snapshot", db = "backup.db")],
         ..READS
     };

@@ -225,7 +225,7 @@ impl CliRunner<'_> {
                         .map_err(CliFailure::Output);
                 }
                 if is_table && is_nothing(&value) {
-                    self.report_nothing();
+                    self.report_nothing(call);
                     return Ok(code);
                 }
                 let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
@@ -244,7 +244,7 @@ impl CliRunner<'_> {
             ResultData::Rows(rows) => {
                 let mut rows = rows.map(select).peekable();
                 if is_table && rows.peek().is_none() {
-                    self.report_nothing();
+                    self.report_nothing(call);
                     return Ok(0);
                 }
                 (ResultData::Rows(Box::new(rows)), 0)
@@ -294,9 +294,9 @@ impl CliRunner<'_> {
     }
 
     /// Reports that a result has no rows, unless the operation has already printed a summary.
-    fn report_nothing(&self) {
+    fn report_nothing(&self, call: &CliCall) {
         if !self.output.take_summary() {
-            let _ = self.output.write_message("nothing found");
+            let _ = self.output.write_message(&call.streams.hide_copy(&call.entry.describe_absence(&call.args)));
         }
     }
 }

@@ -76,6 +76,7 @@ impl ParamGroup {
         let arg = match param.kind {
             Kind::Bool => arg.action(ArgAction::SetTrue),
             Kind::Closure if param.name == COMMAND_PARAM => arg.num_args(1..).value_parser(ValueParser::os_string()),
+            Kind::List(Kind::Word) => arg.num_args(1..).last(true).value_parser(ValueParser::os_string()),
             Kind::List(_) => arg.action(ArgAction::Append).value_parser(ValueParser::os_string()),
             _ => arg.action(ArgAction::Set).value_parser(ValueParser::os_string()),
         };

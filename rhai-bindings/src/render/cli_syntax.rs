@@ -1,5 +1,6 @@
 //! Formats commands as command lines of a shell, for examples and texts of core.
 
+use etcdsh_core::args::Kind;
 use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
 use etcdsh_core::value::Value;
 
@@ -30,7 +31,22 @@ pub fn translate_text(text: &str) -> String {
 /// Formats a command as a command line.
 pub fn format_command(command: &TextCommand<'_>) -> String {
     let mut words: Vec<String> = command.entry.iter().map(|entry| format!("etcdsh {}", entry.spec.name)).collect();
+    let mut program = Vec::new();
     for CommandArgument { param, value, .. } in &command.arguments {
+        // These lists cannot be joined with commas.
+        if let (Kind::List(item @ (Kind::Word | Kind::Map | Kind::KeyBytes)), Some(items)) =
+            (param.kind, value.as_list())
+        {
+            let quoted = items.iter().map(|item| shell_words::quote(&format_value(item)).into_owned());
+            if *item == Kind::Word {
+                program.push("--".to_owned());
+                program.extend(quoted);
+            } else {
+                words.extend(quoted.map(|item| format!("--{} {item}", param.name.replace('_', "-"))));
+            }
+            continue;
+        }
+
         if !param.positional {
             words.push(format!("--{}", param.name.replace('_', "-")));
         }
@@ -41,6 +57,7 @@ pub fn format_command(command: &TextCommand<'_>) -> String {
             words.push(shell_words::quote(&format_value(value)).into_owned());
         }
     }
+    words.extend(program);
     words.join(" ")
 }
 

@@ -117,7 +117,7 @@ pub fn parameter_type(kind: Kind) -> String {
         Kind::Int => "int".to_owned(),
         Kind::Float | Kind::Share => "float".to_owned(),
         Kind::Text | Kind::Message | Kind::Path | Kind::SecretFile | Kind::Profile => "string".to_owned(),
-        Kind::Sandbox | Kind::SandboxMember | Kind::Run { .. } => "string".to_owned(),
+        Kind::Word | Kind::Sandbox | Kind::SandboxMember | Kind::Run { .. } => "string".to_owned(),
         Kind::Member => "string or row".to_owned(),
         Kind::KeyBytes => "string or blob".to_owned(),
         Kind::Size => "size".to_owned(),

@@ -45,6 +45,7 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         examples: &[],
         listed_by: &[],
         value_names: &[],
+        row_noun: "results",
         raw_column: None,
         input: None,
     }

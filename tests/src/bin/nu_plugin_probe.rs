@@ -49,6 +49,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         examples: &[],
         listed_by: &[],
         value_names: &[],
+        row_noun: "results",
         raw_column: None,
         input: None,
     }

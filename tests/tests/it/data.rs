@@ -8,4 +8,5 @@ pub(crate) mod keys;
 pub(crate) mod kube;
 mod kube_contracts;
 pub(crate) mod rights;
+mod transactions;
 mod watch;

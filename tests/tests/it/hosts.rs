@@ -11,6 +11,7 @@ mod hosted_cluster;
 mod interrupted;
 mod join_wal;
 mod kubelet;
+mod logs_and_programs;
 mod machine_faults;
 mod machine_interruptions;
 mod member_damage;

@@ -186,7 +186,6 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
             Value::List(v) => visitor.visit_seq(ListAccess(v.into_iter())),
             // A missing list is empty, unless `Option` distinguishes the two.
             Value::Null => visitor.visit_seq(ListAccess(Vec::new().into_iter())),
-            Value::Record(_) => Err(self.type_error("a list")),
             // A single value is accepted as a list with one element.
             single => visitor.visit_seq(ListAccess(vec![single].into_iter())),
         }

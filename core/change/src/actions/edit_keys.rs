@@ -8,7 +8,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::{FileWriteError, random_suffix};
-use etcdsh_base::id::Revision;
+use etcdsh_base::id::{ClusterId, Revision};
 use etcdsh_base::units::KeyBytes;
 use etcdsh_base::value::Value;
 use etcdsh_client::rpc::{KeyEdit, ReadConsistency, find_reader};
@@ -17,6 +17,7 @@ use etcdsh_observe::keys::{KeySelection, format_key_count, read_listed_keys};
 use etcdsh_observe::view::{ClusterView, to_i64};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::restore_keys::{BATCH_BYTES, BATCH_KEYS, PARALLEL_BATCHES};
@@ -25,6 +26,9 @@ use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::report::ChangeReport;
+
+/// The most guards of a difference. They leave room for one edit among the comparisons that etcd accepts by default.
+pub const MAX_GUARDS: usize = BATCH_KEYS - 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditKeys {
@@ -48,8 +52,7 @@ impl ChangePlan {
         if count == 0 {
             return self;
         }
-        let action =
-            EditKeys { list: format!("{}-{revision}-{}.edits", self.cluster_id, random_suffix()), revision, count };
+        let action = EditKeys::new(self.cluster_id, revision, count);
         ChangePlan { difference: Some(difference.clone()), ..self.with_step(action, difference.describe() + remark) }
     }
 }
@@ -72,25 +75,24 @@ impl Action for EditKeys {
         if let Some(largest) = largest {
             // The condition is never true, so this only shows whether the members accept the size.
             let probe = [KeyEdit { key: largest.key.clone(), unchanged: Revision(-1), ..largest }];
-            let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, false, deadline).await).await;
+            let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, &[], false, deadline).await).await;
             sent.map_err(|error| if is_too_large(&error) { refuse_large_value(&largest.key) } else { error })?;
         }
         let mut reader = difference.edits.read_edits()?;
+        let batch_keys = BATCH_KEYS - difference.guards.len();
         let mut running = FuturesUnordered::new();
         let mut done = 0;
         let mut revisions = None::<(Revision, Revision)>;
         let mut failure = None;
         loop {
             while failure.is_none() && running.len() < PARALLEL_BATCHES {
-                match step.ctx.check_cancelled().and_then(|()| reader.read_batch(BATCH_KEYS, BATCH_BYTES / 2)) {
+                match step.ctx.check_cancelled().and_then(|()| reader.read_batch(batch_keys, BATCH_BYTES / 2)) {
                     Ok(batch) if batch.is_empty() => break,
                     Ok(batch) => {
                         let range = next..next + batch.len();
                         next = range.end;
                         match marks.mark(range.clone(), true) {
-                            Ok(()) => running.push(async move {
-                                (range, write_batch(step, batch, difference.is_range_empty).await)
-                            }),
+                            Ok(()) => running.push(async move { (range, write_batch(step, batch, difference).await) }),
                             Err(error) => failure = Some(error),
                         }
                     }
@@ -145,12 +147,16 @@ impl Action for EditKeys {
 }
 
 impl EditKeys {
+    pub fn new(cluster: ClusterId, revision: Revision, count: i64) -> Self {
+        EditKeys { list: format!("{cluster}-{revision}-{}.edits", random_suffix()), revision, count }
+    }
+
     pub fn locate_list(&self, state: &Path) -> PathBuf {
         state.join("edits").join(&self.list)
     }
 
     /// Saves the keys with the hashes of their values. Returns the largest edit, if it may be too large for the members.
-    fn save_list(&self, state: &Path, edits: &EditFile) -> Result<Option<KeyEdit>> {
+    pub(super) fn save_list(&self, state: &Path, edits: &EditFile) -> Result<Option<KeyEdit>> {
         let path = self.locate_list(state);
         let directory = state.join("edits");
         std::fs::create_dir_all(&directory).map_err(|source| FileWriteError::from_io("create", &directory, source))?;
@@ -172,20 +178,24 @@ impl EditKeys {
 async fn write_batch(
     step: &RunningStep<'_>,
     edits: Vec<KeyEdit>,
-    mut needs_empty_range: bool,
+    difference: &KeyDifference,
 ) -> (Vec<(usize, Revision)>, Option<Error>) {
+    let guards = &difference.guards;
+    let mut needs_empty_range = difference.is_range_empty;
     let mut written = Vec::new();
     let mut rest = &edits[..];
     let mut size = edits.len();
     while !rest.is_empty() {
         let (part, later) = rest.split_at(size.min(rest.len()));
-        let sent =
-            match step.send(async |writer, deadline| writer.edit_keys(part, needs_empty_range, deadline).await).await {
-                Err(lost) if lost.send_state() == Some(SendState::Maybe) => {
-                    step.wait_for_outcome(lost, async || find_outcome(step, part).await).await.map(Some)
-                }
-                sent => sent,
-            };
+        let sent = match step
+            .send(async |writer, deadline| writer.edit_keys(part, guards, needs_empty_range, deadline).await)
+            .await
+        {
+            Err(lost) if lost.send_state() == Some(SendState::Maybe) => {
+                step.wait_for_outcome(lost, async || find_outcome(step, part).await).await.map(Some)
+            }
+            sent => sent,
+        };
         match sent {
             Ok(Some(revision)) => {
                 written.push((part.len(), revision));
@@ -196,7 +206,11 @@ async fn write_batch(
             Err(error) if needs_empty_range && error.code() == etcdsh_base::codes::PERMISSION_DENIED => {
                 needs_empty_range = false
             }
-            Ok(None) => return (written, Some(KeysChanged { keys: KeySelection::List(list_keys(part)) }.into())),
+            Ok(None) => {
+                let guarded = guards.iter().map(|guard| KeyBytes(guard.key.clone()));
+                let keys = KeySelection::List(guarded.merge(list_keys(part)).collect());
+                return (written, Some(KeysChanged { keys }.into()));
+            }
             Err(error) if is_too_large(&error) && part.len() > 1 => size = part.len() / 2,
             Err(error) => return (written, Some(error)),
         }

@@ -1,6 +1,7 @@
 //! Reads of keys: one page, one read in parts, and a reader of many keys that another member can continue.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbKeyValue, PbRangeResponse};
@@ -15,7 +16,7 @@ use super::node::{Node, ReadConsistency};
 use super::page_size::PageSize;
 use super::rights::ignore_denial;
 use crate::codes;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::format::schema::KeyAccess;
 use crate::format::view::{KeyQuery, StoredKey};
 use crate::id::{LeaseId, Revision};
@@ -322,8 +323,32 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 /// Returns the first member that serves a small test read. A page can take long, so it is requested from one member only.
 pub async fn find_reader(cluster: &Arc<Cluster>, consistency: ReadConsistency) -> Result<Arc<Node>> {
     let deadline = cluster.call_deadline();
-    let serves = |node: Arc<Node>| async move { node.probe_read(consistency, deadline).await.map(|()| node) };
-    cluster.read_any(deadline, serves).await
+    // The endpoints that were asked, less those that have refused as learners.
+    let voters = &AtomicUsize::new(0);
+    let serves = |node: Arc<Node>| async move {
+        voters.fetch_add(1, Ordering::Relaxed);
+        let probed = node.probe_read(consistency, deadline).await;
+        if probed.as_ref().is_err_and(|error| error.code() == codes::NOT_FOR_LEARNERS) {
+            voters.fetch_sub(1, Ordering::Relaxed);
+        }
+        probed.map(|()| node)
+    };
+
+    match cluster.read_any(deadline, serves).await {
+        Err(source) if source.code() == codes::NOT_FOR_LEARNERS && voters.load(Ordering::Relaxed) > 0 => {
+            Err(NoVoterServes { source }.into())
+        }
+        found => found,
+    }
+}
+
+/// The refusal of a learner is not the cause if voters have failed too.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("no voter with a quorum has responded")]
+#[info(code = "no_quorum", sent = source.send_state(), retryable)]
+#[help("`health` shows which members are down; `get KEY --serializable` needs no quorum, but may return stale data")]
+struct NoVoterServes {
+    source: Error,
 }
 
 /// Returns the keys that begin with a prefix, each up to its next slash, for completion.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::KeyValue;
 use super::node::{Node, read_member};
+use super::transaction::KeyComparison;
 use crate::error::{Error, Result};
 use crate::format::schema::{AlarmKind, KeyAccess};
 use crate::id::{LeaseId, MemberId, Revision};
@@ -146,7 +147,7 @@ impl ClusterWriter<'_> {
     }
 
     /// Sends a transaction, and returns the response with the revision of the store.
-    async fn send_transaction(&self, txn: Txn, deadline: Instant) -> Result<(TxnResponse, Revision)> {
+    pub(super) async fn send_transaction(&self, txn: Txn, deadline: Instant) -> Result<(TxnResponse, Revision)> {
         let answer = self.node.send_txn(txn, deadline).await?;
         let revision = self.node.read_revision(answer.0.header)?;
         Ok((answer, revision))
@@ -200,10 +201,11 @@ impl ClusterWriter<'_> {
     pub async fn edit_keys(
         &self,
         edits: &[KeyEdit],
+        guards: &[KeyComparison],
         needs_empty_range: bool,
         deadline: Instant,
     ) -> Result<Option<Revision>> {
-        let conditions: Vec<_> = match edits.first().zip(edits.last()).filter(|_| needs_empty_range) {
+        let mut conditions: Vec<_> = match edits.first().zip(edits.last()).filter(|_| needs_empty_range) {
             Some((first, last)) => {
                 vec![
                     Compare::create_revision(&first.key[..], CompareOp::Equal, 0)
@@ -214,6 +216,8 @@ impl ClusterWriter<'_> {
                 edits.iter().map(|it| Compare::mod_revision(&it.key[..], CompareOp::Equal, it.unchanged.0)).collect()
             }
         };
+        conditions.extend(guards.iter().map(KeyComparison::to_compare));
+
         let build = |KeyEdit { key, value, lease, .. }: &KeyEdit| match value {
             Some(value) => {
                 TxnOp::put(&key[..], &value[..], lease.map(|it| PutOptions::new().with_lease(it.0.cast_signed())))

@@ -216,12 +216,28 @@ impl ProcessControl for CommandDriver {
         Ok(settings.map_dirs(|_| None))
     }
 
+    async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
+        if self.commands.log.is_some() {
+            return Ok(self.read_log(ctx).await?.join("\n"));
+        }
+        if let Some(file) = &self.site.log {
+            return self.site.read_file_end(ctx, file, count).await;
+        }
+
+        let output = self.output_path();
+        if !self.site.machine.is_true(ctx, &["test", "-f", &output]).await? {
+            return Ok(String::new());
+        }
+        self.site.read_file_end(ctx, &output, count).await
+    }
+
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         if let Some(command) = &self.commands.log {
             let words = self.fill(command, "log", &[]);
             // etcd logs to standard error, and so does `docker logs`.
             let words = prefix_words(&["env", "sh", "-c", r#""$@" 2>&1"#, "sh"], &words);
-            return Ok(self.site.machine.read_output(ctx, &words).await?.lines().map(str::to_owned).collect());
+            let log = self.site.machine.with_long_output().read_output(ctx, &words).await?;
+            return Ok(log.lines().map(str::to_owned).collect());
         }
         match &self.site.log {
             Some(file) => self.site.machine.read_last_lines(ctx, file).await,

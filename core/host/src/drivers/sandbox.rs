@@ -136,6 +136,11 @@ impl ProcessControl for SandboxDriver {
         Ok(report)
     }
 
+    async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
+        let path = self.sandbox.member(&self.site.member)?.log_path();
+        self.site.read_file_end(ctx, &path.to_string_lossy(), count).await
+    }
+
     async fn read_log(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
         Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
     }

@@ -15,7 +15,7 @@ use etcdsh_client::profile::{MemberPod, StatefulSetHosts};
 
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
 use crate::error::with_state_left;
-use crate::machine::{EtcdProcess, HostMachine, READ_LOG_LINES, split_path};
+use crate::machine::{CommandOutput, EtcdProcess, HostMachine, READ_LOG_LINES, UserProgram, split_path};
 use crate::settings::EtcdSettings;
 use crate::statefulset::obstacles::SetObstacle;
 use crate::statefulset::session::{READ_INTERVAL, SetSession};
@@ -179,6 +179,10 @@ impl ProcessControl for PodDriver {
         Ok(Some(self.resolve_dirs(ctx).await?.machine.read_output(ctx, &["id", "-u"]).await?.trim().to_owned()))
     }
 
+    async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
+        self.read_pod(ctx, READ_INTERVAL).await?.read_log_history(&self.hosts.kubectl, count).await
+    }
+
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
         if pod.is_stopped() || !pod.has_log() {
@@ -190,6 +194,17 @@ impl ProcessControl for PodDriver {
             .lines()
             .map(strip_ansi_escapes::strip_str)
             .collect())
+    }
+
+    /// A member that does not run has no container, so an access pod with its volume takes that place.
+    async fn run_program(&self, ctx: &CallerContext<'_>, program: UserProgram<'_>) -> Result<CommandOutput> {
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        if pod.find_container_id().is_some() {
+            return program.run_in_container(ctx, &self.hosts.kubectl, pod.name(), pod.container_name()).await;
+        }
+
+        let (dirs, _) = self.open_volume(ctx).await?;
+        program.run_on_host(ctx, &dirs.machine).await
     }
 
     async fn read_supervisor(&self, ctx: &CallerContext<'_>) -> Result<SupervisorReport> {

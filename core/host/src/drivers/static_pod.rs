@@ -6,6 +6,7 @@
 //! itself, and restarts the kubelet. The restart also helps if the API server runs without etcd: the kubelet then tries for minutes
 //! to delete the mirror pod, and reads no manifest meanwhile. A new kubelet waits for only one such request, of 34 s.
 
+mod logs;
 mod supervisor;
 
 use std::borrow::Borrow;
@@ -244,6 +245,10 @@ impl ProcessControl for StaticPodDriver {
         // The kubelet would create the directory for root, too.
         let manifest = self.read_manifest(ctx).await?;
         Ok((manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser")).then(|| "0".to_owned()))
+    }
+
+    async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
+        self.read_container_logs(ctx, count).await
     }
 
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
@@ -590,42 +595,6 @@ impl StaticPodDriver {
     async fn is_kubelet_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
         Ok(!self.site.machine.list_processes(ctx, "kubelet,kubelite,hyperkube").await?.is_empty())
     }
-
-    async fn read_log_file(&self, ctx: &CallerContext<'_>, file: &str) -> Result<Vec<String>> {
-        let lines = self.site.machine.read_last_lines(ctx, file).await?;
-        Ok(lines.iter().map(|line| strip_log_prefix(line).to_owned()).collect())
-    }
-
-    async fn find_log_file(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        if let Some(file) = &self.site.log {
-            return Ok(Some(file.clone()));
-        }
-        let words = ["find", POD_LOGS, "-name", "*.log", "-printf", "%T@ %p\n"];
-        let found = self.site.machine.run_query(ctx, &words).await?.stdout_text();
-        Ok(select_pod_log(&self.read_manifest(ctx).await?, &found).map(str::to_owned))
-    }
-}
-
-/// Selects the newest log of etcd's container, from lines with a time and a path that ends in `NAMESPACE_NAME-NODE_UID/CONTAINER/FILE`.
-fn select_pod_log<'f>(manifest: &str, found: &'f str) -> Option<&'f str> {
-    let PodManifest { metadata, spec } = serde_saphyr::from_str(manifest).ok()?;
-    let PodMetadata { name, namespace, uid: own_uid } = metadata?;
-    let prefix = format!("{}_{}-", namespace.as_deref().unwrap_or("default"), name?);
-    let container = spec.find_etcd()?.name.as_deref()?;
-    let mut logs = Vec::new();
-    for (time, path) in found.lines().filter_map(|line| line.split_once(' ')) {
-        let (pod_dir, container_dir) = split_path(split_path(path).0);
-        let Some((pod, uid)) = split_path(pod_dir).1.rsplit_once('_') else { continue };
-        // A kubelet makes the UID of a static pod from a hash. Those of an API server have dashes.
-        let is_static = !uid.contains('-') || own_uid.as_deref() == Some(uid);
-        if is_static && pod.starts_with(&prefix) && container_dir == container {
-            logs.push((pod.len(), parse_number(time), path));
-        }
-    }
-    // All static pods end with the same node, so a longer name is that of another one, such as `etcd-events`.
-    let shortest = logs.iter().map(|(length, ..)| *length).min()?;
-    logs.retain(|(length, ..)| *length == shortest);
-    logs.into_iter().max_by(|(_, a, _), (_, b, _)| a.total_cmp(b)).map(|(.., path)| path)
 }
 
 /// Returns the WAL directory in the container, if the manifest has a data directory or WAL directory.
@@ -642,17 +611,6 @@ fn split_path(path: &str) -> (&str, &str) {
 
 fn parse_number(text: &str) -> f64 {
     text.parse().unwrap_or_default()
-}
-
-/// Removes the prefix that the container runtime adds to each log line: time, stream, and `F` or `P` for a full or partial line.
-fn strip_log_prefix(line: &str) -> &str {
-    let rest = || {
-        let (_, rest) = line.split_once(' ')?;
-        let (stream, rest) = rest.split_once(' ')?;
-        let (_, rest) = rest.split_once(' ')?;
-        matches!(stream, "stdout" | "stderr").then_some(rest)
-    };
-    rest().unwrap_or(line)
 }
 
 // The manifest is edited as text, so that everything else stays as it is, including comments and order.

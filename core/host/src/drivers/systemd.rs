@@ -238,6 +238,17 @@ impl ProcessControl for SystemdDriver {
         })
     }
 
+    async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
+        if let Some(file) = &self.site.log {
+            return self.site.read_file_end(ctx, file, count).await;
+        }
+
+        // With -u, the journal also has what systemd says about the unit, such as a kill for lack of memory.
+        let count = count.to_string();
+        let words = ["journalctl", "--no-pager", "-q", "--all", "-o", "json", "-n", &count, "-u", &self.unit];
+        self.site.machine.with_long_output().read_output(ctx, &words).await
+    }
+
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         if let Some(file) = &self.site.log {
             return self.site.machine.read_last_lines(ctx, file).await;

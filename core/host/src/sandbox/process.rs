@@ -6,12 +6,14 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use chrono::{Offset, Utc};
 use etcdsh_base::caller_dirs::CallerDirs;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, waitid, waitpid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::error::{SandboxError, io_error};
+use crate::log_line::{LogLevel, LogLine, is_go_crash};
 
 /// A process that may have ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,7 +293,7 @@ pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
     let is_stopped = has_stop_message(lines);
     // etcd 3.6 logs this at the first start of every member.
     let is_error =
-        |line: &&String| log_level(line).as_deref() == Some("error") && !line.contains("missing term information");
+        |line: &&String| log_level(line) == Some(LogLevel::Error) && !line.contains("missing term information");
     let fatal = find_fatal_line(lines).and_then(|at| lines.get(at));
     fatal.or_else(|| lines.iter().rfind(is_error).filter(|_| !is_stopped)).map(|line| log_message(line))
 }
@@ -316,23 +318,15 @@ fn select_last_process(lines: &[String]) -> &[String] {
 /// etcd often logs a fatal error and then panics with less detail. An unexpected panic has no log line.
 fn find_fatal_line(lines: &[String]) -> Option<usize> {
     let logged = lines.iter().rposition(|line| {
-        let is_fatal = matches!(log_level(line).as_deref(), Some("fatal" | "panic"));
+        let is_fatal = log_level(line) == Some(LogLevel::Fatal);
         (is_fatal && !line.contains("execute job failed")) || is_flag_error(line)
     });
-    let is_crash = |line: &String| ["panic: ", "fatal error: "].iter().any(|mark| line.starts_with(mark));
-    logged.or_else(|| lines.iter().rposition(is_crash))
+    logged.or_else(|| lines.iter().rposition(|line| is_go_crash(line)))
 }
 
-/// Reads the level of a line in JSON, in the format `console`, or of the logger of 3.4.
-fn log_level(line: &str) -> Option<String> {
-    if let Ok(json) = serde_json::from_str::<Json>(line) {
-        return json.get("level")?.as_str().map(str::to_owned);
-    }
-    match line.split_once(" | ").and_then(|(head, _)| head.rsplit(' ').next()) {
-        Some("C") => Some("fatal".to_owned()),
-        Some("E") => Some("error".to_owned()),
-        _ => line.split('\t').nth(1).map(str::to_lowercase),
-    }
+/// Reads the level of a line that a logger has written.
+fn log_level(line: &str) -> Option<LogLevel> {
+    if is_go_crash(line) { None } else { LogLine::parse(line, Utc.fix()).level }
 }
 
 /// Returns the message and error of a JSON log line, or the line itself if it is not JSON.

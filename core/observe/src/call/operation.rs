@@ -8,7 +8,9 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::report::{OperationOutput, OperationReport, ReportShape};
 use etcdsh_base::screen::ResultScreen;
+use etcdsh_base::units::escape_word;
 use etcdsh_base::value::{Record, Value};
+use itertools::Itertools;
 
 use crate::call::context::CallContext;
 use crate::call::spec::{Capability, OperationEffect, OperationSpec, OperationTarget, PipedInput};
@@ -203,6 +205,15 @@ impl CatalogueEntry {
         self.param_list.positional_params()
     }
 
+    /// Says what a call with an empty result has not found, with the keys or names that it was given.
+    pub fn describe_absence(&self, args: &Record) -> String {
+        let selecting = self.all_params().filter(|param| param.positional || param.name == "prefix");
+        let subject = selecting.filter_map(|param| args.get(param.name)?.as_text()).map(escape_word).join(" ");
+
+        let noun = self.spec.row_noun;
+        if subject.is_empty() { format!("no {noun} found") } else { format!("no {noun} found for {subject}") }
+    }
+
     /// Merges positional and named arguments into one record.
     ///
     /// # Errors
@@ -213,10 +224,15 @@ impl CatalogueEntry {
 
     /// Completes the arguments and runs the operation.
     pub async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
-        // A key that was not found has no revision, and an omitted one would make the write unconditional.
-        if ctx.resume_state().is_none() && given.get("mod_revision") == Some(&Value::Null) {
-            let help = "pass 0 if the key must not exist, or omit the option to write without a condition";
-            return Err(etcdsh_base::args::BadArgument::invalid("mod_revision", "is null", help).into());
+        // A key that was not found has no row and no revision, and omitting them would make the write unconditional.
+        for name in ["mod_revision", "compare"] {
+            if ctx.resume_state().is_none()
+                && self.spec.capability == Capability::Write
+                && given.get(name) == Some(&Value::Null)
+            {
+                let help = "pass a mod_revision of 0 if the key must not exist, or omit the option to write without a condition";
+                return Err(BadArgument::invalid(name, "is null", help).into());
+            }
         }
         let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
         ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());

@@ -42,6 +42,8 @@ pub struct OperationSpec {
     pub listed_by: &'static [(&'static str, &'static str)],
     /// For help: parameters, each with a name for its value that says more than its type or its own name.
     pub value_names: &'static [(&'static str, &'static str)],
+    /// What its rows are, for the message that there are none.
+    pub row_noun: &'static str,
     /// The column that the raw format writes, if the result has no value of a key.
     pub raw_column: Option<&'static str>,
     /// What it takes from a pipeline. A target with a file also takes the bytes of one.
@@ -145,7 +147,7 @@ etcdsh_base::choice! {
         Restore = "restore",
         /// Starting, breaking and stopping local test clusters.
         Sandbox = "sandbox",
-        /// Starting programs on this host.
+        /// Starting programs, on this host or on that of a member.
         Exec = "exec",
         /// Writing files on this host.
         Files = "files",

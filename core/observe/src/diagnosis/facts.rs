@@ -6,7 +6,7 @@ pub mod certificates;
 pub mod forwarding;
 pub mod inspection;
 pub mod links;
-mod metrics_source;
+pub mod metrics_source;
 pub mod supervisors;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The metrics of a member, in the text format of Prometheus. Only the families that the checks read are kept.
+//! The metrics of a member, in the text format of Prometheus.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +40,9 @@ pub(crate) const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
 const HISTOGRAM_PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct MetricSample {
-    pub(crate) labels: Vec<(String, String)>,
-    pub(crate) value: f64,
+pub struct MetricSample {
+    pub labels: Vec<(String, String)>,
+    pub value: f64,
 }
 
 impl MetricSample {
@@ -75,13 +75,21 @@ impl From<MemberMetrics> for Vec<String> {
 }
 
 impl MemberMetrics {
-    /// Parses a page. Lines that are not samples are ignored.
+    /// Parses the families that the checks read. Lines that are not samples are ignored.
     pub(crate) fn parse(page: &str) -> Self {
-        let mut samples: BTreeMap<String, Vec<MetricSample>> = BTreeMap::new();
         // etcd lists each method with each code, though few occur.
         let is_used =
             |(name, sample): &(&str, MetricSample)| *name != "grpc_server_handled_total" || sample.value > 0.0;
-        for (name, sample) in page.lines().filter_map(parse_line).filter(is_used) {
+        Self::from_samples(page.lines().filter(|line| is_checked(line)).filter_map(parse_line).filter(is_used))
+    }
+
+    pub(crate) fn parse_all(page: &str) -> Self {
+        Self::from_samples(page.lines().filter(|line| !line.starts_with('#')).filter_map(parse_line))
+    }
+
+    fn from_samples<'p>(parsed: impl Iterator<Item = (&'p str, MetricSample)>) -> Self {
+        let mut samples: BTreeMap<String, Vec<MetricSample>> = BTreeMap::new();
+        for (name, sample) in parsed {
             samples.entry(name.to_owned()).or_default().push(sample);
         }
         MemberMetrics(samples)
@@ -99,8 +107,12 @@ impl MemberMetrics {
             .any(|link| link.label("Remote").parse() == Ok(to) && link.value > 0.0)
     }
 
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     /// Returns all samples of a family.
-    pub(crate) fn samples(&self, name: &str) -> &[MetricSample] {
+    pub fn samples(&self, name: &str) -> &[MetricSample] {
         self.0.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -155,14 +167,16 @@ impl MemberMetrics {
     }
 }
 
+fn is_checked(line: &str) -> bool {
+    let name = line.split(['{', ' ']).next().unwrap_or_default();
+    let family = HISTOGRAM_PARTS.iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name);
+    FAMILIES.contains(&family) || FAMILIES.contains(&name)
+}
+
 /// Parses a line such as `name{label="value"} 1.5`.
 fn parse_line(line: &str) -> Option<(&str, MetricSample)> {
     let end = line.find(['{', ' '])?;
     let (name, rest) = line.split_at_checked(end)?;
-    let family = HISTOGRAM_PARTS.iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name);
-    if !FAMILIES.contains(&family) && !FAMILIES.contains(&name) {
-        return None;
-    }
     let (labels, value) = match rest.strip_prefix('{') {
         Some(rest) => parse_labels(rest)?,
         None => (Vec::new(), rest),

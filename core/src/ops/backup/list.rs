@@ -121,6 +121,7 @@ impl Operation for BackupList {
         search: &["snapshots", "retention", "point in time"],
         target: OperationTarget::Settings(&["folder"]),
         reads_backup: true,
+        row_noun: "backups",
         examples: &[
             example!("List the backups", folder = "/backup/etcd"),
             example!(

@@ -3,7 +3,7 @@
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_change::actions::edit_keys::{hash_value, list_keys};
 use etcdsh_change::actions::write_keys::{KeysChanged, read_revision};
-use etcdsh_change::actions::{DeleteKeys, EditKeys, PutKey, RestoreKeys};
+use etcdsh_change::actions::{ApplyTransaction, DeleteKeys, EditKeys, PutKey, RestoreKeys};
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeReport};
@@ -38,7 +38,7 @@ impl Operation for ChangeUndo {
     const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
         summary: "Restore the keys or certificates that a change overwrote or deleted.",
-        details: "The command reverts a run of `put`, `edit`, `delete`, `import` or `cert renew`; other changes cannot be undone. \
+        details: "The command reverts a run of `put`, `edit`, `delete`, `txn`, `import` or `cert renew`; other changes cannot be undone. \
                   Keys that another client has modified since the run are left unchanged.\n\n\
                   The old values are read from etcd's history, which keeps them until the next compaction. A run \
                   with `--snapshot-first` can be reverted as long as its snapshot exists.",
@@ -99,7 +99,9 @@ impl ClusterChange for KeyUndo {
             ChangeAction::PutKey(PutKey { key, unchanged, .. }) => {
                 undo_put(ctx, view, &write, key, *unchanged, args.without_lease).await?;
             }
-            ChangeAction::EditKeys(edits) => undo_edits(ctx, view, &write, edits, args.without_lease).await?,
+            ChangeAction::EditKeys(edits) | ChangeAction::ApplyTransaction(ApplyTransaction { edits, .. }) => {
+                undo_edits(ctx, view, &write, edits, args.without_lease).await?
+            }
             _ => return Err(NothingToUndo { id: write.run }.into()),
         }
         Ok(args)
@@ -366,7 +368,7 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
 #[error("run {id} has no write that can be undone")]
 #[info(code = "nothing_to_undo", argument = "id", sent = SendState::Never)]
 #[help(
-    "only completed runs of `put`, `edit`, `delete`, `import` and `cert renew` can be undone; `change show {id}` shows the steps of this run. To \
+    "only completed runs of `put`, `edit`, `delete`, `txn`, `import` and `cert renew` can be undone; `change show {id}` shows the steps of this run. To \
      restore other deleted keys, use `undelete`"
 )]
 struct NothingToUndo {
@@ -399,7 +401,7 @@ impl OldStateCompacted {
             run: write.run.clone(),
             keys: keys.clone(),
             before: write.revision.0 - 1,
-            has_overwritten: matches!(write.action, ChangeAction::EditKeys(_)),
+            has_overwritten: matches!(write.action, ChangeAction::EditKeys(_) | ChangeAction::ApplyTransaction(_)),
         }
     }
 }

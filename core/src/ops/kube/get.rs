@@ -56,6 +56,7 @@ impl Operation for KubeGet {
         search: &["kubernetes", "kubectl", "k8s", "object", "manifest", "yaml", "undelete", "secret", "decode"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "object",
         examples: &[
             example!("Read a deployment", kind = "deployment", name = "web", namespace = "prod"),
             example!(

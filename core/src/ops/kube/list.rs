@@ -153,6 +153,7 @@ impl Operation for KubeList {
         ],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "objects",
         examples: &[
             example!("List all objects"),
             example!("List the deployments in a namespace", kind = "deployments", namespace = "prod"),
@@ -310,6 +311,7 @@ impl Operation for KubeUsage {
         search: &["kubernetes", "k8s", "space", "size", "disk", "biggest", "quota", "events", "namespace"],
         target: OperationTarget::ClusterOrFile,
         read_at: &["db"],
+        row_noun: "objects",
         examples: &[
             example!("Show what fills the database"),
             example!("Show the disk usage by kind in a snapshot", by = "kind", db = "backup.db"),

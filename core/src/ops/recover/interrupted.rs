@@ -14,6 +14,7 @@ use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
 use serde::Deserialize;
 
 use super::ClusterRecover;
+use crate::ops::member::exec::MemberExec;
 use crate::ops::prelude::*;
 
 /// Finds the interrupted recovery that this one continues: that of `change resume`, or else the last run for the cluster.
@@ -21,7 +22,10 @@ use crate::ops::prelude::*;
 /// # Errors
 /// The run of `change resume` was for another cluster.
 pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Result<Option<RunRecord>> {
-    let runs = list_runs(&ctx.caller_dirs().state);
+    // A look at a host, to find out why a recovery has stopped, does not end it.
+    let mut runs = list_runs(&ctx.caller_dirs().state);
+    runs.retain(|run| run.operation != MemberExec::SPEC.name);
+
     let found = evidence.view.cluster_id;
     let is_own = |id: ClusterId| descends_from(ctx.caller_dirs(), found, id);
     // Between the archive and the new data, no disk may tell the cluster.

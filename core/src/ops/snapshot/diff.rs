@@ -107,6 +107,7 @@ impl Operation for SnapshotDiff {
         target: OperationTarget::ClusterIf(&["live"]),
         read_at: &["a", "b"],
         reads_backup: true,
+        row_noun: "differences",
         examples: &[
             example!("Compare two snapshots", a = "monday.db", b = "tuesday.db"),
             example!("Count the changes in the cluster since a snapshot", a = "backup.db", live = true),

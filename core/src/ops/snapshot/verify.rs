@@ -26,6 +26,7 @@ use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
 use etcdsh_storage::format::storage_error::{FileLocation, SALVAGE_HELP, StorageError, StorageErrorKind};
 use etcdsh_storage::format::v2::{V2Store, is_v2_store_used};
 use etcdsh_storage::format::wal::{self, WalSummary};
+use itertools::Itertools;
 
 use crate::ops::prelude::*;
 
@@ -211,13 +212,24 @@ impl Operation for SnapshotVerify {
         };
         let content = report.total_keys.zip(report.revision);
         let content = content.map(|(keys, revision)| format!(": {} at revision {revision}", format_count(keys, "key")));
-        let problems = report.findings.iter().map(|it| {
-            let position = if it.r#where.is_empty() { String::new() } else { format!(" ({})", it.r#where) };
-            let item = ScreenItem::new(&[it.severity.word()], format!("{}: {}{position}", it.code, it.message));
-            (item, it.remedy.clone().unwrap_or_default())
-        });
+
+        // One damaged page causes many findings, so each code is shown once.
+        let counts = report.findings.iter().counts_by(|finding| &finding.code);
+        let mut problems = Vec::new();
+        for finding in report.findings.iter().unique_by(|finding| &finding.code) {
+            let mut text = match counts.get(&finding.code) {
+                Some(count @ 2..) => format!("{}, first of {count}: {}", finding.code, finding.message),
+                _ => format!("{}: {}", finding.code, finding.message),
+            };
+            if !finding.r#where.is_empty() {
+                text += &format!(" ({})", finding.r#where);
+            }
+            problems
+                .push((ScreenItem::new(&[finding.severity.word()], text), finding.remedy.clone().unwrap_or_default()));
+        }
+
         let screen = ResultScreen::new(format!("{} is {verdict}{}.", report.path, content.unwrap_or_default()));
-        Some(screen.with_problems(problems.collect()))
+        Some(screen.with_problems(problems))
     }
 }
 

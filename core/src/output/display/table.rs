@@ -60,8 +60,8 @@ impl TableColumn {
         match self.column.kind() {
             Kind::Message | Kind::List(Kind::Message) => true,
             Kind::List(Kind::Text) => self.natural > MIN_PROSE_WIDTH,
-            // The path identifies the row, as for a backup, so it must not be hidden.
-            _ if self.column.name == "path" => self.natural > MIN_PROSE_WIDTH,
+            // The path of a backup and the labels of a metric identify the row, so they must not be hidden.
+            _ if matches!(&*self.column.name, "path" | "labels") => self.natural > MIN_PROSE_WIDTH,
             Kind::Text | Kind::Map if self.natural > MIN_PROSE_WIDTH => {
                 let text = |row: &&Record| row.get(&self.column.name)?.as_text().map(|text| text.contains(' '));
                 rows.iter().any(|row| text(row) == Some(true))
@@ -201,7 +201,8 @@ impl TextTable {
         };
         let text = format!("{}{}: {text}", " ".repeat(INDENT), column.name);
         let is_sentence = matches!(column.kind(), Kind::Message | Kind::List(_));
-        (*value != Value::Null).then(|| wrap_text(&text, self.layout.width.filter(|_| is_sentence), 2 * INDENT))
+        let is_empty = *value == Value::Null || value.as_record().is_some_and(Record::is_empty);
+        (!is_empty).then(|| wrap_text(&text, self.layout.width.filter(|_| is_sentence), 2 * INDENT))
     }
 
     /// Returns the names of the columns that are omitted.

@@ -8,6 +8,8 @@ use super::{RowResult, WriteResultError};
 
 /// Field whose bytes are written, if the result is a record.
 const VALUE_FIELD: &str = "value";
+/// Field with the output of a program, which has its own line breaks.
+const OUTPUT_FIELD: &str = "stdout";
 
 /// Writes the value of the only row. Several binary values in one output could not be told apart.
 pub(super) fn write_raw<E>(
@@ -39,6 +41,13 @@ pub(super) fn write_lines<E>(
             Value::Record(row) => row,
             other => [(VALUE_FIELD, other)].into_iter().collect(),
         };
+        if row.len() == 1
+            && let Some(output) = row.get(OUTPUT_FIELD)
+        {
+            write_value(out, output)?;
+            continue;
+        }
+
         let mut line = Vec::new();
         for (at, (_, cell)) in row.iter().enumerate() {
             line.extend((at > 0).then_some(b'\t'));

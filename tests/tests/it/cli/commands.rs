@@ -171,9 +171,14 @@ fn each_format_keeps_the_value() {
 #[test]
 fn an_empty_result_says_so() {
     let cluster = SharedCluster::join(true);
-    for words in [&["keys"][..], &["alarm", "list"], &["history", "/a"], &["get", "/a"]] {
+    for (words, message) in [
+        (&["keys"][..], "no keys found\n"),
+        (&["alarm", "list"], "no alarms found\n"),
+        (&["history", "/a"], "no events found for /a\n"),
+        (&["get", "/a"], "no key found for /a\n"),
+    ] {
         let output = plain(&cluster, words);
-        assert_eq!((output.text(), output.stderr.as_str()), ("", "nothing found\n"), "{words:?}");
+        assert_eq!((output.text(), output.stderr.as_str()), ("", message), "{words:?}");
     }
     assert_eq!(plain(&cluster, &["keys", "-o", "json"]).text(), "[]\n");
 }

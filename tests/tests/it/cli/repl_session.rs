@@ -79,7 +79,7 @@ fn results_go_on() {
     assert_eq!(serde_json::from_str::<serde_json::Value>(&file("health.json")).unwrap()[0]["name"], "infra1");
     assert_eq!(std::fs::metadata(shell.cluster.home().join("out")).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(shell.run("put /c 3 > missing/out").contains("cannot write"));
-    assert_eq!(shell.run("get /c"), "nothing found", "a change without a place for its result is not made");
+    assert_eq!(shell.run("get /c"), "no key found for /c", "a change without a place for its result is not made");
     assert!(shell.run("5 > out").contains("no variable named out") && file("out").len() == 12);
     shell.run(".format json");
     assert_eq!(shell.run("#{ a: [1] }"), r#"{"a":[1]}"#);
@@ -167,7 +167,7 @@ fn files_are_run_and_lines_are_edited() {
     home.write_file("args.rhai", "print(`got ${args[0]}`); run([\"true\"]);");
     let terminal = start_without_cluster(&home, "sed -i s/b/b*2/");
     terminal.type_in(".run lines\r.run whole.rhai\rb\r");
-    assert!(terminal.wait_for_text("\n21\n").contains("from sh\nnothing found"));
+    assert!(terminal.wait_for_text("\n21\n").contains("from sh\nno test clusters found"));
     terminal.type_in(".edit\r");
     terminal.wait_for_text("\n42\n");
     for (number, keys) in [(1, "\x0f"), (2, "\x18\x05")] {

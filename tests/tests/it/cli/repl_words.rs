@@ -119,5 +119,5 @@ fn shell_starts_without_any_setting() {
     let terminal = TestTerminal::start(&home.command(find_program("etcdsh")), 24, 80);
     terminal.wait_for_text("127.0.0.1:2379>");
     terminal.type_in(&format!("sandbox list{ENTER}"));
-    terminal.wait_for_text("nothing found");
+    terminal.wait_for_text("no test clusters found");
 }

@@ -194,6 +194,11 @@ fn learner_as_endpoint_supports_some_operations() {
             assert_eq!(error.code(), "not_for_learners", "{name}: {}", error_text(&error));
             assert!(error.help().unwrap().contains("voter"), "{name}: {}", error_text(&error));
         }
+
+        let with_voter = cluster.profile_of_members(&["infra4", "infra1"]);
+        cluster.kill(&["infra1", "infra2", "infra3"]);
+        let error = cluster.call_with_profile(&with_voter, "get", json!({ "key": "color" })).unwrap_err();
+        assert_eq!(error.code(), "no_quorum", "{}", error_text(&error));
     });
 }
 

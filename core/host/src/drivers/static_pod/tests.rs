@@ -55,7 +55,7 @@ fn newer_log_counts_only_for_the_same_container(#[case] newer: &str, #[case] is_
     let older = "kube-system_etcd-node1_5a/etcd/0.log";
     let found = format!("10.5 {POD_LOGS}/{newer}\n9.5 {POD_LOGS}/{older}\n");
     let expected = format!("{POD_LOGS}/{}", if is_selected { newer } else { older });
-    assert_eq!(select_pod_log(manifest, &found), Some(expected.as_str()));
+    assert_eq!(super::logs::select_pod_logs(manifest, &found).unwrap().last(), Some(&expected));
 }
 
 #[test]
@@ -223,5 +223,5 @@ fn force_new_cluster_is_found_in_a_manifest() {
 #[case("{\"msg\":\"a b\"}", "{\"msg\":\"a b\"}")]
 #[case("panic: tocommit(9) is out of range", "panic: tocommit(9) is out of range")]
 fn runtime_prefix_is_removed_from_log_lines(#[case] line: &str, #[case] expected: &str) {
-    assert_eq!(strip_log_prefix(line), expected);
+    assert_eq!(crate::log_line::split_log_prefix(line).1, expected);
 }

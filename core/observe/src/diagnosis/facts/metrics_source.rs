@@ -21,6 +21,14 @@ use crate::view::MemberView;
 /// The metrics of a member, and the range of its clock's offset from this host's.
 type MetricsAndClock = (MemberMetrics, Option<(f64, f64)>);
 
+type ParseFn = fn(&str) -> MemberMetrics;
+
+/// Reads all metrics of a member, and not only those of the checks.
+pub async fn read_all_metrics(ctx: &CallContext<'_>, member: &MemberView) -> Fact<MemberMetrics> {
+    let opened = MetricsSource::open_with(ctx, member, ctx.limits().for_request(), MemberMetrics::parse_all).await;
+    opened.map(|(_, (metrics, _))| metrics)
+}
+
 pub(super) enum MetricsSource {
     Port(Arc<Node>),
     Host(MemberDriver, Endpoint),
@@ -33,12 +41,21 @@ impl MetricsSource {
         member: &MemberView,
         limit: Duration,
     ) -> Fact<(MetricsSource, MetricsAndClock)> {
+        Self::open_with(ctx, member, limit, MemberMetrics::parse).await
+    }
+
+    async fn open_with(
+        ctx: &CallContext<'_>,
+        member: &MemberView,
+        limit: Duration,
+        parse: ParseFn,
+    ) -> Fact<(MetricsSource, MetricsAndClock)> {
         let cluster = ctx.require_cluster().map_err(|error| error.to_single_line())?;
         let mut source = MetricsSource::Port(metrics_node(cluster, member).ok_or("the member has no client URL")?);
         let asked = UtcTimestamp::now();
         let page = source.read_page(ctx, limit).await;
         let is_silent = page.as_ref().is_err_and(is_no_response);
-        let mut metrics = source.parse_page(page, member, asked);
+        let mut metrics = source.parse_page(page, member, asked, parse);
 
         // With --listen-client-http-urls, as on k3s and RKE2, the client port serves only gRPC.
         if metrics.is_err()
@@ -47,7 +64,8 @@ impl MetricsSource {
             && let Some(listener) = Box::pin(Self::find_listener(ctx, member)).await
         {
             source = listener;
-            metrics = source.read(ctx, member, limit).await;
+            let asked = UtcTimestamp::now();
+            metrics = source.parse_page(source.read_page(ctx, limit).await, member, asked, parse);
         }
         Ok((source, metrics?))
     }
@@ -59,7 +77,7 @@ impl MetricsSource {
         limit: Duration,
     ) -> Fact<MetricsAndClock> {
         let asked = UtcTimestamp::now();
-        self.parse_page(self.read_page(ctx, limit).await, member, asked)
+        self.parse_page(self.read_page(ctx, limit).await, member, asked, MemberMetrics::parse)
     }
 
     async fn find_listener(ctx: &CallContext<'_>, member: &MemberView) -> Option<MetricsSource> {
@@ -78,10 +96,16 @@ impl MetricsSource {
         }
     }
 
-    fn parse_page(&self, page: Result<HttpPage>, member: &MemberView, asked: UtcTimestamp) -> Fact<MetricsAndClock> {
+    fn parse_page(
+        &self,
+        page: Result<HttpPage>,
+        member: &MemberView,
+        asked: UtcTimestamp,
+        parse: ParseFn,
+    ) -> Fact<MetricsAndClock> {
         let page = page.map_err(|error| error.to_single_line())?;
         let offset = page.server_time.map(|time| clock_range(time, asked, UtcTimestamp::now()));
-        let metrics = MemberMetrics::parse(&page.text);
+        let metrics = parse(&page.text);
         let url = match self {
             MetricsSource::Port(node) => node.endpoint(),
             MetricsSource::Host(_, url) => url,

@@ -1,0 +1,72 @@
+//! A member's log, by a number of lines or from a point in time. A driver only has to return its last lines.
+
+use chrono::{FixedOffset, Offset, Utc};
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::Result;
+use etcdsh_base::units::{UtcTimestamp, escape_word};
+
+use crate::log_line::LogLine;
+use crate::{MemberDriver, MemberSite};
+
+/// The numbers of lines that are read, one after the other, until they reach back to a point in time.
+const GROWING_COUNTS: [usize; 3] = [1_000, 10_000, 100_000];
+
+impl MemberDriver {
+    /// Reads the last lines of the log, the oldest first.
+    pub async fn read_log_end(&self, ctx: &CallerContext<'_>, count: usize) -> Result<Vec<LogLine>> {
+        let (text, zone) = tokio::join!(self.read_log_history(ctx, count), self.read_time_zone(ctx));
+        let mut lines = parse_log(&text?, zone.unwrap_or(Utc.fix()));
+
+        if lines.is_empty() {
+            ctx.warn(format!(
+                "{} has no log for {}: the log was deleted, or `hosts` needs `log` or `sudo`",
+                self.describe_driver(),
+                escape_word(self.member_name())
+            ));
+        }
+        Ok(lines.split_off(lines.len().saturating_sub(count)))
+    }
+
+    /// Reads enough of the log to have all lines since a point in time. Earlier ones are included.
+    pub async fn read_log_back_to(&self, ctx: &CallerContext<'_>, since: UtcTimestamp) -> Result<Vec<LogLine>> {
+        let mut lines = Vec::new();
+        for count in GROWING_COUNTS {
+            lines = self.read_log_end(ctx, count).await?;
+
+            let oldest = lines.iter().find_map(|line| line.time);
+            if lines.len() < count || oldest.is_some_and(|time| time < since) {
+                return Ok(lines);
+            }
+        }
+
+        let member = escape_word(self.member_name());
+        ctx.warn(format!("only the last {} lines of {member} were read; `--lines` reads more", lines.len()));
+        Ok(lines)
+    }
+
+    async fn read_time_zone(&self, ctx: &CallerContext<'_>) -> Option<FixedOffset> {
+        let mut machine = self.site().machine.clone();
+        machine.sudo = false;
+        machine.read_output(ctx, &["date", "+%z"]).await.ok()?.trim().parse().ok()
+    }
+}
+
+impl MemberSite {
+    /// Reads the last lines of a log file.
+    pub(crate) async fn read_file_end(&self, ctx: &CallerContext<'_>, file: &str, count: usize) -> Result<String> {
+        self.machine.with_long_output().read_output(ctx, &["tail", "-n", &count.to_string(), "--", file]).await
+    }
+}
+
+/// A line without a time, as in a stack trace, gets that of the line before it.
+fn parse_log(text: &str, zone: FixedOffset) -> Vec<LogLine> {
+    let mut lines = Vec::new();
+    let mut time = None;
+
+    for line in text.lines() {
+        let parsed = LogLine::parse(line, zone);
+        time = parsed.time.or(time);
+        lines.push(LogLine { time, ..parsed });
+    }
+    lines
+}

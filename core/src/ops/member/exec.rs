@@ -1,0 +1,212 @@
+//! The operation `member exec`.
+
+use std::sync::OnceLock;
+
+use etcdsh_base::args::{Kind, Typed};
+use etcdsh_base::units::escape_text;
+use etcdsh_base::value::to_value;
+use etcdsh_change::ChangeOptions;
+use etcdsh_change::actions::RunProgram;
+use etcdsh_change::engine::run_on_hosts;
+use etcdsh_change::member_hosts::find_host_name;
+use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
+use itertools::Itertools;
+
+use super::host_selection::{HostNotConfigured, select_host};
+use crate::ops::prelude::*;
+
+/// The number of lines of a failed program that its error quotes.
+const QUOTED_LINES: usize = 10;
+/// The exit code for a program that does not exist.
+const NOT_FOUND: i64 = 127;
+
+/// A script need not quote the words that its language reads as other types, as in `[sleep 5]`.
+#[derive(Debug, Clone, serde::Deserialize)]
+#[serde(untagged, expecting = "should be a list of strings")]
+pub(crate) enum ProgramWord {
+    Text(String),
+    Bool(bool),
+    Number(i32),
+}
+
+impl Typed for ProgramWord {
+    const KIND: Kind = Kind::Word;
+}
+
+impl ProgramWord {
+    fn into_text(self) -> String {
+        match self {
+            ProgramWord::Text(text) => text,
+            ProgramWord::Bool(flag) => flag.to_string(),
+            ProgramWord::Number(number) => number.to_string(),
+        }
+    }
+}
+
+args! {
+    pub struct Args(
+        /// Member on whose host the program runs.
+        member: MemberRef,
+        /// The program and its arguments.
+        words: Vec<ProgramWord>,
+    ) {
+        /// Return the result even if the exit code is not 0.
+        no_check: bool,
+        /// Time limit for the program; by default there is none.
+        wait: Option<ElapsedTime>,
+        /// Show the command without running it.
+        dry_run: bool,
+    }
+}
+
+record! {
+    /// The result of a program on a member's host.
+    pub struct ExecReport {
+        /// The member's name.
+        member: String,
+        /// The exit code; 0 for a dry run.
+        status: i64,
+        /// True if the exit code is 0.
+        success: bool,
+        /// The standard output.
+        stdout: String,
+        /// The error output.
+        stderr: String,
+        /// Summary of the result.
+        #[role(Detail)]
+        summary: String,
+        /// True if the program has run, whatever it did; false for a dry run.
+        #[role(Detail)]
+        changed: bool,
+        /// True; `success` tells how the program has ended.
+        #[role(Detail)]
+        ok: bool,
+        /// The ID of the run, for `change show`; null for a dry run.
+        #[role(Detail)]
+        change_id: Option<String>,
+    }
+}
+
+pub(crate) struct MemberExec;
+
+impl Operation for MemberExec {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "member exec",
+        summary: "Run a program on the host of a member.",
+        details: "The program runs with the ssh, sudo or kubectl of the profile, without a terminal or input. No shell \
+                  interprets its words. The member may be stopped, and the cluster needs no quorum. The command fails \
+                  if the program does.\n\n\
+                  Nothing checks what the program does, so stop a member with `member stop` instead. The journal has \
+                  the words and the exit code, but not the output.",
+        search: &["ssh", "shell", "execute"],
+        examines_hosts: true,
+        raw_column: Some("stdout"),
+        examples: &[
+            example!("Show the free disk space", member = "infra2", words = &["df", "-h"]),
+            example!(
+                "Ask whether the host needs a reboot",
+                member = "infra2",
+                words = &["test", "-e", "/run/reboot-required"],
+                no_check = true
+            ),
+        ],
+        ..changes(Capability::Exec)
+    };
+    type Args = Args;
+    type Report = ExecReport;
+
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ExecReport> {
+        let words: Vec<String> = args.words.into_iter().map(ProgramWord::into_text).collect();
+        if words.first().is_none_or(String::is_empty) {
+            let help = "pass the program and its arguments, as in `member exec MEMBER -- df -h`";
+            return Err(BadArgument::invalid("words", "names no program", help).into());
+        }
+
+        let command = escape_word(&shell_words::join(&words)).replace('`', "\\u{60}");
+        let (name, view) = find_target(ctx, &args.member).await?;
+        let place = format!("{} of {}", escape_word(&name), ctx.name_source());
+
+        let output = Arc::new(OnceLock::new());
+        let action = RunProgram { name: name.clone(), words, time_limit: args.wait, output: Arc::clone(&output) };
+        let plan = ChangePlan::new(Self::SPEC.name, &view).with_step(action, command.clone());
+        let options = ChangeOptions { dry_run: args.dry_run, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
+        let run = run_on_hosts(ctx, plan, &view, &options, None).await?;
+
+        let output = output.get().cloned().unwrap_or_default();
+        let summary = if args.dry_run {
+            format!("Dry run: {place} would run: {command}")
+        } else {
+            format!("Exit code {} on {place}: {command}", output.code)
+        };
+        let report = ExecReport {
+            member: name,
+            status: output.code.into(),
+            success: output.code == 0,
+            stdout: output.stdout_text(),
+            stderr: output.stderr,
+            summary,
+            changed: run.changed,
+            ok: true,
+            change_id: run.change_id,
+        };
+
+        if !report.success && !args.no_check {
+            return Err(HostProgramFailed { command, member: escape_word(&report.member), report }.into());
+        }
+        Ok(report)
+    }
+
+    fn build_screen(report: &ExecReport, _cluster: &str) -> Option<ResultScreen> {
+        let output = report.stdout.lines().chain(report.stderr.lines()).join("\n");
+        Some(ResultScreen::new(&report.summary).with_part(ScreenPart::Verbatim(output)))
+    }
+}
+
+/// Returns the name of the member, and the cluster as far as the journal needs it.
+async fn find_target(ctx: &CallContext<'_>, wanted: &MemberRef) -> Result<(String, ClusterView)> {
+    if let Some(replay) = ctx.replay() {
+        let view = replay.lock().to_view();
+        let member = find_host_name(ctx, &view, wanted).await?;
+        if view.hosting.find_host(&member).is_none() {
+            return Err(HostNotConfigured { member }.into());
+        }
+        return Ok((member, view));
+    }
+
+    let host = select_host(ctx, wanted).await?;
+    let cluster = ctx.require_cluster()?;
+    let cluster_id = cluster.cluster_id().or_else(|| Some(cluster.remembered_members()?.cluster_id));
+    Ok((host.member_name().to_owned(), ClusterView::without_members(cluster_id.unwrap_or(UNKNOWN_CLUSTER))))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("on the host of {member}, {command} failed with exit code {}{}", report.status, self.quote_output())]
+#[info(code = "command_failed", member, report = to_value(report).ok())]
+#[help(
+    if report.status == NOT_FOUND,
+    "install the program, and pass each argument as a word of its own; a line for a shell needs sh -c"
+)]
+#[help("with `--no-check`, the result has the exit code and the whole output")]
+struct HostProgramFailed {
+    command: String,
+    member: String,
+    report: ExecReport,
+}
+
+impl HostProgramFailed {
+    fn quote_output(&self) -> String {
+        let outputs = [self.report.stderr.trim(), self.report.stdout.trim()];
+        let Some(output) = outputs.into_iter().find(|output| !output.is_empty()) else { return String::new() };
+
+        let last_lines = output.lines().tail(QUOTED_LINES).join("\n");
+        format!(": {}", escape_text(&last_lines).replace('`', "'"))
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("run {id} cannot be resumed: nothing shows how far its program got")]
+#[info(code = "not_resumable", sent = SendState::Never)]
+#[help("`change show {id}` shows the program; check the host, and run `member exec` again")]
+pub(crate) struct ProgramNotResumable {
+    pub(crate) id: String,
+}
