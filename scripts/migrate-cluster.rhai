@@ -4,9 +4,11 @@
 //! When to use: to replace the hardware of a healthy cluster.
 //! Command: etcdsh run --allow membership,exec --profile NAME scripts/migrate-cluster.rhai PLAN [--dry-run]
 //! Each line of the file PLAN has an old member, a new one, and its peer URL: infra1 new1 https://10.0.1.1:2380
-//! The names of the members must be the names of their hosts for ssh. On each new host, the etcd service must be configured, have no
-//! data, and read the settings file. A new member joins as a learner, and is promoted before the old one is removed. After an
-//! interruption, run the script again. At the end, put the new endpoints into your profile and your clients.
+//! A new member joins as a learner, and is promoted before the old one is removed. A host that is not under `hosts` in the profile
+//! must have the name of its member for ssh. On each new host, the etcd service must be configured, and have no data. After an
+//! interruption, run the script again. At the end, put the new endpoints into your clients.
+//! With `hosts`, the script also archives the old data, and updates the profile. Without it, or with --settings-file, --start or
+//! --stop, the new etcd service must read the settings file, and you update the profile yourself.
 import "lib/steps" as steps;
 
 let params = options(["plan"], #{
@@ -43,11 +45,28 @@ for words in moves {
     }
 }
 
+let has_own_commands = params.settings_file != "/etc/etcd/join.env"
+    || params.start != "systemctl start --no-block etcd"
+    || params.stop != "systemctl disable --now etcd";
+
 for words in moves {
     let old = words[0];
     let name = words[1];
     // A member has no name until it has started, so the URL identifies it.
     let url = words[2];
+
+    // After a finished move, the profile has only the new host.
+    let is_member = members.some(|member| member.name == old);
+    if !has_own_commands && (steps::has_host(old) || !is_member && steps::has_host(name)) {
+        let ssh = if steps::has_host(name) { () } else { name };
+        steps::show_plan(etcd.member_add(name, #{ peer_urls: [url], start: true, ssh: ssh, wait: params.wait }));
+        steps::show_plan(etcd.member_remove(old, #{ retire: true, if_exists: true }));
+        if !params.dry_run {
+            print(`${name} has replaced ${old}`);
+        }
+        continue;
+    }
+
     let joined = etcd.member_list().find(|member| url in member.peer_urls);
     if joined == () || joined.status == "unstarted" {
         let start = steps::show_plan(etcd.member_add(name, #{ peer_urls: [url] })).start;

@@ -3,8 +3,9 @@
 //!
 //! When to use: to install updates of the operating system on the control plane nodes of Kubernetes.
 //! Command: etcdsh run --allow maintain,exec --profile NAME scripts/patch-nodes.rhai [--members infra1,infra2] [--dry-run]
-//! The names of the members must be the names of their nodes, for both ssh and kubectl. The script stops at the first failure, and
-//! uncordons the node also after an error, Ctrl-C or SIGTERM.
+//! The script reaches the hosts through `hosts` in the profile, and waits for the new boot ID of each; run it on another host.
+//! For kubectl, and without `hosts` for ssh, the names of the members must be the names of their nodes. The script stops at the
+//! first failure, and uncordons the node also after an error, Ctrl-C or SIGTERM.
 import "lib/steps" as steps;
 
 let params = options(#{
@@ -27,15 +28,24 @@ for name in chosen {
 
 let cordoned = ();
 defer(|| if cordoned != () { steps::change(["kubectl", "uncordon", "--", cordoned], #{ dry_run: params.dry_run }) });
+let upgrade = |member| steps::change_host(member.name, params.upgrade, #{ dry_run: params.dry_run });
 let patch = |member| {
-    steps::change_host(member.name, params.upgrade, #{ dry_run: params.dry_run });
+    upgrade.call(member);
     steps::change_host(member.name, params.reboot, #{ dry_run: params.dry_run });
 };
 
 for name in members.filter(|name| chosen.is_empty() || name in chosen) {
     let restart = #{ members: [name], settle: params.settle, wait: params.wait };
+    // A reboot command of your own takes the place of etcdsh's.
+    if steps::has_host(name) && params.reboot == "systemd-run --on-active=2 systemctl reboot" {
+        restart.before = upgrade;
+        restart.reboot = true;
+    } else {
+        restart.restart = patch;
+    }
+
     // No node is drained whose restart would be refused.
-    steps::show_plan(etcd.rolling_restart(patch, restart + #{ dry_run: true }));
+    steps::show_plan(etcd.rolling_restart(restart + #{ dry_run: true }));
     if !params.no_drain {
         cordoned = name;
         steps::change(["kubectl", "drain", "--ignore-daemonsets", "--", name], #{ dry_run: params.dry_run });
@@ -44,7 +54,7 @@ for name in members.filter(|name| chosen.is_empty() || name in chosen) {
     if params.dry_run {
         patch.call(#{ name: name });
     } else {
-        etcd.rolling_restart(patch, restart);
+        etcd.rolling_restart(restart);
         print(`${name} is patched`);
     }
     if !params.no_drain {

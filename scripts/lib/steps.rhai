@@ -8,8 +8,26 @@ fn change(words, options) {
     }
 }
 
-/// Runs a command line as root on the host of a member. The host has the name of the member.
+/// Returns true if `hosts` in the profile has a machine for a member. Sandboxes and StatefulSets have none.
+fn has_host(name) {
+    try {
+        // This fails for the read-only hosts of k3s, and a recording has no profile.
+        etcd.member_exec(name, ["true"], #{ dry_run: true });
+        return etcd.profile_show().some(|row| row.setting == "hosts" && name in row.value.split(", "));
+    } catch {
+        return false;
+    }
+}
+
+/// Runs a command line as root on the host of a member. Unless the profile has that host, it has the name of the member.
 fn change_host(name, line, options) {
+    // member_exec takes no input, nor the other options of `run`.
+    if has_host(name) && options.keys().all(|option| option == "dry_run") {
+        let result = etcd.member_exec(name, ["sh", "-c", line], options);
+        print(result.stdout + result.stderr + result.summary);
+        return;
+    }
+
     // The name comes from the cluster, and must not be read as an option.
     if name.starts_with("-") {
         throw `cannot pass the member name ${name} to ssh, because it begins with -`;

@@ -54,8 +54,8 @@ fn machine_runs_the_readme() {
                 read_stdout(machines.command(find_nu()).args(["-n", "--plugins", &plugins, "-c", text]))
             }
             "rhai" => {
-                machines.home.write_file("sizes.rhai", text);
-                run_line("etcdsh run sizes.rhai")
+                machines.home.write_file("copy.rhai", text);
+                run_line("etcdsh run --allow maintain,exec copy.rhai")
             }
             _ => panic!("no test runs this block: {text}"),
         };
@@ -63,6 +63,7 @@ fn machine_runs_the_readme() {
         languages.push(language.to_owned());
     }
     assert_eq!(languages, ["sh", "sh", "nushell", "rhai"]);
+    machines.run_shell(3, "test -s /var/backups/etcd/member/snap/db");
 }
 
 /// Each command must succeed, unless its comment names an exit code, and the output must have each line of the text blocks.

@@ -2,7 +2,7 @@
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::machines::{MACHINES, RealMachines};
-use etcdsh_tests::pages::{list_blocks, read_page};
+use etcdsh_tests::pages::{list_blocks, read_page, work_tree_root};
 use etcdsh_tests::{ProgramOutput, TestCluster, find_nu, find_program, get_column, get_row, shared_runner};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
@@ -197,4 +197,37 @@ fn machine_bootstraps_no_cluster_between_the_steps() {
         carry_out(&machines, &format!("member {line}"));
     }
     machines.wait_for_one_cluster();
+}
+
+/// No name of a member is a host name here, and infra3 needs sudo.
+#[test]
+#[ignore = "slow"]
+fn shipped_scripts_use_the_machines_of_the_profile() {
+    let machines = RealMachines::boot("3.6");
+    let run_script = |capabilities: &str, line: &str| {
+        let mut words = shell_words::split(line).unwrap();
+        let script = work_tree_root().join("scripts").join(words.remove(0));
+        let mut command = machines.command(find_program("etcdsh"));
+        let output = ProgramOutput::run(command.args(["run", "--allow", capabilities]).arg(script).args(words));
+
+        println!("{line}\n{}{}", output.stderr, output.stdout);
+        assert!(output.status.success(), "{line}");
+    };
+
+    let patch = "patch-nodes.rhai --members infra3 --no-drain --settle 0s --upgrade 'touch /etc/patched /run/patched'";
+    run_script("read", &format!("{patch} --dry-run"));
+    machines.run_shell(3, "test ! -e /etc/patched");
+    run_script("maintain,exec", patch);
+    machines.run_shell(3, "test -e /etc/patched; test ! -e /run/patched");
+
+    for step in ["stop", "remove", "archive"] {
+        carry_out(&machines, &format!("member {step} infra3"));
+    }
+    machines.home.write_file("plan", "infra2 infra3 https://10.99.0.3:2380\n");
+    run_script("read", "migrate-cluster.rhai plan --dry-run");
+    for _ in 0..2 {
+        run_script("membership,exec", "migrate-cluster.rhai plan");
+        assert_eq!(get_column(&machines.read_result("member list"), "name"), ["infra1", "infra3"]);
+    }
+    machines.run_shell(2, "test ! -e /var/lib/etcd/member; ! systemctl is-enabled etcd");
 }

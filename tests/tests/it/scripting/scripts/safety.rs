@@ -42,7 +42,7 @@ fn tests_on_a_recording_notice_a_broken_step() {
     let edits = [
         ("patch-nodes.rhai", "member.name, params.reboot", "member.nam, params.reboot"),
         ("patch-nodes.rhai", "defer(|| if cordoned != ()", "defer(|| if false"),
-        ("patch-nodes.rhai", "etcd.rolling_restart(patch, restart);", "patch.call(#{ name: name });"),
+        ("patch-nodes.rhai", "etcd.rolling_restart(restart);", "patch.call(#{ name: name });"),
         ("migrate-cluster.rhai", "etcd.member_promote", "//"),
         ("migrate-cluster.rhai", "steps::change_host(name,", "//"),
     ];
