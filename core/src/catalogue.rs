@@ -107,6 +107,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::change::ChangeShow>(),
     make_entry::<ops::change::ChangeResume<FullCatalogue>>(),
     make_entry::<ops::change::undo::ChangeUndo>(),
+    make_entry::<ops::change::lock::ChangeLockOperation>(),
     make_entry::<ops::profile_init::ProfileInit>(),
     make_entry::<ops::profile::ProfileList>(),
     make_entry::<ops::profile::ProfileUse>(),
@@ -211,8 +212,14 @@ pub const HAND_WRITTEN: &[(&str, &str)] = &[
 ];
 
 /// The parameters that take a closure, and the columns of the record that it gets.
-pub const CLOSURE_RECORDS: &[(&str, &[Column])] =
-    &[("host", HostTask::COLUMNS), ("restart", RestartTask::COLUMNS), (COMMAND_PARAM, ops::lock::HeldLock::COLUMNS)];
+pub const CLOSURE_RECORDS: &[(&str, &[Column])] = &[
+    ("host", HostTask::COLUMNS),
+    ("restart", RestartTask::COLUMNS),
+    ("before", RestartTask::COLUMNS),
+    ("while_stopped", RestartTask::COLUMNS),
+    ("after", RestartTask::COLUMNS),
+    (COMMAND_PARAM, ops::lock::HeldLock::COLUMNS),
+];
 /// The parameter for a closure that is the caller's own work, and not a part of a change. It needs no parameter.
 pub const COMMAND_PARAM: &str = "command";
 /// The environment variables of a program in place of that closure, and their columns.

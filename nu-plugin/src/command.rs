@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::catalogue::COMMAND_PARAM;
+use etcdsh_core::change::engine::shared_lock::{LOCK_VARIABLE, format_lock_variable};
 use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
@@ -215,7 +216,7 @@ fn closure_callback<'a>(
         // The closure may print.
         notices.clear_line();
         let value = to_nu(value, closure.span);
-        let answer = call_closure(engine, closure, value).map_err(|error| {
+        let answer = call_sharing_lock(engine, closure, value).map_err(|error| {
             // On a terminal, Ctrl-C reaches only the program that the closure runs.
             if let Some(cancel) = on_signal
                 && is_ended_by_signal(&error)
@@ -236,6 +237,23 @@ fn is_ended_by_signal(error: &ShellError) -> bool {
         Some("nu::shell::non_zero_exit_code") => labeled.labels.iter().any(|label| label.text.ends_with(" 130")),
         code => code == Some("nu::shell::terminated_by_signal"),
     }
+}
+
+/// Calls a closure with the variable through which its commands and programs share the change lock.
+#[expect(clippy::result_large_err, reason = "Nushell's engine returns this error type")]
+fn call_sharing_lock(
+    engine: &EngineInterface,
+    closure: &Spanned<Closure>,
+    value: NuValue,
+) -> Result<NuValue, ShellError> {
+    let Some(scopes) = format_lock_variable() else { return call_closure(engine, closure, value) };
+    let outer = engine.get_env_var(LOCK_VARIABLE)?.unwrap_or_else(|| NuValue::nothing(closure.span));
+
+    engine.add_env_var(LOCK_VARIABLE, NuValue::string(scopes, closure.span))?;
+    let answer = call_closure(engine, closure, value);
+    // A value that remains is ignored once the lock is released.
+    let _ = engine.add_env_var(LOCK_VARIABLE, outer);
+    answer
 }
 
 /// Calls a closure through Nushell's `do` command. `do` waits for an external program at the end of the closure and

@@ -27,7 +27,7 @@ pub fn to_labeled_error(error: Error, spans: &ArgumentSpans) -> LabeledError {
 pub fn to_prompt_error(error: Error, spans: &ArgumentSpans) -> LabeledError {
     let (native, error) = error.split_native::<ShellError>();
     let mut labeled = match native {
-        Some(native) => with_change_report(native, &error, spans),
+        Some(native) => with_change_report(native, error, spans),
         None => label_core_error(&error, spans),
     };
 
@@ -65,13 +65,16 @@ fn wrap_command(command: &str, room: usize) -> String {
 }
 
 /// Adds the state of the interrupted change to a Nushell error.
-fn with_change_report(native: ShellError, error: &Error, spans: &ArgumentSpans) -> LabeledError {
+fn with_change_report(native: ShellError, mut error: Error, spans: &ArgumentSpans) -> LabeledError {
     let mut labeled = match native {
         ShellError::LabeledError(own) => *own,
         native => native.into(),
     };
+    labeled.msg = error.prefix_situation(&labeled.msg);
+    error.take_situation();
+
     if error.partial_report().is_some() {
-        let stopped = label_core_error(error, spans);
+        let stopped = label_core_error(&error, spans);
         let help: Vec<String> = labeled.help.take().into_iter().chain([stopped.msg]).chain(stopped.help).collect();
         labeled.help = Some(help.join("\n"));
     }

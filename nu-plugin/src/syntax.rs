@@ -3,7 +3,9 @@
 use std::borrow::Cow;
 
 use etcdsh_core::args::Kind;
-use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
+use etcdsh_core::frontend::text_commands::{
+    CommandArgument, HOST_CLOSURE, PATCH_CLOSURE, RESTART_CLOSURE, TextCommand, rewrite_commands,
+};
 use etcdsh_core::value::Value;
 
 /// Returns the flag name of a parameter, without dashes.
@@ -61,7 +63,9 @@ fn format_value(kind: Kind, value: &Value) -> String {
             format!("[{}]", items.join(", "))
         }
         Value::Closure(HOST_CLOSURE) => "{|it| with-env $it.start { ^./member.sh $it.task $it.name } }".to_owned(),
-        Value::Closure(_) => "{|it| null }".to_owned(),
+        Value::Closure(RESTART_CLOSURE) => "{|m| ^ssh $m.name sudo systemctl restart etcd }".to_owned(),
+        Value::Closure(PATCH_CLOSURE) => "{|m| etcd member exec $m.name [apt-get -y upgrade] }".to_owned(),
+        Value::Closure(_) => "{ ^./job.sh }".to_owned(),
         _ => format_text(kind, value.as_text().unwrap_or_default()),
     }
 }

@@ -13,6 +13,7 @@ pub mod docs;
 pub(crate) mod encoding;
 pub mod engine;
 pub mod error;
+mod failed_run;
 pub mod field_help;
 pub mod functions;
 pub mod json;

@@ -28,21 +28,27 @@ mount_disks() {
     mount --mkdir -o loop,noinit_itable "$machine/data.img" "$machine/root/var/lib/etcd"
 }
 
-boot() {
+# Becomes machine N, for one boot. systemd-nspawn gives each one a new boot ID.
+run_machine() {
     local n=$1 libraries
     libraries=$(dirname "$lab"/base/usr/lib/*-linux-*/systemd)
-    ip link set "port$n" up
-    (
-        # systemd-nspawn would put all machines into the same cgroups.
-        for folder in $(list_cgroups); do
-            mkdir -p "$folder/$name/$n"
-            echo $BASHPID >"$folder/$name/$n/cgroup.procs"
-        done
-        exec "$libraries"/ld-linux-* --library-path "$libraries/systemd:$libraries" "$lab/base/usr/bin/systemd-nspawn" --quiet --boot \
-            --keep-unit --register=no --directory "$lab/$n/root" --machine "infra$n" --network-namespace-path "/run/netns/$n" \
-            --console=pipe --link-journal=no --resolv-conf=off --timezone=off
-    ) </dev/null >>"$lab/$n/console" 2>&1 &
-    echo $! >"$lab/$n/pid"
+    echo $BASHPID >"$lab/$n/pid"
+    # systemd-nspawn would put all machines into the same cgroups.
+    for folder in $(list_cgroups); do
+        mkdir -p "$folder/$name/$n"
+        echo $BASHPID >"$folder/$name/$n/cgroup.procs"
+    done
+    exec "$libraries"/ld-linux-* --library-path "$libraries/systemd:$libraries" "$lab/base/usr/bin/systemd-nspawn" --quiet --boot \
+        --keep-unit --register=no --directory "$lab/$n/root" --machine "infra$n" --network-namespace-path "/run/netns/$n" \
+        --console=pipe --link-journal=no --resolv-conf=off --timezone=off
+}
+
+boot() {
+    ip link set "port$1" up
+    # systemd-nspawn exits with 133 if the machine has asked for a reboot.
+    until (run_machine "$1") || [ $? != 133 ]; do
+        remove_cgroups "$name/$1"
+    done </dev/null >>"$lab/$1/console" 2>&1 &
 }
 
 print_settings() {

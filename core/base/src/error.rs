@@ -86,6 +86,7 @@ struct ErrorDetails {
     argument: Option<String>,
     endpoint: Option<String>,
     advice: Vec<String>,
+    situation: Option<String>,
     sent: Option<SendState>,
     changes: bool,
     native: Option<NativeError>,
@@ -103,6 +104,7 @@ impl<F: ErrorInfo> From<F> for Error {
             argument: None,
             endpoint: None,
             advice: Vec::new(),
+            situation: None,
             sent: None,
             changes: false,
             native: None,
@@ -173,6 +175,29 @@ impl Error {
     pub fn with_help(mut self, advice: &str) -> Self {
         self.0.advice.push(advice.to_owned());
         self
+    }
+
+    /// Sets the state that the failure has left, such as a stopped member. The message begins with it.
+    #[must_use]
+    pub fn with_situation(mut self, situation: Option<String>) -> Self {
+        self.0.situation = situation;
+        self
+    }
+
+    pub fn take_situation(&mut self) -> Option<String> {
+        self.0.situation.take()
+    }
+
+    /// Puts the situation before a message, once. That of a closure may come from an inner change, and have it already.
+    pub fn prefix_situation(&self, message: &str) -> String {
+        match &self.0.situation {
+            Some(situation) if !message.starts_with(situation) => format!("{situation}; {message}"),
+            _ => message.to_owned(),
+        }
+    }
+
+    pub fn has_situation(&self) -> bool {
+        self.0.situation.is_some()
     }
 
     /// Returns the advice to the user.
@@ -297,7 +322,7 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The text may come from a server, and must not send control characters to the terminal.
-        f.write_str(&crate::units::escape_text(&self.0.info.to_string()))
+        f.write_str(&crate::units::escape_text(&self.prefix_situation(&self.0.info.to_string())))
     }
 }
 

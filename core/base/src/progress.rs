@@ -151,8 +151,11 @@ impl ProgressDisplay {
             }
             _ => {
                 let left = self.steps.estimate_remaining(now).map(|left| format!("about {} left", left.to_words()));
-                let detail = (!is_step).then(|| event.to_line());
-                [self.step_line.clone(), left, detail].into_iter().flatten().collect::<Vec<_>>().join("; ")
+                let mut parts: Vec<_> = [self.step_line.clone(), left].into_iter().flatten().collect();
+                if !is_step {
+                    parts.push(describe_activity(event, &parts, room));
+                }
+                parts.join("; ")
             }
         };
         format!("{ERASE_LINE}{}", cut_to_width(&line, room))
@@ -195,6 +198,20 @@ impl ProgressDisplay {
     pub fn erase_line(&mut self) -> &'static str {
         if std::mem::take(&mut self.has_temporary_line) { ERASE_LINE } else { "" }
     }
+}
+
+/// Describes an event after the other parts of its line. If a wait does not fit, its status matters more than its condition.
+fn describe_activity(event: &OperationEvent, parts: &[String], room: usize) -> String {
+    let line = event.to_line();
+    let OperationEvent::Waiting { status, elapsed, .. } = event else { return line };
+
+    let used: usize = parts.iter().map(|part| count_columns(part) + "; ".len()).sum();
+    if used + count_columns(&line) <= room {
+        return line;
+    }
+
+    let status = crate::units::escape_word(status);
+    if parts.is_empty() { format!("waiting ({} s): {status}", elapsed.to_duration().as_secs()) } else { status }
 }
 
 /// Draws a progress bar.
@@ -261,8 +278,8 @@ mod tests {
         insta::assert_snapshot!(written.join("\n"), @r#"
         "\r\u{1b}[2Ksnapshot: 8 MB"
         "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J "
-        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J ; waiting "
-        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J ; waiting "
+        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J ; 500 behi"
+        "\r\u{1b}[2Kstep 1 of 2: add \\u{1b}[2J ; 5 behind"
         "\r\u{1b}[2Kwarning: yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy\n"
         "\r\u{1b}[2Ksnapshot: 8 MB"
         "\r\u{1b}[2K"

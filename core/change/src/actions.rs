@@ -13,12 +13,14 @@ pub mod disarm_alarm;
 pub mod downgrade;
 pub mod edit_keys;
 pub(crate) mod grant_lease;
+pub mod host_maintenance;
 pub(crate) mod move_leader;
 pub(crate) mod promote_member;
 pub mod recover_cluster;
 pub mod reload_ca;
 pub(crate) mod remove_member;
 pub(crate) mod renew_lease;
+pub mod restart_hook;
 pub mod restart_member;
 pub mod restore_cluster;
 pub(crate) mod restore_keys;
@@ -42,7 +44,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
+use self::host_maintenance::HostMaintenance;
 use self::recover_cluster::RecoveryStep;
+use self::restart_hook::RestartHook;
 use self::restore_cluster::RestoreStep;
 pub use self::start_without_quorum::StartWithoutQuorum;
 pub use self::stop_without_quorum::StopWithoutQuorum;
@@ -152,6 +156,27 @@ list_actions! {
     Recovery(RecoveryStep),
     WithoutQuorum(StartWithoutQuorum),
     StopWithoutQuorum(StopWithoutQuorum),
+    Hook(RestartHook),
+    Maintenance(HostMaintenance),
+}
+
+impl ChangeAction {
+    /// Returns the restart that the action is or contains.
+    pub fn as_restart(&self) -> Option<&RestartMember> {
+        match self {
+            Self::RestartMember(restart) => Some(restart),
+            Self::Maintenance(maintenance) => Some(maintenance.restart()),
+            _ => None,
+        }
+    }
+
+    /// Returns the member for whose sake a rolling change has this step.
+    pub(crate) fn rolled_member(&self) -> Option<MemberId> {
+        match self {
+            Self::MoveLeader(transfer) => transfer.from,
+            _ => self.target_member(),
+        }
+    }
 }
 
 /// The interface of an action to the planner, the guards and the executor. Only `async` methods do I/O.

@@ -3,10 +3,13 @@
 //! [`Action`]: crate::actions::Action
 
 pub mod journal;
+pub mod left_stopped;
 pub mod lock;
 pub mod named_lock;
 mod recheck;
 mod safety_snapshots;
+pub mod shared_lock;
+pub mod shutdowns;
 mod step;
 
 use std::cell::{Cell, RefCell};
@@ -31,7 +34,9 @@ use tracing::Instrument;
 use crate::actions::restore_cluster::ClusterRestore;
 use crate::actions::{ChangeAction, MemberDowntime, MoveLeader, find_reason_to_skip};
 use crate::engine::journal::{JournalEntry, RunJournal};
-use crate::engine::lock::{ChangeLock, LocalLock, write_while};
+use crate::engine::left_stopped::LeftStopped;
+use crate::engine::lock::{LockRequest, write_while};
+use crate::engine::shared_lock::RunLock;
 use crate::guard::{self, ApprovedPlan, PlanRefused};
 use crate::hosts::HostClosures;
 use crate::report::{ChangeReport, ChangeStopped, QuorumReport, StepReport};
@@ -47,6 +52,8 @@ pub(crate) use step::{WritePermit, assess_serving, assess_shown, describe_health
 const CONNECTION_SETTLE_TIME: Duration = Duration::from_secs(15);
 /// The time limit of the last observation after Ctrl-C.
 const FINAL_OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time limit for a reboot, unless the user has set one.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The lowest expected copy speed, in bytes a second.
 const MIN_COPY_SPEED: i64 = 5_000_000;
 
@@ -70,6 +77,13 @@ pub struct Executor<'r> {
     has_applied_step: Cell<bool>,
     /// Set from a restart until the checks of the plan have been repeated.
     needs_recheck: Cell<bool>,
+    pub(crate) lock: RunLock,
+    /// The members that a hook has skipped.
+    pub(crate) skipped: RefCell<BTreeSet<MemberId>>,
+    /// The member of the last restart or hook that has begun.
+    member_in_work: RefCell<Option<String>>,
+    /// The members whose hosts have shown whether a shutdown is scheduled.
+    readable_hosts: RefCell<BTreeSet<String>>,
 }
 
 /// Approves and executes a plan that acts on hosts only, or reports it as a dry run. The cluster need not respond.
@@ -81,6 +95,7 @@ pub async fn run_on_hosts(
     restore: Option<&ClusterRestore>,
 ) -> Result<ChangeReport> {
     if options.dry_run {
+        crate::preview::warn_of_running_change(ctx, before).await;
         return Ok(report_dry_run(plan, before, &options.allow));
     }
     let approved = guard::approve_plan(plan, before, &options.allow)?;
@@ -110,9 +125,9 @@ pub(crate) async fn execute_plan(
     journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
     let mut report = ChangeReport::new(plan, before, Some(journal.path()));
     let lock = acquire_lock(ctx, before, plan, journal.run_id(), timeout).await;
-    let (lock, local_lock) =
+    let lock =
         lock.inspect_err(|error| drop(journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) })))?;
-    let run = Executor {
+    let mut run = Executor {
         ctx,
         cluster: ctx.require_cluster()?,
         approved: &approved,
@@ -123,28 +138,36 @@ pub(crate) async fn execute_plan(
         just_added: Cell::new(None),
         last_view: RefCell::new(before.clone()),
         needs_recheck: Cell::new(false),
+        lock,
+        skipped: RefCell::default(),
+        member_in_work: RefCell::default(),
+        readable_hosts: RefCell::default(),
         has_applied_step: Cell::new(ctx.resume_state().is_some()),
     };
     let done = async {
-        if lock.is_some() {
+        if closures.calls_user_code() {
+            run.lock.open_scope(ctx, journal.run_id())?;
+        }
+        if run.lock.has_asked_cluster() {
             run.check_members_unchanged().await?;
         }
-        if lock.is_some() || local_lock.is_some() {
+        if run.lock.excludes_others() {
             check_not_resumed(ctx, journal.run_id())?;
         }
         run.run_steps(before, &journal, &mut report).await
     };
     let done = done.await;
-    drop(local_lock);
-    if let Some(lock) = lock {
-        lock.release().await;
-    }
+    let stops = run.lock.read_stops();
+    run.lock.release().await;
+
     // Every step is in the journal already, so a missing last line loses nothing.
     let _ = journal.write_entry(JournalEntry::End { ok: done.is_ok(), code: done.as_ref().err().map(Error::code) });
-    let after = run.observe_finally().await;
+    let observed = if plan.has_step(|traits| traits.is_on_hosts) { None } else { observe_at_end(ctx).await };
+    let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
     (report.ok, report.after, report.member_id) = (done.is_ok(), QuorumReport::from_view(&after), run.added.get());
     plan.actions().for_each(|action| action.finish(&run, &after, &mut report));
     if let Err(error) = done {
+        let error = run.add_situation(error, stops, observed.as_ref());
         return Err(match restore {
             Some(restore) => restore.abort(error, |error| run.explain_stop(report, &after, error)).await,
             None => run.explain_stop(report, &after, error),
@@ -174,29 +197,43 @@ pub fn confirm_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView
     confirmation.obtain(&report.build_question(&ctx.name_source()))
 }
 
-/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock. Where etcd
-/// cannot hold the lock, this host does.
+/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock.
 async fn acquire_lock(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     plan: &ChangePlan,
     run: &str,
     timeout: Duration,
-) -> Result<(Option<ChangeLock>, Option<LocalLock>)> {
+) -> Result<RunLock> {
+    let mut lock = RunLock::join(ctx, plan.cluster_id).await?;
     if !plan.actions().any(|action| action.traits().needs_lock && find_reason_to_skip(view, action).is_none()) {
-        return Ok((None, None));
+        return Ok(lock);
     }
-    let lock = match find_lock_obstacle(view) {
-        Some(message) => {
-            ctx.send_event(&OperationEvent::Warning { message });
-            None
-        }
-        None => Some(ChangeLock::acquire(ctx, view, plan, run, timeout).await.map_err(Error::mark_not_sent)?),
+
+    let request = LockRequest {
+        run,
+        operation: plan.operation,
+        label: None,
+        takes_members_down: plan.has_step(|traits| traits.downtime != MemberDowntime::None || traits.is_on_hosts),
+        needs_write_permission: plan.has_step(|traits| traits.stops_process),
+        timeout,
     };
-    if lock.as_ref().is_some_and(ChangeLock::is_held) {
-        return Ok((lock, None));
+    lock.acquire(ctx, view, &request).await?;
+    Ok(lock)
+}
+
+/// Observes the cluster once more for a report. After Ctrl-C this wait is short.
+pub async fn observe_at_end(ctx: &CallContext<'_>) -> Option<ClusterView> {
+    let cluster = ctx.cluster.as_ref()?;
+    let given_up = async {
+        ctx.cancel_token().cancelled().await;
+        sleep(FINAL_OBSERVE_TIMEOUT).await;
+    };
+
+    tokio::select! {
+        observed = observe_cluster(cluster, ObserveDepth::Reads) => observed.ok(),
+        () = given_up => None,
     }
-    Ok((lock, Some(LocalLock::for_change(&ctx.caller_dirs().state, plan.cluster_id)?)))
 }
 
 /// Returns why the lock cannot be written, if the cluster accepts no writes.
@@ -241,6 +278,16 @@ impl<'r> Executor<'r> {
     pub(crate) fn copy_timeout(&self) -> Duration {
         let largest = self.last_view.borrow().statuses().map(|status| status.db_size).max();
         self.timeout + Duration::from_secs(u64::try_from(largest.unwrap_or(0) / MIN_COPY_SPEED).unwrap_or(0))
+    }
+
+    /// Returns the time limit for a host to come back.
+    pub(crate) fn boot_timeout(&self) -> Duration {
+        let is_chosen = self.ctx.was_given("wait") && self.ctx.resume_state().is_none();
+        if is_chosen { self.timeout } else { self.timeout.max(BOOT_TIMEOUT) }
+    }
+
+    fn is_skipped(&self, action: &ChangeAction) -> bool {
+        action.rolled_member().is_some_and(|id| self.skipped.borrow().contains(&id))
     }
 
     /// Returns the time limit for connections to settle, and for the effect of a lost response to show.
@@ -328,7 +375,10 @@ impl<'r> Executor<'r> {
 
     /// Returns a leadership transfer that is needed before a member is taken down. The member may have become the leader after planning.
     async fn find_leader_transfer(&self, action: &ChangeAction) -> Option<PlanStep> {
-        if action.traits().downtime == MemberDowntime::None || self.find_earlier_completion(action).is_some() {
+        if action.traits().downtime == MemberDowntime::None
+            || self.is_skipped(action)
+            || self.find_earlier_completion(action).is_some()
+        {
             return None;
         }
         let id = action.target_member()?;
@@ -377,20 +427,31 @@ impl<'r> Executor<'r> {
         (row, error.or(written.err()).map_or(Ok(()), Err))
     }
 
-    /// Observes the cluster once more for the report. A failure is ignored, and after Ctrl-C this wait is short.
-    async fn observe_finally(&self) -> ClusterView {
-        if self.plan().has_step(|it| it.is_on_hosts) {
-            return self.last_view.borrow().clone();
+    /// Lets the error of a run that has begun to restart members start with their state.
+    fn add_situation(&self, mut error: Error, mut stops: BTreeSet<String>, after: Option<&ClusterView>) -> Error {
+        let Some(member) = self.member_in_work.take() else { return error };
+        if error.has_situation() {
+            return error;
         }
-        let given_up = async {
-            self.ctx.cancel_token().cancelled().await;
-            sleep(FINAL_OBSERVE_TIMEOUT).await;
-        };
-        let observed = tokio::select! {
-            observed = observe_cluster(self.cluster, ObserveDepth::Reads) => observed.ok(),
-            () = given_up => None,
-        };
-        observed.unwrap_or_else(|| self.last_view.borrow().clone())
+
+        if after.is_none() {
+            // The earlier members were back before this one's turn.
+            stops.clear();
+        }
+        stops.insert(member);
+        if let Some(mut left) = LeftStopped::find(&stops, after) {
+            // A closure replaces the driver that the remedy needs.
+            if self.closures.has_closure() {
+                left.remedy = None;
+            }
+            return left.add_to(error);
+        }
+
+        // Without a stopped member, what a closure has thrown stays as it is.
+        match error.take_native() {
+            Some(native) => error.with_native(Some(native)),
+            None => error.with_situation(after.map(describe_health)),
+        }
     }
 
     fn explain_stop(&self, report: ChangeReport, after: &ClusterView, mut error: Error) -> Error {
@@ -401,16 +462,18 @@ impl<'r> Executor<'r> {
         }
         // An error thrown by a closure keeps its original value.
         let native = error.take_native();
+        let situation = error.take_situation();
         Error::from(ChangeStopped {
             operation: report.operation.clone(),
             done: report.count_done().min(report.plan.len()),
             of: report.plan.len(),
-            by_closure: self.closures.has_closure(),
+            by_closure: self.closures.calls_user_code(),
             profile: self.cluster.profile().name.clone(),
             report: to_value(&report.with_summary(&self.ctx.name_source()).join_summary()).ok(),
             source: error,
         })
         .with_native(native)
+        .with_situation(situation)
     }
 }
 

@@ -18,7 +18,19 @@ use futures_util::future::join_all;
 
 use crate::ChangePlan;
 use crate::actions::ChangeAction;
+use crate::actions::restart_hook::HookClosures;
 use crate::engine::StepEffect;
+
+/// The errors of a host's checks that refuse a plan, so that a dry run lists them with it.
+const HOST_REFUSALS: [RefusalCode; 7] = [
+    RefusalCode::DiskFull,
+    RefusalCode::UnitChanged,
+    RefusalCode::DataMissing,
+    RefusalCode::SettingInvalid,
+    RefusalCode::OwnHost,
+    RefusalCode::HostShared,
+    RefusalCode::NoStartAtBoot,
+];
 
 /// Returns the last line of a recovery or a restore, if the members are static pods.
 pub fn advise_on_kubernetes(ctx: &CallContext<'_>) -> Option<String> {
@@ -35,6 +47,8 @@ pub struct HostClosures {
     pub host: Option<ClosureId>,
     /// A closure that restarts a member.
     pub restart: Option<ClosureId>,
+    /// The closures that run around a restart. They replace no driver.
+    pub hooks: HookClosures,
     /// The time for which a restarted member must serve before the next one is restarted.
     pub settle: Duration,
     /// The version that a restarted member must run.
@@ -42,7 +56,11 @@ pub struct HostClosures {
 }
 
 impl HostClosures {
-    /// Returns whether a closure is set.
+    pub(crate) fn calls_user_code(&self) -> bool {
+        self.has_closure() || !self.hooks.is_empty()
+    }
+
+    /// Returns whether a closure replaces the drivers.
     pub(crate) fn has_closure(&self) -> bool {
         self.host.is_some() || self.restart.is_some()
     }
@@ -113,7 +131,8 @@ impl ClosureCall {
 impl crate::engine::RunningStep<'_> {
     /// Lets the caller's closure perform an action. Returns nothing if the host driver has to do that.
     pub(crate) fn call_closure(&self, action: &impl crate::actions::Action) -> Result<Option<StepEffect>> {
-        action.find_closure(self.closures, self.view).map_or(Ok(None), |closure| closure.call(self.ctx))
+        let Some(closure) = action.find_closure(self.closures, self.view) else { return Ok(None) };
+        self.lock.share(|| closure.call(self.ctx))
     }
 }
 
@@ -197,9 +216,9 @@ pub async fn check_hosts_ready(
     // Each check runs to its end, and so removes its scratch files.
     for checked in join_all(actions.map(check)).await {
         let Err(error) = checked else { continue };
-        let refusal = to_refusal(&error).filter(|found| {
-            [RefusalCode::DiskFull, RefusalCode::UnitChanged, RefusalCode::DataMissing].contains(&found.code)
-        });
+        // A check that has failed in spite of its override cannot be overridden.
+        let is_final = |code| [RefusalCode::OwnHost, RefusalCode::HostShared].contains(&code) && allow.contains(&code);
+        let refusal = to_refusal(&error).filter(|found| HOST_REFUSALS.contains(&found.code) && !is_final(found.code));
         plan.refusals.push(refusal.ok_or_else(|| error.mark_not_sent())?);
     }
     Ok(())

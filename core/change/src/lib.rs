@@ -21,6 +21,8 @@ pub mod overrides;
 pub mod own_procedure;
 mod planned_stops;
 mod predicted_steps;
+pub mod preview;
+mod reboot;
 pub mod recovery;
 pub mod refusals;
 mod rejected_writes;
@@ -62,6 +64,7 @@ use etcdsh_observe::unreachable_cluster::find_other_members;
 use etcdsh_observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
 use serde::Serialize;
 
+use crate::actions::restart_hook::HOOK_PARAMS;
 use crate::actions::{ActionTraits, find_reason_to_skip, predict_after};
 use crate::engine::ClusterChanged;
 use crate::hosts::observe_member_hosts;
@@ -446,6 +449,7 @@ async fn carry_out(
     if options.dry_run {
         let rejections = ctx.run_cancellable(rejected_writes::predict_rejections(ctx, &view, &plan)).await?;
         plan.refusals.extend(rejections);
+        Box::pin(preview::add_preview(ctx, &view, &mut plan)).await;
         // The dry run of a script has not written its files.
         if let Some(request @ PasswordRequest { file: Some(_), .. }) = password
             && !ctx.predicts_result
@@ -468,7 +472,7 @@ async fn carry_out(
     let approved = match guard::approve_after_catch_up(plan, &view, &options.allow) {
         // Another change may have taken the member down, so its progress matters more than the refusal.
         Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
-            return Err(engine::lock::find_change_in_progress(ctx, &view).await.unwrap_or_else(|| refused.into()));
+            return Err(engine::lock::find_change_in_progress(ctx).await.unwrap_or_else(|| refused.into()));
         }
         result => result?,
     };
@@ -575,6 +579,7 @@ pub fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, o
     for (name, value) in given {
         // A closure cannot be stored, and a default needs no storing.
         match value {
+            Value::Closure(_) if HOOK_PARAMS.contains(&&*name) => plan.resume_args.insert(name, true),
             Value::Closure(_) => plan.by_closure = true,
             Value::Null => {}
             _ if plan.resume_args.get(&name).is_some() => {}

@@ -10,7 +10,8 @@ const MEMBERS: &[RefusalCode] =
 const DOWNTIME: &[RefusalCode] = &[OthersUnhealthy, OthersLagging, DiskFull];
 const LINKS: &[RefusalCode] = &[PeerSchemeDiffers, PeerCertExpired, CertNameMismatch, CertInvalid, PeerUrlUnreachable];
 const JOIN: &[RefusalCode] = &[PeerUrlInUse, PeerUrlLocal, NameInUse];
-const RESTART: &[RefusalCode] = &[NotRestarted, UnitChanged, ForceNewCluster, DataMissing, UpgradeBlocked];
+const RESTART: &[RefusalCode] =
+    &[NotRestarted, UnitChanged, ForceNewCluster, DataMissing, UpgradeBlocked, SettingInvalid, ShutdownScheduled];
 const REPLACE: &[RefusalCode] = &[
     LastVoter,
     LearnerLagging,
@@ -87,7 +88,7 @@ pub fn list_overrides(operation: &str) -> Vec<RefusalCode> {
             &[MemberNotReached, StalePlan, ProcessRuns, DataInUse, HistoriesDiffer, WritesMissing, CheckFailed],
             &[SelinuxRelabel, RuntimeUntested, PlatformUntested],
         ],
-        "rolling-restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART],
+        "rolling-restart" => &[MEMBERS, DOWNTIME, LINKS, RESTART, &[NoStartAtBoot]],
         "cert renew" => &[MEMBERS, DOWNTIME, LINKS, RESTART, &[DataInUse]],
         "defrag" => &[MEMBERS, DOWNTIME, LINKS, RESTART, DEFRAGMENT],
         "space recover" => &[MEMBERS, DOWNTIME, DEFRAGMENT, &[SpaceNotFree, NoSnapshot]],

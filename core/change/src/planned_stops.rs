@@ -26,6 +26,7 @@ pub(crate) fn announce_stops(ctx: &CallContext<'_>, view: &ClusterView, plan: &C
 fn list_stopped(action: &ChangeAction) -> &[String] {
     match action {
         ChangeAction::StopMember(stop) => std::slice::from_ref(&stop.name),
+        ChangeAction::Maintenance(work) if work.has_hook() => std::slice::from_ref(&work.restart().name),
         ChangeAction::Recovery(RecoveryStep::FenceMembers { members, .. }) => members,
         _ => &[],
     }

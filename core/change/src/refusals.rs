@@ -37,7 +37,7 @@ pub async fn add_refusals(
     let mut refusals = Vec::new();
     let mut closed = Vec::new();
     let is_start =
-        |action: &ChangeAction| matches!(action, ChangeAction::RestartMember(_) | ChangeAction::AddMember(_));
+        |action: &ChangeAction| action.as_restart().is_some() || matches!(action, ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse everything except starting members.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
         let facts = gather_ports(ctx, view).await?;
@@ -130,23 +130,36 @@ pub fn refuse_futile_starts(facts: &ClusterFacts, is_started: impl Fn(&Member) -
 fn is_refused(view: &ClusterView, plan: &ChangePlan, member: &MemberView, plans: RefusedPlans) -> bool {
     let is_removed =
         list_actions(view, plan).any(|action| *action == ChangeAction::from(RemoveMember { id: member.member.id }));
-    list_actions(view, plan).any(|action| match (action, plans) {
-        (
-            ChangeAction::RestartMember(RestartMember { name, .. }) | ChangeAction::AddMember(AddMember { name, .. }),
-            RefusedPlans::OwnStart,
-        ) => *name == member.member.name,
-        (ChangeAction::RestartMember(_), _) if view.members.len() == 1 => false,
-        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::OwnRestart) => *id == member.member.id,
-        // A member that is down has no peer connections to lose.
-        (ChangeAction::RestartMember(RestartMember { id, .. }), RefusedPlans::NewLinks) => {
-            view.get(*id).is_some_and(|restarted| view.assess_member(restarted) != MemberVerdict::Down)
+
+    list_actions(view, plan).any(|action| {
+        if let Some(restart) = action.as_restart() {
+            return is_restart_refused(view, restart, member, plans);
         }
-        // A replacement at another address does not inherit the fault.
-        (ChangeAction::AddMember(AddMember { peer_urls, .. }), RefusedPlans::Joins | RefusedPlans::NewLinks) => {
-            !is_removed || view.members.len() == 1 || same_urls(peer_urls, &member.member.peer_urls)
+
+        let ChangeAction::AddMember(AddMember { name, peer_urls, .. }) = action else { return false };
+        match plans {
+            RefusedPlans::OwnStart => *name == member.member.name,
+            // A replacement at another address does not inherit the fault.
+            RefusedPlans::Joins | RefusedPlans::NewLinks => {
+                !is_removed || view.members.len() == 1 || same_urls(peer_urls, &member.member.peer_urls)
+            }
+            RefusedPlans::OwnRestart => false,
         }
-        _ => false,
     })
+}
+
+fn is_restart_refused(view: &ClusterView, restart: &RestartMember, member: &MemberView, plans: RefusedPlans) -> bool {
+    let has_peers = view.members.len() > 1;
+    match plans {
+        RefusedPlans::OwnStart => restart.name == member.member.name,
+        RefusedPlans::OwnRestart => has_peers && restart.id == member.member.id,
+        // A member that is down has no peer connections to lose.
+        RefusedPlans::NewLinks => {
+            has_peers
+                && view.get(restart.id).is_some_and(|restarted| view.assess_member(restarted) != MemberVerdict::Down)
+        }
+        RefusedPlans::Joins => false,
+    }
 }
 
 /// Returns the healthy voter that an action takes down or removes.

@@ -14,6 +14,7 @@ use etcdsh_observe::replay::{Recording, Replay};
 use etcdsh_observe::view::{ClusterView, MemberFailure, MemberView, PeerEvidence};
 
 use crate::ChangePlan;
+use crate::actions::restart_hook::SKIP_REASON;
 use crate::actions::start_member::build_start_config;
 use crate::actions::{AddMember, ChangeAction, RestartMember, find_reason_to_skip, simulate_step};
 use crate::hosts::HostClosures;
@@ -160,13 +161,23 @@ pub(crate) fn apply_plan(
 ) -> Result<ChangeReport> {
     let mut report = ChangeReport::new(plan, before, None);
     replay.lock().facts.view.inputs.access.clone_from(&before.inputs.access);
+    let mut skipped = None;
     for step in &plan.steps {
+        if skipped.is_some() && step.action.rolled_member() == skipped {
+            let row = StepReport::new(step, before, StepOutcome::Already, Duration::ZERO);
+            report.add_step(StepReport { detail: SKIP_REASON.to_owned(), ..row }, step.action.traits());
+            continue;
+        }
+
         let view = replay.lock().to_view();
         let (outcome, detail) = match find_reason_to_skip(&view, &step.action) {
             Some(reason) => (StepOutcome::Already, reason),
             None => (StepOutcome::Done, "predicted".to_owned()),
         };
         if ctx.simulated_runs.is_some() && outcome == StepOutcome::Done {
+            if closures.hooks.call(ctx, &step.action, &view)? {
+                skipped = step.action.target_member();
+            }
             let called = step.action.find_closure(closures, &view).map(|closure| closure.call(ctx)).transpose()?;
             if called.flatten().is_some() {
                 ctx.warn(format!(

@@ -339,12 +339,13 @@ impl ChangeStopped {
     }
 
     fn suggest_resume(&self) -> Option<String> {
-        let help = match (self.source.help(), self.source.code() == CallInterrupted::CODE) {
-            (_, true) => {
-                Some("run the command again to create a plan from the current state of the cluster".to_owned())
-            }
-            (help, _) => help,
-        };
+        let mut help = self.source.help();
+        if self.source.code() == CallInterrupted::CODE {
+            let advice = self.source.help_before("; ");
+            help =
+                Some(format!("{advice}run the command again to create a plan from the current state of the cluster"));
+        }
+
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
         let full = self.source.code() == RefusalCode::SpaceNotFree.word();
         let run = self.run_id().filter(|_| {

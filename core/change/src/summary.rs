@@ -7,7 +7,11 @@ use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart, format_count, jo
 use etcdsh_base::units::{ByteSize, ElapsedTime};
 use etcdsh_base::value::Value;
 use etcdsh_observe::refusal::StepRefusal;
+use itertools::Itertools;
 
+use crate::actions::host_maintenance::HostMaintenance;
+use crate::actions::restart_hook::SKIPS_MEMBER;
+use crate::actions::restart_member::NOT_RESTARTED;
 use crate::actions::{
     AddMember, ArchiveData, CompactHistory, DeleteKeys, DisableAtBoot, EditKeys, GrantLease, MoveLeader, PutKey,
     RemoveMember, ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember, StopMember, VacateHost,
@@ -41,6 +45,9 @@ impl ChangeReport {
                 let time = if is_long { format!(" in {}", ElapsedTime::from(took).to_words()) } else { String::new() };
                 end_sentence(format!("{effects} on {cluster}{time}"), &self.list_figures())
             }
+            None if !self.list_omissions().is_empty() => {
+                end_sentence(format!("Restarted no member of {cluster}"), &self.list_figures())
+            }
             None if self.list_done().next().is_some() => {
                 format!("Finished {} on {cluster}: {}.", self.operation, self.describe_voters())
             }
@@ -54,7 +61,20 @@ impl ChangeReport {
     }
 
     fn list_done(&self) -> impl Iterator<Item = &StepReport> {
-        self.steps.iter().filter(|step| step.outcome == StepOutcome::Done)
+        self.steps.iter().filter(|step| step.outcome == StepOutcome::Done && step.find_result(NOT_RESTARTED).is_none())
+    }
+
+    /// Names the members that a rolling restart has passed without a restart.
+    fn list_omissions(&self) -> Vec<String> {
+        let mut omissions = Vec::new();
+        for (field, words) in [(SKIPS_MEMBER, "skipped"), (NOT_RESTARTED, "saw no downtime of")] {
+            let steps = self.steps.iter().filter(|step| step.find_result(field).is_some());
+            let names = steps.map(|step| shorten_target(&step.target)).join(", ");
+            if !names.is_empty() {
+                omissions.push(format!("{words} {names}"));
+            }
+        }
+        omissions
     }
 
     /// Says what the steps have done, as in "removed infra1 and replaced infra2".
@@ -104,7 +124,7 @@ impl ChangeReport {
     }
 
     fn list_figures(&self) -> Vec<String> {
-        let mut figures = Vec::new();
+        let mut figures = self.list_omissions();
         for step in self.list_done() {
             if [EditKeys::WORD, RestoreKeys::WORD].contains(&&*step.step)
                 || step.step == CompactHistory::WORD && self.plan.len() == 1
@@ -127,6 +147,7 @@ impl ChangeReport {
         }
         if self.after.voters != self.before.voters
             || self.steps.iter().any(|step| step.step.ends_with(StartMember::WORD) || step.step == StopMember::WORD)
+            || self.steps.iter().any(|step| HostMaintenance::WORDS.contains(&step.step.as_str()))
         {
             figures.push(self.describe_voters());
         }

@@ -12,6 +12,7 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+mod boot;
 mod data_dirs;
 pub mod discovery;
 mod disk_copy;
@@ -24,6 +25,7 @@ pub mod log_line;
 mod machine;
 mod member_log;
 mod metrics_port;
+mod next_start;
 mod port_probe;
 mod process;
 pub mod process_tree;
@@ -41,6 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+pub use boot::{BootPhase, HostBoot, read_own_boot_id};
 pub use data_dirs::ArchivedData;
 pub use data_dirs::StagedData;
 pub use data_dirs::read_wal_owner;

@@ -156,6 +156,18 @@ etcdsh_base::choice! {
         PlatformUntested = "platform_untested",
         /// A certificate, key, CA or revocation list on a host would keep a member from serving.
         CertInvalid = "cert_invalid",
+        /// A setting has a value that etcd cannot parse, so the member would not start again.
+        SettingInvalid = "setting_invalid",
+        /// The host of a member has a shutdown scheduled, or is not back from it.
+        ShutdownScheduled = "shutdown_scheduled",
+        /// The member is not known to start after a reboot.
+        NoStartAtBoot = "no_start_at_boot",
+        /// The reboot would take down the host that etcdsh runs on. This code and the next two cannot be overridden.
+        OwnHost = "own_host",
+        /// The reboot would take down another member too.
+        HostShared = "host_shared",
+        /// Another change holds the lock, and takes members down.
+        ChangeUnderWay = "change_under_way",
     }
 }
 

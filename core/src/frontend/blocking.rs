@@ -21,6 +21,7 @@ use etcdsh_base::report::OperationOutput;
 use etcdsh_base::stream::panic_error;
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_base::value::{Record, Value, parse_elapsed};
+use etcdsh_change::engine::shared_lock::take_turn;
 use etcdsh_change::report::interrupted_after_end;
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
@@ -102,6 +103,13 @@ pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
 }
 
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
+    // Under a shared lock, these plans depend on what the change before them leaves. The other changes take their turn
+    // only when they execute, because they may read the output of that change.
+    let capability = entry.required_capability(ctx.caller_dirs(), &args);
+    if capability.may_replace_data() || matches!(capability, Capability::Maintain | Capability::Certificates) {
+        take_turn(ctx).await?;
+    }
+
     // After Ctrl-C the operation reports how far it got.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
 

@@ -148,8 +148,10 @@ pub fn parse_value(kind: Kind, text: &str) -> Value {
     }
 }
 
-/// The number that [`ExampleValue::HostClosure`] has as a value.
+/// The numbers that the closures of examples have as values.
 pub const HOST_CLOSURE: usize = 1;
+pub const RESTART_CLOSURE: usize = 2;
+pub const PATCH_CLOSURE: usize = 3;
 
 fn convert_sample(sample: ExampleValue) -> Value {
     match sample {
@@ -158,6 +160,8 @@ fn convert_sample(sample: ExampleValue) -> Value {
         ExampleValue::On => Value::Bool(true),
         ExampleValue::List(texts) => Value::List(texts.iter().map(|text| Value::from(*text)).collect()),
         ExampleValue::Closure => Value::Closure(0),
+        ExampleValue::RestartClosure => Value::Closure(RESTART_CLOSURE),
+        ExampleValue::PatchClosure => Value::Closure(PATCH_CLOSURE),
         ExampleValue::HostClosure => Value::Closure(HOST_CLOSURE),
     }
 }

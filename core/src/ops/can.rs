@@ -1,7 +1,9 @@
 //! The operation `can`.
 
 use etcdsh_change::HostClosures;
-use etcdsh_change::actions::{RestartMember, predict_after};
+use etcdsh_change::actions::{MemberDowntime, RestartMember, predict_after};
+use etcdsh_change::engine::lock::find_running_change;
+use etcdsh_change::engine::shutdowns::list_shutdowns;
 use etcdsh_change::guard::approve_plan;
 use etcdsh_change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
 use etcdsh_change::recovery::add_diagnosis;
@@ -9,7 +11,7 @@ use etcdsh_change::refusals::add_refusals;
 use etcdsh_change::report::{PlannedStep, build_plan_table};
 use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
 use etcdsh_observe::members::compare_statuses;
-use etcdsh_observe::refusal::StepRefusal;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::to_i64;
 
 use crate::ops::defrag;
@@ -74,6 +76,10 @@ record! {
         #[role(Detail)]
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         reason: Option<String>,
+        /// Number of further voter failures that the cluster tolerates while the member is down; null unless the change
+        /// takes it down for a while.
+        #[role(Detail)]
+        tolerance_during: Option<i64>,
     }
 }
 
@@ -110,6 +116,16 @@ impl Operation for CanOperation {
             replace::MemberReplace::prepare_args(ctx, &mut view, to_replace_args(&args.member)).await?;
         }
         let mut plan = plan_change(&view, args.action, &args.member)?;
+        if view.accepts_writes()
+            && let Some(running) = find_running_change(ctx, ReadConsistency::Linearizable).await
+            && running.takes_members_down()
+        {
+            plan.refusals.insert(0, running.to_refusal());
+        }
+        if args.action == CheckedChange::Restart && !plan.steps.iter().all(|step| step.action.only_starts(&view)) {
+            plan.refusals.extend(list_shutdowns(ctx, &view).await);
+        }
+
         add_refusals(ctx, &view, &mut plan, true).await?;
         // The change itself also checks first what the hosts support.
         if let Err(error) = check_hosts_ready(ctx, &view, &mut plan, &[]).await {
@@ -121,14 +137,22 @@ impl Operation for CanOperation {
     fn build_screen(report: &ChangeCheck, cluster: &str) -> Option<ResultScreen> {
         let change = format!("{} {}", report.action, etcdsh_change::step_words::shorten_target(&report.member));
         let answer = if report.allowed {
-            format!(
-                "Yes, {change} is safe on {cluster}, which then tolerates {}.",
-                format_count(report.tolerance_after, "failure")
-            )
+            let tolerance = match report.tolerance_during {
+                Some(..=0) => "tolerates no failure meanwhile".to_owned(),
+                Some(count) => format!("tolerates {} meanwhile", format_count(count, "failure")),
+                None => format!("then tolerates {}", format_count(report.tolerance_after, "failure")),
+            };
+            format!("Yes, {change} is safe on {cluster}, which {tolerance}.")
         } else {
             format!("No, {change} would be refused on {cluster}.")
         };
-        Some(ResultScreen::new(answer).with_problems(etcdsh_change::summary::list_refusals(&report.refusals)))
+
+        // The other change may be the cause of these, and their remedies would interfere with it.
+        let mut refusals = report.refusals.clone();
+        if refusals.iter().any(|refusal| refusal.code == RefusalCode::ChangeUnderWay) {
+            refusals.retain(|refusal| !refusal.code.is_temporary());
+        }
+        Some(ResultScreen::new(answer).with_problems(etcdsh_change::summary::list_refusals(&refusals)))
     }
 }
 
@@ -136,7 +160,13 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
     let table = build_plan_table(&plan, view);
     let mut server_accepts = true;
     let mut after = view.clone();
+    let mut tolerance_during = None;
     for step in &plan.steps {
+        if step.action.traits().downtime == MemberDowntime::Temporary
+            && let Some(id) = step.action.target_member()
+        {
+            tolerance_during = Some(count_tolerance(&after.predict_without(id), links));
+        }
         server_accepts &= step.action.check_accepted(&after).is_ok();
         after = predict_after(&after, &step.action);
     }
@@ -150,10 +180,15 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
         member: label,
         quorum_before: to_i64(view.quorum_size()),
         quorum_after: to_i64(after.quorum_size()),
-        tolerance_after: links.limit_tolerance(&after, to_i64(after.working_voters()) - to_i64(after.quorum_size())),
+        tolerance_after: count_tolerance(&after, links),
+        tolerance_during,
         refusals,
         plan: table,
     }
+}
+
+fn count_tolerance(view: &ClusterView, links: &BrokenLinks) -> i64 {
+    links.limit_tolerance(view, to_i64(view.working_voters()) - to_i64(view.quorum_size()))
 }
 
 fn to_replace_args(member: &MemberRef) -> replace::Args {

@@ -1,5 +1,6 @@
 //! The operations on recorded changes: `change list`, `change show` and `change resume`.
 
+pub(crate) mod lock;
 pub(crate) mod undo;
 
 use std::marker::PhantomData;
@@ -12,6 +13,7 @@ use etcdsh_base::units::ClosureId;
 use etcdsh_base::value::to_value;
 use etcdsh_change::actions::CheckCertificates;
 use etcdsh_change::actions::check_space::SpaceNotFreed;
+use etcdsh_change::actions::restart_hook::HookClosures;
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::call::operation::{CatalogueEntry, OperationList};
@@ -198,7 +200,14 @@ args! {
         id: RunName<true>,
         /// Closure that was passed to the run, if any. The journal does not store it.
         closure: Option<ClosureId>,
-    ) {}
+    ) {
+        /// The same hook of a rolling restart, if the run had it.
+        before: Option<ClosureId>,
+        /// The same hook of a rolling restart, if the run had it.
+        while_stopped: Option<ClosureId>,
+        /// The same hook of a rolling restart, if the run had it.
+        after: Option<ClosureId>,
+    }
 }
 
 /// `L` lists the operations that a run can have used.
@@ -259,6 +268,9 @@ impl<L: OperationList> Operation for ChangeResume<L> {
             ctx.cluster.iter().try_for_each(|cluster| cluster.check_not_expired())?;
         }
         let mut record = restore_arguments(entry, &run, args.closure, &options)?;
+        let hooks = HookClosures { before: args.before, while_stopped: args.while_stopped, after: args.after };
+        restore_hooks(&mut record, hooks)?;
+
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
         resumed.run_cancellable(Box::pin(open_points_in_time(entry, &resumed, &mut record))).await?;
         if is_restore(&run) {
@@ -298,6 +310,30 @@ pub(crate) fn restore_arguments(
     let first_wait = record.get("wait").and_then(etcdsh_base::value::parse_elapsed).unwrap_or_default();
     record.insert("wait", Value::Elapsed(options.wait.0.max(first_wait)));
     Ok(record)
+}
+
+/// Puts the hooks of this call in place of those that the first run had. Other hooks would make it another plan.
+pub(crate) fn restore_hooks(record: &mut Record, hooks: HookClosures) -> Result<()> {
+    for (name, closure) in hooks.by_param() {
+        let had_hook = record.get(name) == Some(&Value::Bool(true));
+        match closure {
+            Some(ClosureId(number)) if had_hook => {
+                record.insert(name, Value::Closure(usize::try_from(number).map_err(Error::internal)?));
+            }
+            Some(_) => return Err(BadArgument::invalid(name, "was not passed to the run", "omit it").into()),
+            None if had_hook => return Err(MissingRunHook { name }.into()),
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the run was started with `--{}`, which is also required to resume it", name.replace('_', "-"))]
+#[info(code = "missing_argument", argument = *name)]
+#[help("pass the hook again; the journal does not store it")]
+struct MissingRunHook {
+    name: &'static str,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

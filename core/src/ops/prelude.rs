@@ -96,6 +96,8 @@ macro_rules! example {
 pub(crate) use example;
 
 pub(crate) const CLOSURE: ExampleValue = ExampleValue::Closure;
+pub(crate) const RESTART_CLOSURE: ExampleValue = ExampleValue::RestartClosure;
+pub(crate) const PATCH_CLOSURE: ExampleValue = ExampleValue::PatchClosure;
 pub(crate) const HOST_CLOSURE: ExampleValue = ExampleValue::HostClosure;
 
 /// Chooses the kind of an example's value by its type. A trait cannot do that in a constant.

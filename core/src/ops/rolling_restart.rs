@@ -3,7 +3,9 @@
 use etcdsh_base::codes;
 use etcdsh_base::units::ClosureId;
 use etcdsh_change::actions::certificates::run_replacements;
+use etcdsh_change::actions::host_maintenance::HostMaintenance;
 use etcdsh_change::actions::reload_ca::CaOutage;
+use etcdsh_change::actions::restart_hook::{HookClosures, RestartHook};
 use etcdsh_change::actions::{MoveLeader, RestartMember};
 use etcdsh_change::hosts::NoHostDriver;
 use etcdsh_change::refusals::{EXPECTED_VERSION, refuse_by_tls_files};
@@ -29,6 +31,40 @@ args! {
         expect_version: Option<VersionSpec>,
         /// Do nothing if `--members` is an empty list, instead of failing.
         allow_empty: bool,
+        /// Closure that runs before each restart. The member is skipped if it returns false, or prints "skip" as its
+        /// last line.
+        before: Option<ClosureId>,
+        /// Closure that runs while each member is stopped. If it fails, the member stays stopped.
+        while_stopped: Option<ClosureId>,
+        /// Closure that runs once each restarted member is healthy again.
+        after: Option<ClosureId>,
+        /// Reboot the host of each member, and wait for its new boot ID; without `--wait`, for up to 10 minutes.
+        reboot: bool,
+    }
+}
+
+impl Args {
+    fn hooks(&self) -> HookClosures {
+        HookClosures { before: self.before, while_stopped: self.while_stopped, after: self.after }
+    }
+
+    fn check_driver_not_replaced(&self) -> Result<(), BadArgument> {
+        if self.restart.is_none() || (!self.reboot && self.while_stopped.is_none()) {
+            return Ok(());
+        }
+
+        let name = if self.reboot { "reboot" } else { "while_stopped" };
+        let help = "omit the closure that restarts the member, so that `hosts` in the profile is used";
+        Err(BadArgument::invalid(name, "cannot be combined with a closure that restarts the member", help))
+    }
+
+    fn choose_action(&self, restart: RestartMember) -> ChangeAction {
+        match self.while_stopped {
+            Some(_) if self.reboot => HostMaintenance::RebootWithHook(restart).into(),
+            Some(_) => HostMaintenance::RestartWithHook(restart).into(),
+            None if self.reboot => HostMaintenance::RebootHost(restart).into(),
+            None => restart.into(),
+        }
     }
 }
 
@@ -40,8 +76,11 @@ impl ClusterChange for RollingRestart {
         summary: "Restart members one at a time, leader last.",
         details: "Before each restart, all other voters must be healthy and caught up, and leadership is \
                   transferred away from the member. The restarted member must stay healthy for the `--settle` time \
-                  before the next one is restarted. `--wait` limits how long that may take; allow several minutes \
-                  for a reboot. The run stops at the first failure.\n\n\
+                  before the next one is restarted. `--wait` limits how long that may take. While a host has a shutdown \
+                  scheduled, no member is stopped. The run stops at the first failure.\n\n\
+                  The hooks `--before`, `--while-stopped` and `--after` add your own work, and receive the member's \
+                  record. The checks run before `--before`, and again before the stop. Changes inside a hook share \
+                  the lock of the run.\n\n\
                   Members whose process is stopped are started first. If the cluster has no quorum, only the \
                   stopped members are started, with their existing data. This works even if no member responds.\n\n\
                   Members are restarted as configured under `hosts` in the profile; a sandbox needs no such \
@@ -53,7 +92,8 @@ impl ClusterChange for RollingRestart {
         input: Some(PipedInput::Members),
         examples: &[
             example!("Show the order of the members and the results of the safety checks", dry_run = true),
-            example!("Restart every member with a closure of your own", restart = CLOSURE, wait = "10min"),
+            example!("Restart every member with a closure of your own", restart = RESTART_CLOSURE),
+            example!("Upgrade the packages of each host, and reboot it", before = PATCH_CLOSURE, reboot = true),
             example!(
                 "Restart two members, as configured in the profile",
                 members = &["infra1", "infra2"],
@@ -68,6 +108,7 @@ impl ClusterChange for RollingRestart {
     fn host_requirements(args: &Args) -> Option<HostRequirements> {
         let closures = HostClosures {
             restart: args.restart,
+            hooks: args.hooks(),
             settle: args.settle.to_duration(),
             version: args.expect_version,
             ..HostClosures::default()
@@ -83,6 +124,10 @@ impl ClusterChange for RollingRestart {
         if args.args.restart.is_some() {
             return Err(no_response);
         }
+        if args.args.reboot || !args.args.hooks().is_empty() {
+            return Err(no_response.with_help("hooks and reboots need a member that responds"));
+        }
+
         if let Some((mut plan, view)) =
             ctx.run_cancellable(Box::pin(plan_ca_reload(ctx, &args.args, &no_response))).await?
         {
@@ -97,6 +142,8 @@ impl ClusterChange for RollingRestart {
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+        args.check_driver_not_replaced()?;
+
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if args.allow_empty && args.members.as_ref().is_some_and(Vec::is_empty) {
             return Ok(plan);
@@ -111,7 +158,15 @@ impl ClusterChange for RollingRestart {
             if !view.hosting.can_control(&name) {
                 return Err(NoHostDriver { member: member.member.display_name() }.into());
             }
-            plan.steps.extend(plan_member_steps(view, member, ChangeAction::from(RestartMember::new(id, name)), ""));
+
+            let restart = RestartMember::new(id, name);
+            if args.before.is_some() {
+                plan = plan.with_step(RestartHook::RunBefore(restart.clone()), "the hook may skip the member");
+            }
+            plan.steps.extend(plan_member_steps(view, member, args.choose_action(restart.clone()), ""));
+            if args.after.is_some() {
+                plan = plan.with_step(RestartHook::RunAfter(restart), "requested");
+            }
         }
         Ok(plan)
     }

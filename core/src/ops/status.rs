@@ -4,6 +4,7 @@ use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::units::ShareOfWhole;
 use etcdsh_base::value::to_value;
 use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_change::engine::lock::find_running_change;
 use etcdsh_change::recovery::observe_and_diagnose;
 use etcdsh_change::report::{QuorumReport, QuorumVerdict};
 use etcdsh_client::rpc::AlarmKind;
@@ -20,7 +21,7 @@ use etcdsh_observe::prediction::assume_started;
 use etcdsh_observe::state::{MemberState, RECOVER_ADVICE};
 use etcdsh_observe::unreachable_cluster::{add_known_rows, is_no_response, observe_with_hosts, prove_lost_quorum};
 use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use super::prelude::*;
 use super::verdicts::{add_profile_step, describe_cluster, explain_health};
@@ -231,7 +232,9 @@ impl Operation for HealthOperation {
 impl HealthOperation {
     async fn check_members(ctx: &CallContext<'_>) -> Result<Vec<HealthRow>> {
         let observe = async { complete_view(ctx, observe_with_hosts(ctx, ObserveDepth::Reads).await?).await };
-        let view = observe_and_diagnose(ctx, observe).await.map_err(|error| {
+        let read_lock = Box::pin(find_running_change(ctx, ReadConsistency::Serializable));
+        let (observed, running) = join(observe_and_diagnose(ctx, observe), read_lock).await;
+        let view = observed.map_err(|error| {
             ctx.show(describe_silence(ctx));
             add_known_rows(ctx, error, |view, member| {
                 build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
@@ -251,7 +254,23 @@ impl HealthOperation {
         let hosts = view.members.iter().zip(&mut facts.members);
         join_all(hosts.map(|(member, known)| add_process_facts(ctx, &view, member, known))).await;
         let findings = run_checks(&facts);
-        ctx.show(add_profile_step(ctx, Some(&facts), explain_health(&ctx.name_source(), &facts, &findings)));
+        let mut screen = add_profile_step(ctx, Some(&facts), explain_health(&ctx.name_source(), &facts, &findings));
+
+        // Without a quorum, the lock of a dead holder cannot expire.
+        match running.filter(|holder| view.accepts_writes() || holder.is_running() == Some(true)) {
+            Some(holder) => {
+                let line = format!("A change is in progress: {}.", holder.describe_holder());
+                screen.parts.insert(0, ScreenPart::Line(line.clone()));
+                // A member may be down on purpose.
+                if holder.takes_members_down() && view.accepts_writes() && screen.next.is_some() {
+                    screen.next = Some("wait until that change has finished, before you repair anything".to_owned());
+                }
+                ctx.show(screen);
+                ctx.inform(line);
+            }
+            None => ctx.show(screen),
+        }
+
         let mut rows: Vec<_> = facts
             .each_member()
             .map(|(member, known)| build_health_row(&view, member, &findings, known.outage.clone()))

@@ -333,7 +333,7 @@ fn errors_of_steps_have_codes() {
       help:
     not_restarted: infra2
       because: 5s
-      help: `--allow not_restarted` `--wait`
+      help: `--before` `--wait`
     no_host: infra2
       help: `--profile` `hosts` `profile init`
     member_ended: 0 74 infra2

@@ -12,6 +12,7 @@ use etcdsh_base::event::StepOutcome;
 use etcdsh_base::units::{ClosureId, ElapsedTime};
 use etcdsh_base::value::Record;
 use etcdsh_change::actions::find_reason_to_skip;
+use etcdsh_change::actions::restart_hook::HookClosures;
 use etcdsh_change::engine::journal::JournalEntry;
 use etcdsh_change::guard::{ApprovedPlan, approve_after_catch_up};
 use etcdsh_change::resume::find_completion;
@@ -21,7 +22,7 @@ use etcdsh_observe::local_history::runs::{RunState, find_run};
 use rstest::rstest;
 
 use crate::catalogue::find_entry;
-use crate::ops::change::restore_arguments;
+use crate::ops::change::{restore_arguments, restore_hooks};
 use cases::{
     ADD, ADD_ROLE, ADD_USER, CANCEL_DOWNGRADE, COMPACT, CrashCase, DEFRAG, DELETE, DELETE_ROLE, DELETE_USER,
     DISABLE_AUTH, DISARM, ENABLE_DOWNGRADE, GRANT_PERMISSION, GRANT_ROLE, MOVE_LEADER, MOVE_MEMBER,
@@ -154,7 +155,9 @@ fn run_again(case: &CrashCase, point: &CrashPoint, journal: JournalState, dirs: 
     assert_eq!(crashed.state, RunState::Interrupted);
     let closure = (case.access == ModelHostAccess::Closure).then_some(ClosureId(0));
     let options = ChangeOptions { dry_run: false, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
-    let args = restore_arguments(find_entry(case.operation).unwrap(), &crashed, closure, &options).unwrap();
+    let mut args = restore_arguments(find_entry(case.operation).unwrap(), &crashed, closure, &options).unwrap();
+    let hook = (case.args)().get("before").map(|_| ClosureId(0));
+    restore_hooks(&mut args, HookClosures { before: hook, while_stopped: hook, after: hook }).unwrap();
     let state = ResumeState::load(&dirs.state, &crashed);
     ModelRun::execute(case, point.clone(), args, Some(&state), dirs)
 }
@@ -208,6 +211,9 @@ fn crashed_change_is_completed(
         MOVE_MEMBER_BY_CLOSURE,
         RESTART,
         RESTART_BY_CLOSURE,
+        cases::RESTART_WITH_HOOKS,
+        cases::REBOOT,
+        cases::REBOOT_WITH_HOOKS,
         DEFRAG,
         RECOVER_SPACE,
         COMPACT,

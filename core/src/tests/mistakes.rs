@@ -181,6 +181,10 @@ fn stopped_member_is_started_without_quorum() {
             members: Some(members),
             settle: ElapsedTime(0),
             expect_version: None,
+            before: None,
+            while_stopped: None,
+            after: None,
+            reboot: false,
         };
         let plan = RollingRestart::plan(&view, args).unwrap();
         let reason = plan.steps[0].reason.clone();
@@ -221,6 +225,10 @@ fn interrupted_restart_is_finished_first() {
             members: None,
             settle: ElapsedTime(0),
             expect_version: None,
+            before: None,
+            while_stopped: None,
+            after: None,
+            reboot: false,
         };
         let plan = RollingRestart::plan(view, args).unwrap();
         let first = plan.steps[0].action.target_member().unwrap().0;
@@ -252,6 +260,10 @@ fn invalid_numbers_are_refused() {
         members: Some(Vec::new()),
         settle: ElapsedTime(0),
         expect_version: None,
+        before: None,
+        while_stopped: None,
+        after: None,
+        reboot: false,
     };
     let errors = [
         recover(-1, None, 1),

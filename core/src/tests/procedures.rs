@@ -253,6 +253,10 @@ fn change_without_host_access_is_refused() {
         members: None,
         settle: ElapsedTime(0),
         expect_version: None,
+        before: None,
+        while_stopped: None,
+        after: None,
+        reboot: false,
     };
     let wrong = rolling_restart::Args { members: Some(vec![MemberRef("infra9".to_owned())]), ..restart.clone() };
     let mut unstarted = without_hosts.clone();
@@ -294,6 +298,10 @@ fn followers_are_restarted_before_the_leader() {
         members: None,
         settle: ElapsedTime(0),
         expect_version: None,
+        before: None,
+        while_stopped: None,
+        after: None,
+        reboot: false,
     };
     let plan = RollingRestart::plan(&all, restart()).unwrap();
     let steps: Vec<String> = plan

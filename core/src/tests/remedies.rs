@@ -33,7 +33,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 8] = [
     (
         "they need real hosts, which tests/it/hosts has",
         "disk_full unit_changed host_unreachable host_failed host_not_found host_start_configuration host_data_dir host_copy host_triggered \
-         host_supervisor_down",
+         host_supervisor_down setting_invalid shutdown_scheduled no_start_at_boot own_host host_shared",
     ),
     (
         "they come from findings, which tests/it/diagnosis/remedies.rs has",
@@ -43,7 +43,8 @@ const NOT_CARRIED_OUT: [(&str, &str); 8] = [
     (
         "it says what to look at, wait for or pass, and has no command that changes something",
         "last_voter learner_lagging bad_transferee peer_url_in_use name_in_use update_promotes_learner stale_plan no_snapshot \
-         member_healthy others_lagging known_corruption data_in_use not_serving not_restarted process_runs process_unknown no_host",
+         member_healthy others_lagging known_corruption data_in_use not_serving not_restarted process_runs process_unknown no_host \
+         change_under_way",
     ),
     ("they need pods, which the tests of StatefulSets have", "claims_remain selinux_relabel runtime_untested"),
     ("the user has to choose a member or an address", "peer_url_local not_a_member not_a_voter"),

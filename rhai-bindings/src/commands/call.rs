@@ -14,12 +14,12 @@ use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::ScreenEvents;
 use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use etcdsh_core::spec::OperationEffect;
-use etcdsh_core::value::Record;
+use etcdsh_core::value::{Record, Value};
 
 use super::grammar::{COLUMNS, EVENTS, FAIL_ON, NO_HEADER, OUTPUT, OUTPUT_FILE, QUIET, SORT_BY};
 use super::monitor::CallReadings;
 use super::own_command::OwnCommand;
-use super::params::{ParamGroup, read_own_command};
+use super::params::{HOST, ParamGroup, read_own_command};
 use super::template::CommandTemplate;
 use crate::render::result_output::OutputFormat;
 use etcdsh_core::output::multi_cluster::choose_shape;
@@ -103,6 +103,20 @@ impl CliCall {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the command lines of the call as the options with which it is resumed.
+    pub(super) fn format_templates(&self) -> String {
+        let mut options = Vec::new();
+        for param in self.entry.all_params() {
+            if let Some(Value::Closure(number)) = self.args.get(param.name)
+                && let Some(template) = self.templates.get(*number)
+            {
+                let name = if param.positional { HOST } else { param.name };
+                options.push(format!("--{} {}", name.replace('_', "-"), shell_words::quote(&template.text)));
+            }
+        }
+        options.join(" ")
     }
 
     /// Returns true if the call may change something.

@@ -86,12 +86,9 @@ impl CliRunner<'_> {
 
         self.output.write_core_error(error, &|text| {
             let text = call.streams.hide_copy(&options.add_to_text(text));
-            let (Some((before, after)), [template]) = (text.split_once(SAME_CLOSURE), call.templates.as_slice()) else {
-                return translate_text(&text);
-            };
+            let Some((before, after)) = text.split_once(SAME_CLOSURE) else { return translate_text(&text) };
             let before = translate_text(before);
-            let line = shell_words::quote(&template.text);
-            format!("{} --host {line}`{}", before.trim_end_matches('`'), translate_text(after))
+            format!("{} {}`{}", before.trim_end_matches('`'), call.format_templates(), translate_text(after))
         });
     }
 

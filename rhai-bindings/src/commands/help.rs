@@ -76,7 +76,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("space", "Recover from an exceeded space quota (NOSPACE)"),
             ("cluster", "Recover a broken cluster; check readiness for an upgrade"),
             ("downgrade", "Validate, enable, monitor and cancel a downgrade"),
-            ("change", "List, show, resume and undo the changes that etcdsh made"),
+            ("change", "List, show, resume and undo changes; hold their lock"),
         ],
     ),
     (

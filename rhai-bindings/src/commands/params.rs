@@ -110,7 +110,9 @@ impl ParamGroup {
                 }
                 continue;
             }
-            let as_host = || matches.try_get_many(HOST).ok().flatten().filter(|_| param.kind == Kind::Closure);
+            let as_host = || {
+                matches.try_get_many(HOST).ok().flatten().filter(|_| param.positional && param.kind == Kind::Closure)
+            };
             let Some(texts) = matches.get_many::<OsString>(&id).or_else(as_host) else { continue };
             let values = texts.map(|text| read_value(param, text, templates)).collect::<Result<Vec<_>, _>>()?;
             let is_list = matches!(param.kind, Kind::List(_));
@@ -131,7 +133,7 @@ pub(super) fn read_own_command(
 }
 
 /// The option that takes the command line in every operation that has one.
-const HOST: &str = "host";
+pub(super) const HOST: &str = "host";
 
 /// Builds that option for an operation that takes its command line by position.
 pub(super) fn build_host_option(param: &Param) -> Option<Arg> {

@@ -1,7 +1,9 @@
 //! Formats commands as command lines of a shell, for examples and texts of core.
 
 use etcdsh_core::args::Kind;
-use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, TextCommand, rewrite_commands};
+use etcdsh_core::frontend::text_commands::{
+    CommandArgument, HOST_CLOSURE, PATCH_CLOSURE, TextCommand, rewrite_commands,
+};
 use etcdsh_core::value::Value;
 
 /// Command line in examples, where other languages have a closure.
@@ -52,7 +54,7 @@ pub fn format_command(command: &TextCommand<'_>) -> String {
         }
         // A switch has no value, and neither has an option that is only named.
         if param.name == etcdsh_core::catalogue::COMMAND_PARAM && matches!(value, Value::Closure(_)) {
-            words.push("true".to_owned());
+            words.push("./job.sh".to_owned());
         } else if !matches!(value, Value::Bool(true) | Value::Null) {
             words.push(shell_words::quote(&format_value(value)).into_owned());
         }
@@ -66,6 +68,7 @@ fn format_value(value: &Value) -> String {
         Value::Int(number) => number.to_string(),
         Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(","),
         Value::Closure(HOST_CLOSURE) => "ssh {name} sudo env {start} member.sh {task}".to_owned(),
+        Value::Closure(PATCH_CLOSURE) => "etcdsh member exec {name} -- apt-get -y upgrade".to_owned(),
         Value::Closure(_) => EXAMPLE_TEMPLATE.to_owned(),
         _ => value.as_text().unwrap_or_default().to_owned(),
     }

@@ -1,7 +1,9 @@
 //! Formats commands as Rhai source code, for examples and texts of core.
 
 use etcdsh_core::args::{Kind, Param};
-use etcdsh_core::frontend::text_commands::{CommandArgument, HOST_CLOSURE, rewrite_commands};
+use etcdsh_core::frontend::text_commands::{
+    CommandArgument, HOST_CLOSURE, PATCH_CLOSURE, RESTART_CLOSURE, rewrite_commands,
+};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::value::Value;
 
@@ -75,7 +77,11 @@ fn format_value(value: &Value) -> String {
         Value::Closure(HOST_CLOSURE) => {
             r#"|it| if !run(["member.sh", it.task, it.name, it.start.to_json()]).success { throw it.task }"#.to_owned()
         }
-        Value::Closure(_) => "|it| ()".to_owned(),
+        Value::Closure(RESTART_CLOSURE) => {
+            r#"|m| run(["ssh", m.name, "sudo systemctl restart etcd"], #{ check: true })"#.to_owned()
+        }
+        Value::Closure(PATCH_CLOSURE) => r#"|m| etcd.member_exec(m.name, ["apt-get", "-y", "upgrade"])"#.to_owned(),
+        Value::Closure(_) => r#"|| run(["./job.sh"], #{ check: true })"#.to_owned(),
         _ => format!("{:?}", value.as_text().unwrap_or_default()),
     }
 }

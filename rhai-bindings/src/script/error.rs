@@ -25,25 +25,35 @@ pub fn to_engine_error(
 ) -> Box<EvalAltResult> {
     let (native, error) = error.split_native::<Box<EvalAltResult>>();
     match native {
-        Some(own) if error.partial_report().is_none() || StopReason::find_in_error(&own).is_some() => return own,
-        Some(own) => return with_change_report(&own, to_error_map(&error, ctx)),
+        Some(own)
+            if (error.partial_report().is_none() && !error.has_situation())
+                || StopReason::find_in_error(&own).is_some() =>
+        {
+            return own;
+        }
+        Some(own) => return with_change_report(&own, &error, to_error_map(&error, ctx)),
         None => {}
     }
     if error.code() == codes::INTERRUPTED && session.interrupt.is_cancelled() {
-        let has_report = error.partial_report().is_some() || error.outcome_text().is_some();
+        let has_report = error.partial_report().is_some() || error.outcome_text().is_some() || error.has_situation();
         return StopReason::Interrupted(has_report.then(|| to_error_map(&error, ctx))).into_error();
     }
     Box::new(EvalAltResult::ErrorRuntime(Dynamic::from_map(to_error_map(&error, ctx)), Position::NONE))
 }
 
 /// Adds the state of the interrupted change to an error thrown by a closure.
-fn with_change_report(own: &EvalAltResult, mut report: Map) -> Box<EvalAltResult> {
+fn with_change_report(own: &EvalAltResult, error: &Error, mut report: Map) -> Box<EvalAltResult> {
     let thrown = match own.unwrap_inner() {
         EvalAltResult::ErrorRuntime(thrown, _) => thrown.clone(),
         other => other.to_string().into(),
     };
     let map = match thrown.clone().try_cast::<Map>() {
         Some(mut map) => {
+            if error.has_situation()
+                && let Some(message) = map.get_mut("message")
+            {
+                *message = error.prefix_situation(&message.to_string()).into();
+            }
             for (name, value) in report {
                 map.entry(name).or_insert(value);
             }

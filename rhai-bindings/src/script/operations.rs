@@ -115,7 +115,8 @@ fn run_operation(
     let closures = closures.into_inner();
     // Without a closure there is nothing to stop.
     let (_scope, stop_closure) = (!closures.is_empty()).then(|| session.interrupt.begin_scope()).unzip();
-    let closures: Vec<ClosureFn<'_>> = closures.iter().map(|callback| closure_callback(ctx, entry, callback)).collect();
+    let closures: Vec<ClosureFn<'_>> =
+        closures.iter().map(|callback| closure_callback(ctx, session, entry, callback)).collect();
     let source = entry
         .spec
         .needs_source(&args, cluster.is_multi_cluster(&Record::new()))
@@ -176,9 +177,15 @@ fn run_with_screen(
         }
     };
     let style = ScreenStyle { layout: TextLayout::PLAIN, translate: &translate_text };
+    let has_closures = !call.closures.is_empty();
+    if has_closures {
+        session.failed_run.clear();
+    }
     let output = lend_terminal(session, style, |terminal| {
         session.driver()?.run_call(OperationCall { terminal, events: &events, ..call })
-    })?;
+    });
+    let output = output.map_err(|error| if has_closures { session.failed_run.add_to(error) } else { error })?;
+
     let screen = kept.take_screen();
     demand.check_output(&output, screen.as_ref())?;
 
@@ -251,10 +258,13 @@ pub(crate) fn read_arguments(
 
 fn closure_callback<'a>(
     ctx: &'a NativeCallContext<'_>,
+    session: &'a ScriptSession,
     entry: &'static CatalogueEntry,
     callback: &'a FnPtr,
 ) -> ClosureFn<'a> {
     Box::new(move |record| {
+        session.failed_run.clear();
+
         let has_other_arity = |thrown: &EvalAltResult| matches!(thrown.unwrap_inner(), EvalAltResult::ErrorFunctionNotFound(name, _) if name.starts_with(callback.fn_name()));
         let result = match callback.call_within_context::<Dynamic>(ctx, (to_dynamic(record),)) {
             Err(thrown) if has_other_arity(&thrown) && entry.all_params().any(|param| param.name == COMMAND_PARAM) => {

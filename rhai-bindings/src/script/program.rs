@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcdsh_core::args;
 use etcdsh_core::args::BadArgument;
+use etcdsh_core::change::engine::shared_lock::{LOCK_VARIABLE, format_lock_variable};
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::process_tree::TERMINATION_GRACE;
 use etcdsh_core::units::{ByteSize, ElapsedTime};
@@ -139,6 +140,7 @@ pub(crate) async fn run_program(
     let mut command = Command::new(program);
     command
         .args(arguments)
+        .envs(format_lock_variable().map(|scopes| (LOCK_VARIABLE, scopes)))
         .envs(env)
         .current_dir(options.cwd.as_ref().unwrap_or(&session.setup.dirs.cwd))
         .stdin(if options.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
@@ -157,7 +159,9 @@ pub(crate) async fn run_program(
     let mut work = std::pin::pin!(wait_for_exit(child, options.stdin, options.live.then_some(session)));
     let ended = tokio::select! {
         done = &mut work => {
-            return to_program_result(program, done).inspect_err(|_| signal_process_group(group, Signal::KILL));
+            let result = to_program_result(program, done).inspect_err(|_| signal_process_group(group, Signal::KILL))?;
+            session.failed_run.record(&options.words, &result);
+            return Ok(result);
         }
         () = stop.cancelled() => CallInterrupted.into(),
         limit = wait_until_elapsed(limit) => Error::from(RunProgramError::Timeout { program: program.clone(), limit }),

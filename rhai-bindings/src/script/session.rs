@@ -20,6 +20,7 @@ use etcdsh_core::units::{UtcTimestamp, escape_text};
 use etcdsh_core::value::Record;
 
 use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::failed_run::FailedRun;
 use crate::script::screens::{LastScreen, ScriptAudience};
 use crate::script::script_io::ScriptIo;
 use crate::script::stop_reason::StopReason;
@@ -124,6 +125,7 @@ pub struct ScriptSession {
     /// Interrupt state.
     pub interrupt: Arc<InterruptState>,
     pub last_screen: LastScreen,
+    pub(crate) failed_run: FailedRun,
     pub audience: OnceLock<ScriptAudience>,
     driver: Mutex<Option<Arc<OperationRunner>>>,
     /// Reason why output can no longer be written.
@@ -157,6 +159,7 @@ impl ScriptSession {
             setup,
             interrupt,
             last_screen: LastScreen::default(),
+            failed_run: FailedRun::default(),
             audience: OnceLock::new(),
             driver,
             unwritable,

@@ -17,6 +17,7 @@ mod machine_interruptions;
 mod member_damage;
 mod member_steps;
 mod operations;
+mod reboots;
 mod recovery;
 mod restore_on_hosts;
 mod ssh_failures;

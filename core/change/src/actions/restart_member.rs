@@ -14,7 +14,7 @@ use etcdsh_base::value::Value;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Cluster};
-use etcdsh_host::{HostProcessState, HostWork, defragment_flag};
+use etcdsh_host::{HostProcessState, HostWork, MemberDriver, defragment_flag};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
@@ -31,6 +31,8 @@ use crate::hosts::{
     ClosureCall, HostClosures, NoHostDriver, RestartTask, check_data_present, check_host_identity, require_driver,
 };
 
+/// The field of a step's result that says that the member was not seen going down.
+pub(crate) const NOT_RESTARTED: &str = "not_restarted";
 /// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit of each request that watches for the downtime.
@@ -76,6 +78,10 @@ impl Action for RestartMember {
             host.check_unit_loaded(ctx).await?;
         }
         host.check_profile_dirs(ctx).await?;
+        // The start of a stopped member takes nothing down, and shows etcd's own error.
+        if !allow.contains(&RefusalCode::SettingInvalid) && view.get(self.id).is_some_and(MemberView::is_serving) {
+            host.check_setting_values(ctx).await?;
+        }
         if !allow.contains(&RefusalCode::DataMissing) {
             host.check_database_not_deleted(ctx).await?;
         }
@@ -130,24 +136,19 @@ impl Action for RestartMember {
     }
 
     fn find_closure(&self, closures: HostClosures, view: &ClusterView) -> Option<ClosureCall> {
-        let member = view.get(self.id)?;
-        let task = RestartTask {
-            name: member.member.display_name(),
-            member_id: self.id,
-            role: view.member_role(member),
-            client_urls: member.member.client_urls.clone(),
-            peer_urls: member.member.peer_urls.clone(),
-            version: member.known_status().map(|status| escape_word(&status.version)),
-        };
-        ClosureCall::new(closures.restart?, &task)
+        ClosureCall::new(closures.restart?, &self.build_task(view)?)
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let start = Instant::now();
-        let detail = self.restart(step).await?;
-        if !self.defragment {
-            return Ok(StepEffect::with_detail(detail));
+        if !self.restart(step).await? {
+            let detail = "no downtime of the member was observed".to_owned();
+            return Ok(StepEffect::with_fields(detail, [(NOT_RESTARTED, Value::Bool(true))]));
         }
+        if !self.defragment {
+            return Ok(StepEffect::with_detail("the member went down"));
+        }
+
         let status = "the member is not serving requests yet; the other members are";
         wait_until_defragmented(step, self.id, "the member has defragmented its database", status).await?;
         let mut effect = measure_freed_space(step, self.id, start.elapsed()).await;
@@ -181,8 +182,13 @@ impl Action for RestartMember {
             if left == Some(Duration::ZERO) && (view.confirmed || too_few) {
                 return Ok(WaitStatus::Ready(()));
             }
-            let left = left.map(|span| format!(" and must stay healthy for {} s", span.as_secs() + 1));
-            Ok(WaitStatus::NotYet(describe_wait(view, member, &left.unwrap_or_default())))
+
+            Ok(WaitStatus::NotYet(match left {
+                Some(left) if !left.is_zero() => {
+                    format!("{} is back; {} s to settle", escape_word(&self.name), left.as_secs() + 1)
+                }
+                _ => describe_wait(view, member, ""),
+            }))
         };
         step.wait_until_confirmed(step.timeout + settle, &[], assess).await
     }
@@ -210,12 +216,30 @@ impl RestartMember {
         self.only_starts(view) || (is_down && view.process_state(&self.name).is_none())
     }
 
+    /// Returns the record that closures get.
+    pub(super) fn build_task(&self, view: &ClusterView) -> Option<RestartTask> {
+        let member = view.get(self.id)?;
+        Some(RestartTask {
+            name: member.member.display_name(),
+            member_id: self.id,
+            role: view.member_role(member),
+            client_urls: member.member.client_urls.clone(),
+            peer_urls: member.member.peer_urls.clone(),
+            version: member.known_status().map(|status| escape_word(&status.version)),
+        })
+    }
+
+    pub(super) fn watch_downtime(&self, step: &RunningStep<'_>) -> Result<DowntimeWatcher> {
+        let member = step.view.get(self.id).ok_or_else(|| NoHostDriver { member: self.name.clone() })?;
+        DowntimeWatcher::start(step.cluster, member)
+    }
+
     fn find_defragment_flag(&self, view: &ClusterView) -> Option<&'static str> {
         view.get(self.id)?.etcd_version().and_then(defragment_flag).filter(|_| self.defragment)
     }
 
-    /// Restarts the member, and checks that it goes down meanwhile.
-    async fn restart(&self, step: &RunningStep<'_>) -> Result<&'static str> {
+    /// Restarts the member, and returns whether it was seen going down. If not, that has to be allowed.
+    async fn restart(&self, step: &RunningStep<'_>) -> Result<bool> {
         let member = step.view.get(self.id).ok_or_else(|| NoHostDriver { member: self.name.clone() })?;
         let downtime = DowntimeWatcher::start(step.cluster, member)?;
         let node = member.endpoint.as_ref().map(|endpoint| step.cluster.node(endpoint)).transpose()?;
@@ -223,6 +247,10 @@ impl RestartMember {
         let is_allowed = step.allows(RefusalCode::NotRestarted);
         let (host, timeout) = match step.call_closure(self)? {
             Some(_) => {
+                if member.is_serving() {
+                    step.await_shutdowns().await?;
+                }
+
                 // The closure may only request a restart, so the restart can continue after it returns. If the closure fails, the change
                 // stops, because the member may be in any state.
                 // A member that goes down later could be down together with the next one.
@@ -244,9 +272,9 @@ impl RestartMember {
             })
         });
         match waited.await {
-            Ok(()) => Ok("the member went down"),
+            Ok(()) => Ok(true),
             Err(error) if error.code() != WaitTimedOut::CODE => Err(error),
-            Err(_) if is_allowed => Ok("no downtime of the member was observed"),
+            Err(_) if is_allowed => Ok(false),
             Err(source) => Err(RestartNotSeen { member: member.member.display_name(), host, source }.into()),
         }
     }
@@ -274,7 +302,7 @@ impl RestartMember {
 }
 
 /// Watches whether a member goes down.
-struct DowntimeWatcher {
+pub(super) struct DowntimeWatcher {
     went_down: Arc<AtomicBool>,
     /// Dropping it ends the watch.
     _task: tokio::task::JoinSet<()>,
@@ -303,6 +331,21 @@ impl DowntimeWatcher {
         }
         Ok(DowntimeWatcher { went_down, _task: task })
     }
+
+    /// Checks that the process which a driver has ended was that of the member.
+    pub(super) async fn confirm_stop(&self, step: &RunningStep<'_>, host: &MemberDriver) -> Result<()> {
+        let check = async || {
+            if self.went_down.load(Ordering::Relaxed) {
+                return Ok(WaitStatus::Ready(()));
+            }
+            Ok(WaitStatus::NotYet("the member still responds".to_owned()))
+        };
+
+        let timeout = DOWN_TIMEOUT + step.cluster.limits().at_least(STATUS_TIMEOUT);
+        let waited = poll_until(&step.ctx.without_cancellation(), "the member is down", timeout, check).await;
+        let member = host.member_name().to_owned();
+        waited.map_err(|source| RestartNotSeen { member, host: Some(host.describe_driver()), source }.into())
+    }
 }
 
 /// Checks that the data is ready for the older version, because a restart during a downgrade may start it.
@@ -321,7 +364,7 @@ fn check_downgrade_ready(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
      shows the state of the members")]
 #[help(
     "check that the closure restarts the member that is passed to it. If the restart is delayed, as with a reboot, \
-     pass a longer `--wait`. To continue even if members were not restarted, pass `--allow not_restarted`"
+     pass a longer `--wait`. To restart only the members that need it, skip the others with `--before`"
 )]
 pub struct RestartNotSeen {
     pub member: String,

@@ -15,19 +15,20 @@ use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::{FileWriteError, LockedFile};
 use etcdsh_base::id::{ClusterId, LeaseId, Revision};
-use etcdsh_base::units::KeyBytes;
+use etcdsh_base::units::{ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 use etcdsh_client::profile::DefaultLimit;
-use etcdsh_client::rpc::{Cluster, Node, try_in_order};
+use etcdsh_client::rpc::{Cluster, Node, ReadConsistency, try_in_order};
 use etcdsh_host::sandbox::process::{ProcessCondition, ProcessHandle};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::KeySelection;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::ClusterView;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
-use crate::ChangePlan;
 use crate::engine::NoHealthyVoter;
+use crate::engine::shared_lock::is_inside_run;
 
 pub const LOCK_KEY: &str = "etcdsh/change";
 /// The lock file in the state directory.
@@ -47,7 +48,7 @@ const FAILOVER_DELAY: Duration = Duration::from_secs(2);
 
 /// The holder of the lock, as stored in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct LockHolder {
+pub struct LockHolder {
     run: String,
     operation: String,
     machine: String,
@@ -56,29 +57,63 @@ struct LockHolder {
     #[serde(default)]
     place: String,
     process: ProcessHandle,
+    label: Option<String>,
+    /// The time of the request, in nanoseconds since 1970.
+    since: Option<i64>,
+    /// Earlier versions do not say, so they count as taking members down.
+    #[serde(default)]
+    keeps_members_up: bool,
+}
+
+/// The run that asks for the lock.
+pub struct LockRequest<'r> {
+    pub run: &'r str,
+    pub operation: &'r str,
+    /// The user's name for a procedure.
+    pub label: Option<&'r str>,
+    pub takes_members_down: bool,
+    /// Set if the run fails for a user who may not write the key.
+    pub needs_write_permission: bool,
+    pub timeout: Duration,
 }
 
 impl LockHolder {
-    fn from_plan(plan: &ChangePlan, run: &str) -> Self {
-        let run = run.to_owned();
-        let operation = plan.operation.to_owned();
+    fn from_request(request: &LockRequest<'_>) -> Self {
         LockHolder {
-            run,
-            operation,
+            run: request.run.to_owned(),
+            operation: request.operation.to_owned(),
             machine: read_hostname(),
             place: read_process_scope(),
             process: ProcessHandle::current(),
+            label: request.label.map(str::to_owned),
+            since: Some(UtcTimestamp::now().0),
+            keeps_members_up: !request.takes_members_down,
         }
     }
 
-    fn describe_holder(&self) -> String {
-        let [run, operation, machine] =
-            [&self.run, &self.operation, &self.machine].map(|t| etcdsh_base::units::escape_word(t));
-        format!("{operation}, run {run} on {machine}")
+    pub fn describe_holder(&self) -> String {
+        let mut text = match &self.label {
+            Some(label) => format!("\"{}\" on {}", label.replace('`', "'"), self.machine),
+            None => format!("{}, run {} on {}", self.operation, self.run, self.machine),
+        };
+        if let Some(since) = self.since {
+            let age = ElapsedTime(UtcTimestamp::now().0.saturating_sub(since).max(0));
+            text = format!("{text}, for {}", age.to_words());
+        }
+        etcdsh_base::units::escape_word(&text)
+    }
+
+    pub fn takes_members_down(&self) -> bool {
+        !self.keeps_members_up
+    }
+
+    pub fn to_refusal(&self) -> StepRefusal {
+        let error = Error::from(ChangeInProgress { holder: self.describe_holder() });
+        refusal(RefusalCode::ChangeUnderWay, error.to_string(), error.help().unwrap_or_default())
     }
 
     /// Returns whether the holder still runs. This is only known for processes on this host.
-    fn is_running(&self) -> Option<bool> {
+    pub fn is_running(&self) -> Option<bool> {
         let here = self.machine == read_hostname() && self.place == read_process_scope();
         here.then(|| !matches!(self.process.condition(), ProcessCondition::Ended(_)))
     }
@@ -90,9 +125,9 @@ fn read_hostname() -> String {
 
 /// Returns the boot id and process namespace of this process.
 fn read_process_scope() -> String {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let boot = etcdsh_host::read_own_boot_id().unwrap_or_default();
     let processes = std::fs::read_link("/proc/self/ns/pid").unwrap_or_default();
-    format!("{} {}", boot.trim(), processes.display())
+    format!("{boot} {}", processes.display())
 }
 
 /// A lock that is held until it is released or its holder dies.
@@ -108,14 +143,9 @@ impl ChangeLock {
     ///
     /// # Errors
     /// Another change still holds the lock, or the cluster did not respond.
-    pub(crate) async fn acquire(
-        ctx: &CallContext<'_>,
-        view: &ClusterView,
-        plan: &ChangePlan,
-        run: &str,
-        timeout: Duration,
-    ) -> Result<Self> {
-        let value = serde_json::to_vec(&LockHolder::from_plan(plan, run)).map_err(Error::internal)?;
+    pub(crate) async fn acquire(ctx: &CallContext<'_>, view: &ClusterView, request: &LockRequest<'_>) -> Result<Self> {
+        let timeout = request.timeout;
+        let value = serde_json::to_vec(&LockHolder::from_request(request)).map_err(Error::internal)?;
         let voters = LockEndpoints::from_view(ctx, view)?;
         let mut holder: Option<LockHolder> = None;
         let start = Instant::now();
@@ -140,7 +170,7 @@ impl ChangeLock {
                     }
                     // A user without write permission lacks the root role. Later requests would fail too, while a
                     // member is down.
-                    Err(error) if error.code() == codes::PERMISSION_DENIED && plan.has_step(|it| it.stops_process) => {
+                    Err(error) if error.code() == codes::PERMISSION_DENIED && request.needs_write_permission => {
                         Err(MissingRootRole { source: error }.into())
                     }
                     // A cluster that is full or has corrupt data accepts no writes, but must still be repairable.
@@ -329,16 +359,40 @@ pub(super) async fn revoke_lease(voters: &LockEndpoints, lease: LeaseId) -> bool
     voters.ask_any(revoke).await.is_some()
 }
 
-/// Returns an error that names the current holder of the lock, unless there is none or it is known to have ended.
-pub(crate) async fn find_change_in_progress(ctx: &CallContext<'_>, view: &ClusterView) -> Option<Error> {
+/// Returns the holder of the lock, unless it is known to have ended, or the call shares its lock.
+pub async fn find_running_change(ctx: &CallContext<'_>, consistency: ReadConsistency) -> Option<LockHolder> {
+    let cluster = ctx.cluster.as_ref()?;
+    let mut query = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), false);
+    query.consistency = consistency;
+
+    let query = &query;
+    let deadline = cluster.call_deadline();
+    let read = |node: Arc<Node>| async move { node.read_range(query, deadline).await };
+    let page = ctx.run_cancellable(cluster.read_any(deadline, read)).await.ok()?;
+
+    parse_live_holder(&page.items.first()?.value).filter(|holder| !is_inside_run(ctx, &holder.run))
+}
+
+/// Returns an error that names that holder.
+pub(crate) async fn find_change_in_progress(ctx: &CallContext<'_>) -> Option<Error> {
+    let holder = find_running_change(ctx, ReadConsistency::Linearizable).await?;
+    Some(ChangeInProgress { holder: holder.describe_holder() }.into())
+}
+
+/// Returns whether a quorum shows that the run with this ID no longer holds the lock.
+pub(super) async fn is_lock_lost(ctx: &CallContext<'_>, view: &ClusterView, run: &str) -> bool {
+    let Ok(voters) = &LockEndpoints::from_view(ctx, view) else { return false };
     let query = &KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), false);
-    let voters = &LockEndpoints::from_view(ctx, view).ok()?;
     let read =
         |node: Arc<Node>| async move { ctx.run_cancellable(node.read_range(query, voters.request_deadline())).await };
-    let page = voters.ask_any(read).await?;
+    let Some(page) = voters.ask_any(read).await else { return false };
 
-    let holder: LockHolder = serde_json::from_slice(&page.items.first()?.value).ok()?;
-    (holder.is_running() != Some(false)).then(|| ChangeInProgress { holder: holder.describe_holder() }.into())
+    let holder = page.items.first().and_then(|item| parse_live_holder(&item.value));
+    holder.is_none_or(|holder| holder.run != run)
+}
+
+fn parse_live_holder(value: &[u8]) -> Option<LockHolder> {
+    serde_json::from_slice::<LockHolder>(value).ok().filter(|holder| holder.is_running() != Some(false))
 }
 
 impl Drop for ChangeLock {
@@ -507,7 +561,16 @@ mod tests {
         let text = |text: &str| text.to_owned();
         let run = text("20261126T031500Z-defrag-87b8");
         let operation = text("defrag");
-        LockHolder { run, operation, machine: read_hostname(), place: read_process_scope(), process }
+        LockHolder {
+            run,
+            operation,
+            machine: read_hostname(),
+            place: read_process_scope(),
+            process,
+            label: None,
+            since: None,
+            keeps_members_up: false,
+        }
     }
 
     #[test]

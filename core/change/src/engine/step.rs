@@ -18,6 +18,7 @@ use etcdsh_observe::hosts::observe_hosts;
 use etcdsh_observe::view::{ClusterView, MemberView};
 
 use crate::PlanStep;
+use crate::actions::restart_hook::{RestartHook, SKIP_REASON};
 use crate::actions::{ChangeAction, MemberDowntime, find_reason_to_skip};
 use crate::engine::journal::{JournalEntry, RunJournal};
 use crate::engine::{ClusterChanged, Executor, NoHealthyVoter};
@@ -92,9 +93,13 @@ pub(super) struct StepResult {
 }
 
 impl StepResult {
-    pub(super) fn from_error(error: Error) -> Self {
+    pub(super) fn from_error(mut error: Error) -> Self {
         let outcome = if error.code() == OutcomeUnknown::CODE { StepOutcome::Unknown } else { StepOutcome::Failed };
-        StepResult { outcome, effect: StepEffect::with_detail(error.to_single_line()), error: Some(error) }
+
+        // The error of the whole run begins with the situation.
+        let situation = error.take_situation();
+        let effect = StepEffect::with_detail(error.to_single_line());
+        StepResult { outcome, effect, error: Some(error.with_situation(situation)) }
     }
 
     fn already_done(effect: StepEffect) -> Self {
@@ -112,23 +117,34 @@ impl Executor<'_> {
     ) -> Result<StepResult> {
         let action = &step.action;
         let traits = step.action.traits();
+        if self.is_skipped(action) {
+            return Ok(StepResult::already_done(StepEffect::already(SKIP_REASON)));
+        }
         if let Some(reason) = self.find_earlier_completion(action)
             && self.is_healthy_again(action).await?
         {
             return Ok(StepResult::already_done(StepEffect::already(reason)));
         }
-        if self.needs_recheck.get() {
+
+        if self.may_restart_serving_member(action) {
+            Box::pin(self.await_shutdowns()).await.map_err(Error::mark_not_sent)?;
+        }
+        // A problem of the next member must not keep the last one from its hook.
+        if self.needs_recheck.get() && !matches!(action, ChangeAction::Hook(RestartHook::RunAfter(_))) {
             Box::pin(self.recheck_before(step, number)).await.map_err(Error::mark_not_sent)?;
         }
         let view = &match traits.is_on_hosts {
             true => self.last_view.borrow().clone(),
             false => self.wait_until_allowed(step).await.map_err(Error::mark_not_sent)?,
         };
+        Box::pin(self.check_lock(action, view)).await?;
         self.ctx.check_cancelled().map_err(Error::mark_not_sent)?;
         if let Some(reason) = self.find_nothing_to_do(action, view) {
             return Ok(StepResult::already_done(StepEffect::already(reason)));
         }
         action.check_ready(self, view).await?;
+
+        self.record_downtime(action)?;
         journal.write_entry(JournalEntry::Intent { number, step })?;
         self.ctx.send_event(&OperationEvent::Intent { number, step: action.word().to_owned() });
         let running = &RunningStep { run: self, action, view, last_endpoint, permit: WritePermit(()) };
@@ -146,16 +162,54 @@ impl Executor<'_> {
         let confirmed = if traits.is_confirmed_by_response { Ok(String::new()) } else { action.confirm(running).await };
         let (confirmation, error) = match confirmed {
             Ok(confirmation) => (confirmation, action.check_outcome(running).err()),
+            Err(error) if error.code() == CallInterrupted::CODE => {
+                ("interrupted during the wait that follows".to_owned(), Some(error))
+            }
             Err(error) => (format!("applied, but not confirmed: {}", error.to_single_line()), Some(error)),
         };
         self.has_applied_step.set(true);
-        if matches!(action, ChangeAction::RestartMember(_)) {
+        if action.as_restart().is_some() {
             self.needs_recheck.set(self.plan().repeats_checks);
         }
         effect.detail =
             [effect.detail, confirmation].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ");
         // A resumed run repeats a step that was not confirmed.
         Ok(StepResult { outcome: if error.is_some() { StepOutcome::Unseen } else { StepOutcome::Done }, effect, error })
+    }
+
+    fn may_restart_serving_member(&self, action: &ChangeAction) -> bool {
+        let restart = match action {
+            ChangeAction::Hook(RestartHook::RunBefore(restart)) => Some(restart),
+            _ => action.as_restart(),
+        };
+        restart.is_some_and(|restart| self.last_view.borrow().get(restart.id).is_some_and(MemberView::is_serving))
+    }
+
+    /// Checks that a lock which is shared with the caller's own steps is still held. Those steps have no guards.
+    async fn check_lock(&self, action: &ChangeAction, view: &ClusterView) -> Result<()> {
+        let traits = action.traits();
+        let is_shared = self.lock.is_shared || !self.closures.hooks.is_empty();
+        if !is_shared || (traits.is_read_only && !traits.needs_lock) {
+            return Ok(());
+        }
+
+        let is_start = traits.starts_process && action.only_starts(view);
+        if is_start && action.host_name().is_some_and(|name| self.lock.read_stops().contains(name)) {
+            return Ok(());
+        }
+        self.lock.check_held(self.ctx, view).await
+    }
+
+    /// Remembers the member that an action may leave stopped.
+    fn record_downtime(&self, action: &ChangeAction) -> Result<()> {
+        let Some(name) = action.host_name() else { return Ok(()) };
+        if action.as_restart().is_some() || matches!(action, ChangeAction::Hook(_)) {
+            self.member_in_work.replace(Some(name.to_owned()));
+        }
+        if action.traits().stops_process {
+            self.lock.record_stop(name)?;
+        }
+        Ok(())
     }
 
     /// Returns whether a member that an earlier run took down serves again. If not, the step is repeated.
@@ -232,6 +286,15 @@ impl Executor<'_> {
 }
 
 impl RunningStep<'_> {
+    /// Calls the caller's hook for this step, and returns whether it skips the member.
+    pub(crate) fn call_hook(&self) -> Result<bool> {
+        // The hook may change settings, or restart etcd.
+        self.has_applied_step.set(true);
+        self.needs_recheck.set(true);
+
+        self.lock.share(|| self.closures.hooks.call(self.ctx, self.action, self.view))
+    }
+
     /// Sends a request to a serving voter. It does not go to the member that it affects, unless that is the last one.
     pub(crate) async fn send<T>(&self, request: impl AsyncFn(ClusterWriter<'_>, Instant) -> Result<T>) -> Result<T> {
         let mut voters = self.view.list_serving_voters();

@@ -116,7 +116,7 @@ fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
             let (left, alive) = count_voters_after(states, &action, view.find_leader().is_some());
             assert!(left > 0 && alive > left / 2, "{action:?} in {states:?} leaves {alive} of {left}");
             // The quorum does not depend on it, but a restart brings back a voter that is down.
-            let restarts = |id| matches!(&action, ChangeAction::RestartMember(restart) if restart.id == MemberId(id));
+            let restarts = |id| action.as_restart().is_some_and(|restart| restart.id == MemberId(id));
             let returning = (1..).zip(states).filter(|(id, state)| restarts(*id) && **state == TestMemberState::Down);
             let alive = alive + returning.count();
             let next = predict_after(view, &action);

@@ -165,6 +165,8 @@ pub struct CallContext<'a> {
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub simulated_runs: Option<SimulatedRunsFn<'a>>,
     pub stop_closure: Option<StopFn>,
+    /// Held by a change that shares the lock of another run, so that the others wait.
+    pub turn: Arc<OnceLock<etcdsh_base::file::LockedFile>>,
     /// New password of a user. Only the request that sets it gets it.
     pub new_password: OnceLock<SecretText>,
     /// State of the interrupted run that this call resumes.
@@ -201,6 +203,7 @@ impl<'a> CallContext<'a> {
             prediction: None,
             simulated_runs: None,
             stop_closure: None,
+            turn: Arc::default(),
             new_password: OnceLock::new(),
             resume_state: None,
             unpacked: UnpackedFiles::default(),
@@ -390,6 +393,7 @@ impl CallContext<'_> {
             prediction: self.prediction,
             simulated_runs: self.simulated_runs,
             stop_closure: self.stop_closure.clone(),
+            turn: Arc::clone(&self.turn),
             new_password: OnceLock::new(),
             resume_state: None,
             unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),

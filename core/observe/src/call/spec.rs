@@ -214,8 +214,12 @@ pub enum ExampleValue {
     On,
     /// A list of strings.
     List(&'static [&'static str]),
-    /// A closure that reads its record and does nothing.
+    /// A closure that runs a script.
     Closure,
+    /// A closure that restarts a member.
+    RestartClosure,
+    /// A closure that upgrades the packages on a member's host.
+    PatchClosure,
     /// A closure that hands a task on a member's host to a script.
     HostClosure,
 }

@@ -2,7 +2,7 @@
 
 use etcdsh_base::codes;
 use etcdsh_change::actions::restore_cluster::ClusterRestore;
-use etcdsh_change::engine::lock::LocalLock;
+use etcdsh_change::engine::shared_lock::lock_for_restore;
 use etcdsh_change::engine::{confirm_plan, run_on_hosts};
 use etcdsh_change::guard::PlanRefused;
 use etcdsh_change::hosts::check_hosts_ready;
@@ -226,12 +226,7 @@ impl RecoveryRun {
         let view = &diagnosis.evidence.view;
         let is_dry = self.options.dry_run;
         // Another restore or recovery would change the hosts meanwhile.
-        let _lock = round
-            .recovery
-            .new_cluster
-            .as_ref()
-            .map(|_| LocalLock::for_restore(&ctx.caller_dirs().state))
-            .transpose()?;
+        let _lock = round.recovery.new_cluster.as_ref().map(|_| lock_for_restore(ctx)).transpose()?;
         self.advice.extend(new_cluster::check_leases(round, &self.options.allow).await?);
         let mut plan = round.to_change_plan();
         let new = new_cluster::add_steps(round, &mut plan, self.args.etcd.clone()).await?;

@@ -5,6 +5,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::value::{Record, Value};
+use etcdsh_change::actions::restart_hook::HOOK_PARAMS;
 use etcdsh_change::actions::{AddMember, RemoveMember};
 use etcdsh_change::{ChangeArgs, ChangePlan, ClusterChange, add_resume_inputs, plan_change};
 use etcdsh_client::rpc::AlarmKind;
@@ -171,6 +172,14 @@ pub(super) const START_ADDED: CrashCase = build_member_step::<MemberStart>(|clus
     cluster.remove_data("infra2");
     cluster.apply(&AddMember { name: "infra2".to_owned(), peer_urls: vec![url(2)], learner: true }.into());
 });
+
+pub(super) const RESTART_WITH_HOOKS: CrashCase =
+    CrashCase { args: || build_args(HOOK_PARAMS.map(|name| (name, Value::Closure(0)))), ..RESTART };
+
+pub(super) const REBOOT: CrashCase = CrashCase { args: || build_args([("reboot", Value::Bool(true))]), ..RESTART };
+
+pub(super) const REBOOT_WITH_HOOKS: CrashCase =
+    CrashCase { args: || (RESTART_WITH_HOOKS.args)().into_iter().chain((REBOOT.args)()).collect(), ..RESTART };
 
 pub(super) const DEFRAG: CrashCase = build_case::<DefragOperation>(Record::new);
 

@@ -76,7 +76,7 @@ fn write_key(machines: &RealMachines, machine: usize) -> Option<(String, Json)> 
 }
 
 /// Writes through each machine during some work. Then checks that one cluster has all these keys, but for those of a replaced one.
-fn check_writes_during<T>(machines: &RealMachines, replaced: &Json, work: impl FnOnce() -> T) -> T {
+pub(super) fn check_writes_during<T>(machines: &RealMachines, replaced: &Json, work: impl FnOnce() -> T) -> T {
     let (done, written) = std::thread::scope(|scope| {
         let start_writer = |machine| {
             let (running, ended) = channel::<()>();

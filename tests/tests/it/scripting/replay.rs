@@ -225,7 +225,10 @@ fn no_example_of_any_operation_leaves_a_file_in_a_replay() {
                 ExampleValue::Int(number) => format!("{name:?}: {number}"),
                 ExampleValue::On => format!("{name:?}: true"),
                 ExampleValue::List(texts) => format!("{name:?}: {texts:?}"),
-                ExampleValue::Closure | ExampleValue::HostClosure => {
+                ExampleValue::Closure
+                | ExampleValue::HostClosure
+                | ExampleValue::RestartClosure
+                | ExampleValue::PatchClosure => {
                     format!("{name:?}: |task| print(\"closure has run\")")
                 }
             };

@@ -17,8 +17,8 @@ use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_change::actions::restore_cluster::{
     RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
 };
-use etcdsh_change::engine::lock::LocalLock;
 use etcdsh_change::engine::run_on_hosts;
+use etcdsh_change::engine::shared_lock::lock_for_restore;
 use etcdsh_change::hosts::run_on_all;
 use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
 use etcdsh_host::releases::FIRST_WITHOUT_V2_API;
@@ -50,7 +50,7 @@ impl PlannedRestore {
         self.check_platform(ctx, operation)?;
         self.check_old_cluster(ctx).await?;
         // Another restore would change the hosts while they are checked.
-        let _lock = LocalLock::for_restore(&ctx.caller_dirs().state)?;
+        let _lock = lock_for_restore(ctx)?;
         self.check_hosts(ctx).await?;
         self.check_leases(ctx, &list_hosts(ctx)?).await?;
         if self.has_v2_data(ctx).await {

@@ -1,0 +1,232 @@
+//! The change lock of a run, and how the changes inside its closures share it.
+//!
+//! A run with closures opens a scope. Calls on the closure's thread find it there, and all others in a variable that the
+//! front ends pass on. Its file makes the changes inside take turns, and lists the members that they have stopped.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use etcdsh_base::error::{Error, ErrorInfo, Result};
+use etcdsh_base::file::{FileWriteError, LockedFile};
+use etcdsh_base::id::ClusterId;
+use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::view::ClusterView;
+use serde::{Deserialize, Serialize};
+
+use super::find_lock_obstacle;
+use super::lock::{ChangeLock, LocalLock, LockRequest, is_lock_lost};
+
+/// The environment variable with the scopes around a program.
+pub const LOCK_VARIABLE: &str = "ETCDSH_CHANGE_LOCK";
+/// The directory of the scopes' files, in the state directory.
+const SCOPE_DIR: &str = "locks";
+
+thread_local! {
+    /// The scopes around the closure that is running on this thread, outermost first.
+    static THREAD_SCOPES: RefCell<Vec<LockScope>> = const { RefCell::new(Vec::new()) };
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct LockScope {
+    cluster_id: ClusterId,
+    /// The run that the key names; none if etcd could not hold the lock.
+    holder: Option<String>,
+    file: PathBuf,
+}
+
+/// Returns the value of [`LOCK_VARIABLE`] for the programs of the running closure, if that shares a lock.
+pub fn format_lock_variable() -> Option<String> {
+    let scopes = THREAD_SCOPES.with_borrow(Vec::clone);
+    if scopes.is_empty() {
+        return None;
+    }
+    serde_json::to_string(&scopes).ok()
+}
+
+/// Lists the scopes around a call, outermost first.
+fn list_scopes(ctx: &CallContext<'_>) -> Vec<LockScope> {
+    let mut scopes = THREAD_SCOPES.with_borrow(Vec::clone);
+    if scopes.is_empty()
+        && let Some(text) = ctx.caller_dirs().variables.read(LOCK_VARIABLE)
+    {
+        scopes = serde_json::from_str(&text).unwrap_or_default();
+    }
+
+    // A program may outlive the closure that started it, and is then on its own.
+    scopes.retain(|scope| scope.file.exists());
+    scopes
+}
+
+/// Returns whether a call is inside the run with this ID.
+pub(super) fn is_inside_run(ctx: &CallContext<'_>, run: &str) -> bool {
+    list_scopes(ctx).iter().any(|scope| scope.holder.as_deref() == Some(run))
+}
+
+/// Excludes other restores on this host, unless the run around the call does that already.
+pub fn lock_for_restore(ctx: &CallContext<'_>) -> Result<Option<LocalLock>> {
+    if list_scopes(ctx).iter().any(|scope| scope.holder.is_none()) {
+        return Ok(None);
+    }
+    LocalLock::for_restore(&ctx.caller_dirs().state).map(Some)
+}
+
+/// Waits until no other change of the same closure is running. The call keeps its turn until it ends.
+pub async fn take_turn(ctx: &CallContext<'_>) -> Result<()> {
+    if ctx.turn.get().is_some() {
+        return Ok(());
+    }
+    let Some(scope) = list_scopes(ctx).pop() else { return Ok(()) };
+    let opened = OpenOptions::new().append(true).open(&scope.file);
+    let file = opened.map_err(|source| FileWriteError::from_io("open", &scope.file, source))?;
+
+    // The other changes have time limits of their own.
+    let check = async || match file.try_lock() {
+        Ok(()) => Ok(WaitStatus::Ready(())),
+        Err(TryLockError::WouldBlock) => Ok(WaitStatus::NotYet("another change shares the lock".to_owned())),
+        Err(TryLockError::Error(source)) => Err(Error::from(FileWriteError::from_io("lock", &scope.file, source))),
+    };
+    poll_until(ctx, "the change has its turn", Duration::MAX, check).await.map_err(Error::mark_not_sent)?;
+
+    ctx.turn.get_or_init(|| LockedFile(file));
+    Ok(())
+}
+
+/// What a run holds of the change lock: its own, a share of that of the run around it, or nothing.
+pub struct RunLock {
+    cluster_id: ClusterId,
+    in_cluster: Option<ChangeLock>,
+    on_this_host: Option<LocalLock>,
+    /// The run that the key names.
+    holder: Option<String>,
+    /// Those of other runs, and then its own.
+    scopes: Vec<LockScope>,
+    own_file: Option<PathBuf>,
+    pub(super) is_shared: bool,
+}
+
+impl RunLock {
+    /// Shares the lock of the run around the call, if there is one on this cluster.
+    pub async fn join(ctx: &CallContext<'_>, cluster_id: ClusterId) -> Result<Self> {
+        take_turn(ctx).await?;
+
+        let scopes = list_scopes(ctx);
+        let outer = scopes.iter().rfind(|scope| scope.cluster_id == cluster_id);
+        let is_shared = outer.is_some();
+        let holder = outer.and_then(|scope| scope.holder.clone());
+        Ok(RunLock { cluster_id, in_cluster: None, on_this_host: None, holder, scopes, own_file: None, is_shared })
+    }
+
+    /// Acquires the lock, unless it is shared. Where etcd cannot hold it, this host does.
+    pub async fn acquire(
+        &mut self,
+        ctx: &CallContext<'_>,
+        view: &ClusterView,
+        request: &LockRequest<'_>,
+    ) -> Result<()> {
+        if self.is_shared {
+            return Ok(());
+        }
+
+        match find_lock_obstacle(view) {
+            Some(message) => ctx.warn(message),
+            None => {
+                self.in_cluster = Some(ChangeLock::acquire(ctx, view, request).await.map_err(Error::mark_not_sent)?)
+            }
+        }
+
+        if self.in_cluster.as_ref().is_some_and(ChangeLock::is_held) {
+            self.holder = Some(request.run.to_owned());
+        } else {
+            self.on_this_host = Some(LocalLock::for_change(&ctx.caller_dirs().state, self.cluster_id)?);
+        }
+        Ok(())
+    }
+
+    /// Creates the scope for the closures of the run with this ID.
+    pub fn open_scope(&mut self, ctx: &CallContext<'_>, run: &str) -> Result<()> {
+        let directory = ctx.caller_dirs().state.join(SCOPE_DIR);
+        let file = directory.join(run);
+        let created =
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory).and_then(|()| File::create(&file));
+        created.map_err(|source| FileWriteError::from_io("create", &file, source))?;
+
+        self.own_file = Some(file.clone());
+        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder: self.holder.clone(), file });
+        Ok(())
+    }
+
+    /// Runs a closure of the caller inside the scope.
+    pub fn share<T>(&self, closure: impl FnOnce() -> T) -> T {
+        let outer = THREAD_SCOPES.replace(self.scopes.clone());
+        let result = closure();
+        THREAD_SCOPES.set(outer);
+        result
+    }
+
+    /// Returns whether it may have waited for another change, which may have changed the membership.
+    pub(super) fn has_asked_cluster(&self) -> bool {
+        self.in_cluster.is_some()
+    }
+
+    pub(super) fn excludes_others(&self) -> bool {
+        self.in_cluster.is_some() || self.on_this_host.is_some() || self.is_shared
+    }
+
+    /// Fails if the cluster shows that the lock is lost. Without a quorum, nobody else can get it either.
+    pub async fn check_held(&self, ctx: &CallContext<'_>, view: &ClusterView) -> Result<()> {
+        if let Some(holder) = &self.holder
+            && view.accepts_writes()
+            && view.cluster_id == self.cluster_id
+            && is_lock_lost(ctx, view, holder).await
+        {
+            return Err(ChangeLockLost.into());
+        }
+        Ok(())
+    }
+
+    fn cluster_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.scopes.iter().filter(|scope| scope.cluster_id == self.cluster_id).map(|scope| &scope.file)
+    }
+
+    /// Tells the runs around this one that a member is about to be stopped.
+    pub(super) fn record_stop(&self, name: &str) -> Result<()> {
+        let line = format!("{name}\n");
+        for path in self.cluster_files() {
+            let written =
+                OpenOptions::new().append(true).open(path).and_then(|mut file| file.write_all(line.as_bytes()));
+            written.map_err(|source| FileWriteError::from_io("write to", path, source))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the members that were stopped under the lock. They may be running again.
+    pub fn read_stops(&self) -> BTreeSet<String> {
+        let Some(outermost) = self.cluster_files().next() else { return BTreeSet::new() };
+        let text = std::fs::read_to_string(outermost).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    pub async fn release(&mut self) {
+        if let Some(file) = self.own_file.take() {
+            // A file that remains is harmless: whoever still uses it finds the lock lost.
+            let _ = std::fs::remove_file(file);
+        }
+
+        self.on_this_host = None;
+        if let Some(lock) = self.in_cluster.take() {
+            lock.release().await;
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the change lock is lost: its key was deleted, its lease has expired, or its holder has ended")]
+#[info(code = "lock_lost")]
+#[help("another change may have run meanwhile; check `health` before you run the remaining steps")]
+struct ChangeLockLost;

@@ -1,0 +1,50 @@
+//! What only a dry run reads: the settings that restarts would change, and what the real run would wait for.
+
+use etcdsh_base::units::escape_word;
+use etcdsh_client::rpc::ReadConsistency;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::hosts::find_driver;
+use etcdsh_observe::view::{ClusterView, HostAccess};
+use futures_util::future::{join_all, join3};
+
+use crate::engine::lock::find_running_change;
+use crate::engine::shutdowns::list_shutdowns;
+use crate::{ChangePlan, PlanStep};
+
+pub(crate) async fn add_preview(ctx: &CallContext<'_>, view: &ClusterView, plan: &mut ChangePlan) {
+    let has_restart = plan.actions().any(|action| action.as_restart().is_some());
+    let shutdowns = async {
+        if has_restart {
+            for shutdown in list_shutdowns(ctx, view).await {
+                ctx.warn(format!("{}; until then, no member would be restarted", shutdown.message));
+            }
+        }
+    };
+
+    let settings = join_all(plan.steps.iter_mut().map(|step| add_setting_changes(ctx, view, step)));
+    join3(warn_of_running_change(ctx, view), shutdowns, settings).await;
+}
+
+/// Names the change that holds the lock. A dry run shows the cluster in the middle of it.
+pub async fn warn_of_running_change(ctx: &CallContext<'_>, view: &ClusterView) {
+    if view.accepts_writes()
+        && let Some(running) = find_running_change(ctx, ReadConsistency::Linearizable).await
+    {
+        ctx.warn(running.to_refusal().message);
+    }
+}
+
+async fn add_setting_changes(ctx: &CallContext<'_>, view: &ClusterView, step: &mut PlanStep) {
+    let Some(restart) = step.action.as_restart() else { return };
+    let Ok(Some(host)) = find_driver(ctx, &restart.name) else { return };
+    if view.hosting == HostAccess::Closure {
+        return;
+    }
+
+    let changes = match host.list_setting_changes(ctx).await {
+        Ok(changes) if changes.is_empty() => return,
+        Ok(changes) => format!("{} gets {}", restart.name, changes.join(", ")),
+        Err(_) => format!("the settings of {} cannot be compared", restart.name),
+    };
+    step.reason = format!("{}; {}", step.reason, escape_word(&changes));
+}

@@ -1,0 +1,45 @@
+//! The last program that has failed in a closure. That ends no restart by itself, because `ssh HOST reboot` often exits
+//! with 255. But it explains a restart that never came.
+
+use etcdsh_core::Error;
+use etcdsh_core::observe::refusal::RefusalCode;
+use etcdsh_core::wait::WaitTimedOut;
+use parking_lot::Mutex;
+
+use crate::script::program::ProgramResult;
+
+#[derive(Default)]
+pub(crate) struct FailedRun(Mutex<Option<String>>);
+
+impl FailedRun {
+    pub(super) fn record(&self, words: &[String], result: &ProgramResult) {
+        if result.success {
+            return;
+        }
+
+        let ending = match result.status {
+            Some(code) => format!("failed with exit code {code}"),
+            None => "was ended by a signal".to_owned(),
+        };
+        let output = result.stderr.trim_end().lines().next_back().unwrap_or("no error output");
+        *self.0.lock() = Some(format!("{:?} {ending}: {}", shell_words::join(words), output.replace('`', "'")));
+    }
+
+    pub(super) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Quotes the program in the error of a call whose member has not gone down, or has not come back.
+    pub(super) fn add_to(&self, mut error: Error) -> Error {
+        if error.code() != RefusalCode::NotRestarted.word() && error.code() != WaitTimedOut::CODE {
+            return error;
+        }
+        let Some(failure) = self.0.lock().take() else { return error };
+
+        let situation = match error.take_situation() {
+            Some(members) => format!("{members}; {failure}"),
+            None => failure,
+        };
+        error.with_situation(Some(situation))
+    }
+}

@@ -1,0 +1,63 @@
+//! `change lock`, and the changes that share the lock.
+
+use etcdsh_tests::{find_program, get_column};
+use serde_json::json;
+
+use super::hooks::{read_file, run_shell};
+use super::procedure_faults::{start_without_tls, wait_until_healthy};
+
+#[test]
+fn changes_inside_share_the_lock_and_take_turns() {
+    let cluster = start_without_tls(3);
+    wait_until_healthy(&cluster, 3);
+
+    // Each turn fails if the other one is running.
+    cluster.write_file("turn", "mkdir held; $E defrag -m infra1; rmdir held");
+    cluster.write_file(
+        "procedure",
+        "$E can restart infra3
+         $E change lock one -- sh -e turn &
+         $E change lock two -- sh -e turn
+         wait $!
+         unset ETCDSH_CHANGE_LOCK
+         $E can restart infra3 > can && exit 1
+         $E health > health
+         $E defrag --dry-run 2> dry-run
+         exit 7",
+    );
+    let output = run_shell(&cluster, "$E change lock new-disk -- sh -e procedure");
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    for name in ["can", "health", "dry-run"] {
+        assert!(read_file(&cluster, name).contains("new-disk"), "{name}: {}", read_file(&cluster, name));
+    }
+
+    let etcdsh = find_program("etcdsh").display().to_string();
+    let child = format!(r#"run(["{etcdsh}", "defrag", "-m", "infra1"]).success"#);
+    let script = format!(r#"etcd.change_lock("a", || etcd.defrag(#{{ members: ["infra1"] }}).ok && {child}).result"#);
+    assert_eq!(run_shell(&cluster, &format!("$E eval '{script}'")).parse_json(), true);
+
+    let closure = format!("{{ ^{etcdsh} defrag -m infra1 | ignore; (etcd defrag --members [infra1]).ok }}");
+    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock a {closure}).result");
+    assert_eq!(cluster.run_nu(&script).parse_json(), true);
+
+    let runs = cluster.call("change list", json!({})).unwrap();
+    assert_eq!(get_column(&runs, "state").iter().filter(|state| **state == "done").count(), 6, "{runs:#}");
+    assert_eq!(cluster.run_etcdctl(&["get", "etcdsh/change"]), "");
+}
+
+#[test]
+fn lost_lock_allows_only_the_start_of_a_stopped_member() {
+    let cluster = start_without_tls(3);
+    wait_until_healthy(&cluster, 3);
+
+    let script = r#"etcd.change_lock("a", || {
+        etcd.member_stop("infra2");
+        etcd.lease_revoke(etcd.get("etcdsh/change").lease, #{ allow: ["lease_in_use"] });
+        try { etcd.put("/a", "1"); } catch (error) { print(error.code); }
+        print(etcd.member_start("infra2").changed);
+        etcd.member_stop("infra3");
+    })"#;
+    let output = run_shell(&cluster, &format!("$E eval '{script}'"));
+    assert!(output.stdout == "lock_lost\ntrue\n" && output.stderr.contains("lock_lost"), "{output:?}");
+    wait_until_healthy(&cluster, 3);
+}
