@@ -144,6 +144,9 @@ impl Action for AddMember {
         let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
         let mut text = format!("Start the new member with these settings:\n{lines}");
         let name = etcdsh_base::units::quote_argument(&self.name);
+        if let Ok(Some(_)) = find_driver(run.ctx, &self.name) {
+            text.push_str(&format!("\nOr run `member start {name}`, which uses its host in the profile."));
+        }
         // An earlier call may have added it as a voter.
         let listed = run.added.get().and_then(|id| Some(run.last_view.borrow().get(id)?.member.is_learner));
         if listed.unwrap_or(self.learner) {

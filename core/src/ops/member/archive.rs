@@ -56,8 +56,24 @@ impl ClusterChange for MemberArchive {
             return Ok(plan);
         }
 
+        // The guard for this can be overridden, for the data of another cluster.
+        if let Some(listed) = target.listed
+            && target.data_owner() == Some(listed.member.id)
+            && view.process_state(&target.name) == Some(HostProcessState::Stopped)
+        {
+            return Err(MemberNotRemoved { member: listed.member.command_name() }.into());
+        }
+
         plan.refusals.extend(view.inputs.last_copy.clone());
         let archive = ArchiveData { id: target.data_owner(), name: target.name, other_cluster: None };
         Ok(plan.with_step(archive, "requested"))
     }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{member} is still a member of the cluster, and could not rejoin without its data")]
+#[info(code = "data_in_use", member)]
+#[help("run `member remove {member}` first, or use `member replace {member}`")]
+struct MemberNotRemoved {
+    member: String,
 }

@@ -230,7 +230,7 @@ fn plan_join(
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{name} has a host in the profile, but is not a member of the cluster")]
-#[info(code = "member_not_found", argument = "member", sent = SendState::Never)]
+#[info(code = "member_not_found", argument = "member")]
 #[help(
     "archive any old data with `member archive {name}`, and add the member with `member add {name} --peer-urls URL`"
 )]

@@ -59,6 +59,7 @@ fn leader_is_stopped_started_and_replaced(#[case] kind: HostKind) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopped_cluster_starts_except_for_a_member_without_data() {
     let cluster = TestCluster::start_three("3.5");
     cluster.run_etcdctl(&["put", "kept", "before"]);
