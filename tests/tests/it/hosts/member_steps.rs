@@ -176,7 +176,7 @@ fn machine_bootstraps_no_cluster_between_the_steps() {
 
     machines.run_shell(1, "echo ETCD_FORCE_NEW_CLUSTER=true >>/etc/etcd/etcd.env");
     let refused = machines.run_etcdsh("member start infra1 --allow force_new_cluster");
-    assert!(!refused.status.success() && refused.stderr.contains("force_new_cluster"), "{refused:?}");
+    assert!(!refused.status.success() && refused.stderr.contains("sets --force-new-cluster"), "{refused:?}");
     machines.run_shell(1, "sed -i /FORCE_NEW/d /etc/etcd/etcd.env");
 
     carry_out(&machines, "member remove infra1");

@@ -20,6 +20,6 @@ fn static_pod_is_stopped_and_started() {
     assert_eq!(outage.cluster.read_result("member start node1")["changed"], false);
     outage.check_objects();
 
-    assert!(findings.contains("manifest_parked") && findings.contains("member start node1"), "{findings}");
+    assert!(findings.contains("etcdsh-parked") && findings.contains("member start node1"), "{findings}");
     assert_eq!(count_log_rows(), 5);
 }
