@@ -12,7 +12,7 @@ use etcdsh_observe::prediction::{AwaitedStart, ClusterPrediction, EffectFn, Pred
 use etcdsh_observe::view::{ClusterView, to_i64};
 
 use crate::ChangePlan;
-use crate::actions::{ChangeAction, StartMember, find_reason_to_skip, simulate_step};
+use crate::actions::{ApplyTransaction, ChangeAction, StartMember, find_reason_to_skip, simulate_step};
 use crate::replay::simulate_with_election;
 
 /// Records an approved plan, if the real run of the script would execute it. Returns the ID of the member that it adds.
@@ -35,10 +35,7 @@ pub(crate) fn record_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &Clust
     if let Some(difference) = &plan.difference {
         let mut edits = difference.edits.read_edits()?;
         while let Some(edit) = edits.read_edit()? {
-            prediction.writes.push(match edit.value {
-                Some(_) => PredictedWrite::Put(edit.key),
-                None => PredictedWrite::Delete(KeySelection::Key(KeyBytes(edit.key))),
-            });
+            prediction.writes.push(to_write(edit.key, edit.value.as_deref()));
         }
     }
     Ok(added)
@@ -48,6 +45,11 @@ fn record_step(prediction: &mut ClusterPrediction, action: &ChangeAction, view: 
     match action {
         ChangeAction::PutKey(put) => prediction.writes.push(PredictedWrite::Put(put.key.0.clone())),
         ChangeAction::DeleteKeys(deletion) => prediction.writes.push(PredictedWrite::Delete(deletion.keys.clone())),
+        ChangeAction::ApplyTransaction(ApplyTransaction { transaction, .. }) => {
+            let succeeds = view.inputs.comparisons_hold == Some(true);
+            let edits = if succeeds { &transaction.on_success } else { &transaction.on_failure };
+            prediction.writes.extend(edits.iter().map(|edit| to_write(edit.key.clone(), edit.value.as_deref())));
+        }
         ChangeAction::AddMember(add) => await_start(prediction, &add.name, &add.peer_urls),
         ChangeAction::StopMember(stop) if let Some(stopped) = view.get(stop.id) => {
             await_start(prediction, &stop.name, &stopped.member.peer_urls);
@@ -57,6 +59,13 @@ fn record_step(prediction: &mut ClusterPrediction, action: &ChangeAction, view: 
 
     if !action.traits().writes_keys {
         prediction.effects.push(build_effect(action.clone(), &prediction.real));
+    }
+}
+
+fn to_write(key: Vec<u8>, value: Option<&[u8]>) -> PredictedWrite {
+    match value {
+        Some(_) => PredictedWrite::Put(key),
+        None => PredictedWrite::Delete(KeySelection::Key(KeyBytes(key))),
     }
 }
 

@@ -48,7 +48,7 @@ const AGGREGATES: [Aggregate; 5] = [
         || Dynamic::UNIT,
         "any",
         "/// Returns the smallest item, value of a column, or result of a closure. `()` is skipped, and is the result if nothing is left.\n///\n\
-         /// # Example\n/// ```rhai\n/// etcd.status().min(\"revision\")\n/// ```",
+         /// # Example\n/// ```rhai\n/// etcd.status().min(\"raft_index\")\n/// ```",
         &[false, true],
         |smallest, _, value| keep_extreme(smallest, value, Ordering::Less),
     ),

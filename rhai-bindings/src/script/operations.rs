@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 
 use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
-use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
+use etcdsh_core::args::{Args, BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::confirmation::YES;
 use etcdsh_core::context::ClosureFn;
-use etcdsh_core::data_source::selects_multiple_clusters;
+use etcdsh_core::data_source::SelectionArgs;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
@@ -93,7 +93,7 @@ fn run_operation(
     let passes_own_dry_run = values.iter().any(|options| read_cell(options, DRY_RUN).tag() == DRY_RUN_TAG);
     let mut args = read_arguments(entry.spec.name, entry.param_list, values, &mut closures)?;
     let demand = VerdictDemand::take_from(&mut args, entry, cluster.is_multi_cluster(&Record::new()))?;
-    if selects_multiple_clusters(&args) {
+    if SelectionArgs::PARAMS.iter().any(|param| is_foreign_argument(entry, &args, param.name)) {
         return Err(refuse_selection(entry).into());
     }
     let function = entry.spec.to_identifier();
@@ -213,6 +213,11 @@ fn show_held_back(session: &ScriptSession, function: &str, report: &Value) {
     for refusal in list("refusals", &["message"]) {
         session.debug(&format!("warning: {function} would be refused: {refusal}"));
     }
+}
+
+/// Returns whether a call has an argument that is not one of its operation.
+fn is_foreign_argument(entry: &CatalogueEntry, args: &Record, name: &str) -> bool {
+    !entry.has_param(name) && args.get(name).is_some_and(|value| *value != Value::Null)
 }
 
 /// Returns the error for a call that has `profiles` or `label` among its arguments.

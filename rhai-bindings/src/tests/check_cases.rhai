@@ -38,7 +38,7 @@ let params = options(["target", "rest..."], #{ keep: 3, dry_run: false });
 print(params.targt); //~ unknown_field did you mean target?
 if params.dryrun { print(params.rest.len); } //~ unknown_field did you mean dry_run?
 
-try { etcd.health(); } catch (error) {
+try { etcd.status(); } catch (error) {
     print(error.mesage); //~ unknown_field did you mean message?
 }
 
@@ -93,7 +93,7 @@ const ALLOWED = ["quorum_at_rsk"];
 etcd.defrag(#{ allow: ALLOWED }); //~ invalid_argument did you mean quorum_at_risk?
 
 // Codes and words.
-try { etcd.health(); } catch (e) {
+try { etcd.status(); } catch (e) {
     if e.code == "no_qourum" { } //~ unknown_code did you mean no_quorum?
     if "not_a_foldr" != e.code { } //~ unknown_code did you mean not_a_folder?
     if e.code in ["unreachable", "unreachabel"] { } //~ unknown_code did you mean unreachable?
@@ -111,7 +111,7 @@ try { etcd.health(); } catch (e) {
 
 const RETRY = ["unreachable", "conect_timeout"];
 fn is_busy(error) { error.code == "change_underway" } //~ unknown_code did you mean change_under_way?
-try { etcd.health(); } catch (e) {
+try { etcd.status(); } catch (e) {
     is_busy(e);
     RETRY.contains(e.code); //~ unknown_code did you mean connect_timeout?
 }
@@ -251,7 +251,7 @@ for row in etcd.status() {
 }
 let age = now() - etcd.backup_list("a")[0].time;
 if age > params.max_age || age / 1000000000 > 86400 || age > 0 || age > "30m" || age > 5e10 { }
-sleep(params.wait); sleep(age); etcd.backup_list("a", #{ at: now() - "1h" });
+sleep(params.wait); sleep(age); print(etcd.backup_list("a", #{ at: now() - "1h" }));
 
 let deadline = now() + "5min";
 while now() < deadline { sleep(min(deadline - now(), parse_duration("1s"))); }

@@ -116,8 +116,8 @@ fn program_gets_variables_and_shows_its_output() {
 #[case("[#{ a: 1 }].min()", "invalid_argument")]
 #[case(r#"format_time(now(), "%Q")"#, "invalid_argument")]
 #[case(r#"format_time("%F", now())"#, "invalid_argument")]
-#[case(r#"run(["true"], #{ check: true }); run(["false"]); throw 1"#, "thrown")]
-#[case(r#"run(["false"], #{ check: true })"#, "command_failed")]
+#[case(r#"run(["true"], #{ check: true, cwd: "/" }); run(["false"], #{ cwd: "/" }); throw 1"#, "thrown")]
+#[case(r#"run(["false"], #{ check: true, cwd: "/" })"#, "command_failed")]
 fn wrong_values_and_checked_programs_throw(#[case] call: &str, #[case] code: &str) {
     assert_eq!(run_to_end(&format!("try {{ {call}; }} catch (error) {{ print(error.code); }}")), format!("{code}: ok"));
 }

@@ -51,7 +51,7 @@ impl Operation for MemberLogs {
         details: "The logs are read through `hosts` in the profile, so a member may be stopped, and the cluster needs \
                   no quorum. The oldest line comes first. A host that cannot be read causes a warning, and the command \
                   fails if none can.",
-        search: &["log", "journalctl", "tail"],
+        search: &["journalctl", "tail"],
         examines_hosts: true,
         read_only_hosts: HostReading::Always,
         runs_after_expiry: true,

@@ -25,7 +25,7 @@ const OWN_START: &str = r#"
 
 const KEYS_AND_ROLES: &str = r#"
     etcd.put("/a/1", "x");
-    etcd.put("/a/2", "x");
+    etcd.txn(#{ put: [#{ key: "/a/2", value: "x" }] });
     etcd.delete("/a/1");
     print(etcd.delete(#{ prefix: "/a/", expect: 1 }).ok);
     etcd.role_add("reader");
